@@ -68,11 +68,9 @@ pub(crate) enum Request {
     Watch(WatchRequest),
     /// Renew leases. The leader answers from memory, after a quorum has confirmed that it leads.
     KeepAlive { leases: Vec<LeaseId>, forwarded: bool },
-    /// Renew leases, as `KeepAlive` does. A member sends this to the leader for a client, with the number of the client's
-    /// connection.
-    RenewFor { leases: Vec<LeaseId>, connection: u64 },
-    /// End the sessions whose leases were last renewed over these connections of clients, because they have closed. The
-    /// leader decides.
+    /// Renew the leases of a remote client's sessions, and bind them to the connection that carries this request.
+    RenewSessions(SessionRenewal),
+    /// End the sessions that are bound to these connections of clients, which have closed. The leader answers.
     EndSessions { connections: Vec<u64>, forwarded: bool },
     /// Read the status of leases; `None` asks for all leases. The leader answers.
     Leases { only: Option<Vec<LeaseId>>, keys: bool, forwarded: bool },
@@ -117,6 +115,25 @@ pub(crate) enum Response {
     Members(Vec<Member>),
     ChangeMembers,
     EndSessions,
+    RenewSessions {
+        renewed: Vec<Result<Duration, Reason>>,
+        /// The term of the leader. 0 if the member knows no leader, or if sessions cannot be bound to its connections.
+        term: u64,
+    },
+}
+
+/// A renewal by a client that promises to give up its sessions if the connection closes and no later renewal succeeds.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct SessionRenewal {
+    /// If this is empty, the request is a ping, which the member answers without the leader.
+    pub(crate) leases: Vec<LeaseId>,
+    /// Grows with each renewal that the client sends, so that the leader recognizes a renewal that was overtaken.
+    pub(crate) number: u64,
+    /// The latest term that the client knows, or 0. Only the leader of this term binds the sessions: a later leader may not
+    /// have seen the renewals that have overtaken this one.
+    pub(crate) term: u64,
+    /// The number of the client's connection. A member sets it when it forwards the request to the leader.
+    pub(crate) connection: Option<u64>,
 }
 
 /// A transaction without writes, and how fresh its result must be.
@@ -262,7 +279,7 @@ impl Request {
             Self::Queries(_) => "queries",
             Self::Watch(_) => "watch",
             Self::KeepAlive { .. } => "keep alive",
-            Self::RenewFor { .. } => "renew for a client",
+            Self::RenewSessions(_) => "renew sessions",
             Self::EndSessions { .. } => "end sessions",
             Self::Leases { .. } => "leases",
             Self::ReadIndex => "read index",
@@ -281,7 +298,7 @@ impl Request {
             Self::Bootstrap(_)
                 | Self::Join { .. }
                 | Self::ReadIndex
-                | Self::RenewFor { .. }
+                | Self::RenewSessions(SessionRenewal { connection: Some(_), .. })
                 | Self::EndSessions { .. }
         )
     }

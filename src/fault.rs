@@ -98,8 +98,9 @@ named! {
         // Different versions in one group.
         LevelRaisedTooEarly,
         // Processes that have ended.
-        ExitWithoutProof, ExitWithoutGrace, ClientWithoutGrace, OldConnectionCounts,
-        EarlierRenewalsIgnored,
+        ExitWithoutProof, ExitWithoutGrace, NoSignOfLife, StartEndsOtherSessions, EarlierRenewalsIgnored,
+        // Connections of remote clients that have closed.
+        ClientWithoutGrace, OldConnectionCounts, ClientDoesNotPing, ClientOutlivesConnection, BoundWithoutPromise,
     }
 }
 

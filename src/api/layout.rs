@@ -9,7 +9,8 @@
 use super::level::{Level, read_last_level, write_last_level};
 use super::{
     Applied, Command, Cursor, CursorId, CursorUpdate, Join, MembershipChange, Position, Proposal,
-    QUERIES_MAX, Query, Request, RequestOrigin, Response, WatchRequest, WatchResponse,
+    QUERIES_MAX, Query, Request, RequestOrigin, Response, SessionRenewal, WatchRequest,
+    WatchResponse,
 };
 use crate::codec::layout::{Input, Layout, Malformed, layout, read_list};
 use crate::error::{Error, Reason};
@@ -206,7 +207,7 @@ impl Request {
             Self::Members { .. } => 10,
             Self::ChangeMembers { .. } => 11,
             Self::Queries(_) => 12,
-            Self::RenewFor { .. } => 13,
+            Self::RenewSessions(_) => 13,
             Self::EndSessions { .. } => 14,
         }
     }
@@ -225,8 +226,10 @@ impl Request {
                 leases.write(out);
                 forwarded.write(out);
             }
-            Self::RenewFor { leases, connection } => {
+            Self::RenewSessions(SessionRenewal { leases, number, term, connection }) => {
                 leases.write(out);
+                number.write(out);
+                term.write(out);
                 connection.write(out);
             }
             Self::EndSessions { connections, forwarded } => {
@@ -281,10 +284,12 @@ impl Request {
                 change: MembershipChange::read(input)?,
                 forwarded: bool::read(input)?,
             },
-            13 => Self::RenewFor {
+            13 => Self::RenewSessions(SessionRenewal {
                 leases: read_list(input, limits::BATCH_MAX)?,
-                connection: u64::read(input)?,
-            },
+                number: u64::read(input)?,
+                term: u64::read(input)?,
+                connection: Layout::read(input)?,
+            }),
             14 => Self::EndSessions {
                 connections: read_list(input, limits::BATCH_MAX)?,
                 forwarded: bool::read(input)?,
@@ -299,7 +304,7 @@ layout!(enum Response {
     1 => Propose(outcomes), 2 => Query(outcome), 3 => Watch(response), 4 => KeepAlive(leases),
     5 => Leases { leases, revision }, 6 => ReadIndex(index), 7 => Status(status), 8 => Bootstrap(message),
     9 => Join { node, bootstrap }, 10 => Members(members), 11 => ChangeMembers,
-    12 => Queries(outcomes), 13 => EndSessions,
+    12 => Queries(outcomes), 13 => EndSessions, 14 => RenewSessions { renewed, term },
 });
 
 /// `may_have_applied ++ reason`

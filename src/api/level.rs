@@ -17,7 +17,7 @@
 //! | level | first version | adds |
 //! |---|---|---|
 //! | 1 | 0.1.0 | |
-//! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state and in the status, `RenewFor`, `EndSessions`, `LAST_LEADER` |
+//! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state and in the status, `RenewSessions`, `EndSessions`, `LAST_LEADER` |
 //!
 //! Invariants
 //! - A level never falls. A member that does not support the level of its data folder does not open it.

@@ -7,8 +7,7 @@
 //! 0 1 | 31 bits: the group and the member | 31 bits: a number. Each process counts from a random one
 //! ```
 //!
-//! The leases of remote clients have the member 0, which does not exist. They end with the connection over which they were
-//! renewed last.
+//! The sessions of remote clients have the member 0, which does not exist. So a new leader can tell them from plain leases.
 //!
 //! The group chooses the ids of other leases in ascending order, from 1. An application that draws ids at random hits
 //! those of a certain member once in 2^33 times.

@@ -39,9 +39,8 @@ pub(crate) fn check(request: &Request, ttl_floor: Duration) -> Result<(), Reason
             check_batch(follow.removed.len())?;
             follow.added.iter().try_for_each(|(_, cursor)| check_range(&cursor.range))
         }
-        Request::KeepAlive { leases, .. } | Request::RenewFor { leases, .. } => {
-            check_batch(leases.len())
-        }
+        Request::KeepAlive { leases, .. } => check_batch(leases.len()),
+        Request::RenewSessions(renewal) => check_batch(renewal.leases.len()),
         Request::EndSessions { connections, .. } => check_batch(connections.len()),
         Request::Leases { only, .. } => check_batch(only.as_ref().map_or(0, Vec::len)),
         Request::Join { join, .. } => check_join(join),

@@ -127,8 +127,8 @@ impl Router {
     async fn send(self, call: Call) -> Result<Response, Error> {
         // The timeout of a lease renewal is always short. Its failure counts all the same: if the client stayed with an
         // endpoint that hangs, it would lose its sessions.
-        let is_long =
-            call.timeout >= FAIR_TIMEOUT || matches!(call.request, Request::KeepAlive { .. });
+        let is_long = call.timeout >= FAIR_TIMEOUT
+            || matches!(call.request, Request::KeepAlive { .. } | Request::RenewSessions(_));
         let is_watch = matches!(call.request, Request::Watch(_));
         let (address, answer) = match call.request {
             Request::Watch(_) => match self.watch_changes(call).await {

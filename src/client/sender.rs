@@ -554,7 +554,9 @@ pub(crate) fn unexpected(response: &Response) -> Error {
         Response::Query(_) => "answer: unexpected outcome of a query",
         Response::Queries(_) => "answer: unexpected outcomes of queries",
         Response::Watch(_) => "answer: unexpected changes for watches",
-        Response::KeepAlive(_) => "answer: unexpected or incomplete renewals of leases",
+        Response::KeepAlive(_) | Response::RenewSessions { .. } => {
+            "answer: unexpected or incomplete renewals of leases"
+        }
         Response::Leases { .. } => "answer: unexpected or incomplete list of leases",
         Response::ReadIndex(_) => "answer: unexpected read index",
         Response::Status(_) => "answer: unexpected status",

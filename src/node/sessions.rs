@@ -15,6 +15,7 @@ use super::Node;
 use crate::client::Client;
 use crate::client::runtime::RuntimeHandle;
 use crate::error::{Reason, Result};
+use crate::fault::{Bug, bug};
 use crate::raft::consensus::context::MemberContext;
 use crate::raft::run_blocking;
 use crate::wire::{Endpoint, show_life};
@@ -55,7 +56,8 @@ async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle)
         let left_to_wait = limit.checked_sub(context.leader.silent_for());
         let left_to_wait = left_to_wait.filter(|left| !left.is_zero() && !now.is_me);
         let is_silent = now.leader.is_none() || (left_to_wait.is_none() && !now.is_me);
-        if runtime.has_sessions() && (is_silent || has_leader_left || now != last) {
+        let is_in_doubt = is_silent || has_leader_left || now != last;
+        if runtime.has_sessions() && is_in_doubt && !bug(Bug::NoSignOfLife) {
             while connections.try_join_next().is_some() {}
             connect_to_all(&context, &mut connections);
         }
@@ -102,7 +104,9 @@ async fn try_to_revoke(context: &Arc<MemberContext>, client: &Client) -> Result<
     context.applied(confirmed.index).await?;
     let state = Arc::clone(&context.state);
     let leases = run_blocking(move || state.view()?.leases()).await??;
-    let is_earlier = |lease: &_| client.sender().runtime().is_of_earlier_process(*lease);
+    let is_earlier = |lease: &_| {
+        client.sender().runtime().is_of_earlier_process(*lease) || bug(Bug::StartEndsOtherSessions)
+    };
     let earlier: Vec<_> = leases.into_iter().map(|(lease, _)| lease).filter(is_earlier).collect();
     for leases in earlier.chunks(REVOKED_AT_ONCE) {
         let revoked = leases.iter().map(|lease| client.lease_revoke(*lease).into_future());

@@ -20,7 +20,7 @@
 //!   limited.
 
 use super::state::SessionState;
-use crate::api::{Applied, Command, Proposal, Request, Response};
+use crate::api::{Applied, Command, Proposal, Request, Response, SessionRenewal};
 use crate::client::backoff::Backoff;
 use crate::client::runtime::RuntimeHandle;
 use crate::client::sender::{RequestSender, is_result_of_apply, malformed};
@@ -43,17 +43,11 @@ use tokio::time::{Instant, timeout};
 
 /// A lease is renewed after a third of its time to live.
 const RENEW_PART: u32 = 3;
-/// A remote client renews its sessions at least this often. A new leader learns only by a renewal with which connection a
-/// session ends.
-const RENEW_EVERY_MAX: Duration = Duration::from_secs(5);
 /// The timeout of a renewal is a fifth of the shortest time to live in the call, but not less than [`ATTEMPT_MIN`].
 const ATTEMPT_PART: u32 = 5;
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 /// The timeout of a renewal after a connection has closed, so that there is time for other endpoints.
 const ATTEMPT_AGAIN: Duration = Duration::from_millis(160);
-/// The longest timeout of a renewal by a remote client. The leader relies on it: a renewal that arrives after a later one over
-/// another connection is at most this late.
-const ATTEMPT_MAX: Duration = Duration::from_secs(1);
 /// How long to find out whether the member at the other end of a closed connection has ended.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(250);
 /// A lease is renewed early, together with leases that are due, if it is due within a twelfth of its time to live, and
@@ -214,12 +208,10 @@ struct KeepAliveLoop {
     messages: mpsc::UnboundedReceiver<Message>,
     /// Set if the group ends the sessions soon after these connections have closed.
     renewals: Option<RenewalConnections>,
-    /// When the latest of them has closed, or was replaced by another one.
+    /// When the latest [`ConnectionChange`] came. A renewal that was sent before has to be repeated.
     changed: Option<Instant>,
-    /// When one of them was closed by the other side.
+    /// When a connection of renewals has last closed without a goodbye.
     closed: Option<Instant>,
-    /// Whether sessions may not be renewed yet over the latest connection.
-    is_moving: bool,
     /// Becomes true when the node is being shut down.
     are_over: watch::Receiver<bool>,
     /// The number of leases that the runtime has counted.
@@ -284,7 +276,6 @@ impl KeepAliveLoop {
             renewals,
             changed: None,
             closed: None,
-            is_moving: false,
             are_over,
             counted: 0,
             is_closed: false,
@@ -304,7 +295,7 @@ impl KeepAliveLoop {
                 Event::Message(None) => self.is_closed = true,
                 Event::CallEnded(CallResult::Renewal { sent, leases, answer }) => {
                     self.handle_renewals(sent, &leases, answer);
-                    self.close_others();
+                    self.release_connections();
                 }
                 Event::CallEnded(CallResult::Cleanups { cleanups, answer }) => {
                     self.handle_cleanups(cleanups, answer);
@@ -312,10 +303,7 @@ impl KeepAliveLoop {
                 Event::CallEnded(CallResult::Checked { was_open, noticed, has_ended }) => {
                     // A member that has ended cannot tell the group of the closed connection.
                     if !has_ended {
-                        for kept in self.leases.values().filter(|it| it.renewed < noticed) {
-                            let open = kept.renewed.max(was_open);
-                            kept.session.renew_again(noticed, open + PING_EVERY + RENEW_WITHIN);
-                        }
+                        self.shorten_deadlines(was_open, noticed);
                     }
                 }
                 Event::ConnectionsChanged(changes) => {
@@ -378,9 +366,12 @@ impl KeepAliveLoop {
                 session.lose_because(self.sender.closed());
             }
             Message::Keep(session, sent) => {
-                // The member that the client is connected to learns of a session by its first renewal.
-                let is_known = self.renewals.is_none();
-                let at = if is_known { sent + self.renewal_pause(session.ttl()) } else { sent };
+                // Only a renewal binds a session to the connection of a remote client, so the first one follows at once.
+                let at = if self.renewals.is_some() {
+                    sent
+                } else {
+                    sent + renewal_pause(session.ttl())
+                };
                 let ceiling = (session.ttl() / 20).min(Duration::from_millis(500));
                 let backoff = Backoff::new(ceiling / 8, ceiling);
                 self.due.insert((at, session.lease()));
@@ -395,12 +386,6 @@ impl KeepAliveLoop {
                 self.schedule(at, cleanup);
             }
         }
-    }
-
-    /// The time between two renewals of a lease.
-    fn renewal_pause(&self, ttl: Duration) -> Duration {
-        let part = ttl.min(limits::TTL_MAX) / RENEW_PART;
-        if self.renewals.is_some() { part.min(RENEW_EVERY_MAX) } else { part }
     }
 
     fn count(&mut self) {
@@ -422,13 +407,13 @@ impl KeepAliveLoop {
         }
     }
 
-    /// Renews all leases at once, because the connection of their renewals has closed or is not used any more.
+    /// Renews all leases at once, so that the leader binds them to the connection that the client uses now.
     fn renew_all(&mut self, change: ConnectionChange) {
         let Some(renewals) = self.renewals.clone().filter(|_| !self.leases.is_empty()) else {
             return;
         };
         let now = Instant::now();
-        (self.changed, self.is_moving) = (Some(now), true);
+        self.changed = Some(now);
         self.due.clear();
         for (lease, kept) in self.leases.iter_mut().filter(|(_, kept)| kept.due.is_some()) {
             kept.due = Some(now);
@@ -443,12 +428,21 @@ impl KeepAliveLoop {
         }));
     }
 
-    /// Closes earlier connections when all sessions are renewed over the latest one.
-    fn close_others(&mut self) {
-        let Some(changed) = self.changed.filter(|_| self.is_moving) else { return };
-        if self.leases.values().all(|kept| kept.renewed >= changed) {
-            self.is_moving = false;
-            self.renewals.iter().for_each(RenewalConnections::close_others);
+    /// Shortens the deadlines of the sessions that were not renewed since the client has noticed the end of a connection.
+    fn shorten_deadlines(&self, was_open: Instant, noticed: Instant) {
+        for kept in self.leases.values().filter(|kept| kept.renewed < noticed) {
+            // If the session is bound to the closed connection, that was still open when the last acknowledged renewal was sent.
+            let open = kept.renewed.max(was_open);
+            kept.session.renew_again(noticed, open + PING_EVERY + RENEW_WITHIN);
+        }
+    }
+
+    /// Lets earlier connections close once all sessions are renewed over a later one.
+    fn release_connections(&self) {
+        if let Some(renewals) = self.renewals.as_ref().filter(|renewals| renewals.has_several())
+            && let Some(oldest) = self.leases.values().map(|kept| kept.renewed).min()
+        {
+            renewals.release_unused_since(oldest);
         }
     }
 
@@ -483,13 +477,14 @@ impl KeepAliveLoop {
         let kept = leases.iter().filter_map(|lease| self.leases.get(lease));
         let attempt = kept.map(|kept| kept.session.ttl()).min().map(|ttl| ttl / ATTEMPT_PART);
         let is_urgent = self.closed.is_some_and(|closed| closed.elapsed() < RENEW_WITHIN);
-        let longest = match &self.renewals {
-            Some(_) if is_urgent => ATTEMPT_AGAIN,
-            Some(_) => ATTEMPT_MAX,
-            None => self.sender.timeout(),
-        };
+        let longest = if is_urgent { ATTEMPT_AGAIN } else { self.sender.timeout() };
         let timeout = attempt.map(|attempt| attempt.min(longest).max(ATTEMPT_MIN));
-        let request = Request::KeepAlive { leases: leases.clone(), forwarded: false };
+        let request = match (leases.clone(), &self.renewals) {
+            (leases, Some(_)) => {
+                Request::RenewSessions(SessionRenewal { leases, ..Default::default() })
+            }
+            (leases, None) => Request::KeepAlive { leases, forwarded: false },
+        };
         let sender = self.sender.clone();
         // The time is taken before the request is sent, so that the session ends for this client before it can end for
         // the group.
@@ -501,8 +496,15 @@ impl KeepAliveLoop {
     }
 
     fn handle_renewals(&mut self, sent: Instant, leases: &[LeaseId], answer: Result<Response>) {
+        if let (Ok(Response::RenewSessions { term, .. }), Some(renewals)) =
+            (&answer, &self.renewals)
+        {
+            renewals.note_term(*term);
+        }
         match answer {
-            Ok(Response::KeepAlive(answers)) if answers.len() == leases.len() => {
+            Ok(Response::KeepAlive(answers) | Response::RenewSessions { renewed: answers, .. })
+                if answers.len() == leases.len() =>
+            {
                 for (lease, answer) in leases.iter().zip(answers) {
                     self.handle_renewal(*lease, sent, &answer);
                 }
@@ -520,7 +522,6 @@ impl KeepAliveLoop {
     fn handle_renewal(&mut self, lease: LeaseId, sent: Instant, answer: &Result<Duration, Reason>) {
         match answer {
             &Ok(ttl) => {
-                let pause = self.renewal_pause(ttl);
                 let Some(kept) = self.leases.get_mut(&lease) else { return };
                 if !kept.session.renew(sent, ttl) {
                     self.leases.remove(&lease);
@@ -531,11 +532,7 @@ impl KeepAliveLoop {
                 kept.renewed = sent;
                 // If a connection has closed meanwhile, that was perhaps the one over which this renewal was sent.
                 let is_enough = self.changed.is_none_or(|changed| sent >= changed);
-                let at = if is_enough { sent + pause } else { sent };
-                // A renewal over an earlier connection may reach the leader later than this one. So another one follows when that
-                // cannot happen any more.
-                let late = self.changed.map(|changed| changed + ATTEMPT_MAX + ATTEMPT_MIN);
-                let at = late.filter(|late| sent < *late).map_or(at, |late| at.min(late));
+                let at = if is_enough { sent + renewal_pause(ttl) } else { sent };
                 kept.due = Some(at);
                 self.due.insert((at, lease));
             }
@@ -612,6 +609,11 @@ impl KeepAliveLoop {
             }
         }
     }
+}
+
+/// The time between two renewals of a lease.
+fn renewal_pause(ttl: Duration) -> Duration {
+    ttl.min(limits::TTL_MAX) / RENEW_PART
 }
 
 impl Drop for KeepAliveLoop {

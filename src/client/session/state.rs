@@ -80,8 +80,8 @@ impl SessionState {
         self.deadline().is_some()
     }
 
-    /// The shortest time for which the group keeps the lease after the deadline. Work that needs the session has this
-    /// long to stop.
+    /// The time between the usual deadline and the earliest expiry of the lease. Work that needs the session has this long
+    /// to stop.
     pub(super) fn margin(&self) -> Duration {
         margin(self.ttl)
     }

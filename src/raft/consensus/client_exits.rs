@@ -3,8 +3,8 @@
 //! When the process of a client ends, its system closes its connections.
 //!
 //! ```text
-//! client ── KeepAlive ──▶ member ── RenewFor { connection } ──▶ leader: notes the connection of each lease
-//!        ╌╌ closed ╌╌╌▶         ╌╌ a grace later ╌ EndSessions ╌╌▶        ends the leases that still have it
+//! client ── RenewSessions ──▶ member ── RenewSessions { connection } ──▶ leader: binds the sessions to the connection
+//!        ╌╌╌╌╌ closed ╌╌╌╌╌╌▶        ╌╌ a grace later: EndSessions ╌╌╌╌▶         ends those that are still bound to it
 //! ```
 
 use crate::wire::SilentEnd;
@@ -24,7 +24,7 @@ struct Inner {
     /// The number of the next connection. It begins with a random one, so that no other process has the same numbers.
     next: AtomicU64,
     is_off: AtomicBool,
-    /// In the order of their ends.
+    /// When each connection has closed, and its number, oldest first.
     closed: Mutex<VecDeque<(Instant, u64)>>,
     has_closed: Notify,
 }
@@ -34,13 +34,13 @@ struct Inner {
 pub(crate) struct ClientConnection {
     exits: ClientExits,
     number: u64,
-    /// A client that is silent may live, and does not know that the connection has closed.
+    /// Set if this member has closed the connection because the client was silent. Such a client may live without knowing of
+    /// the end, so its sessions stay.
     end: SilentEnd,
     has_renewed: AtomicBool,
 }
 
 impl ClientExits {
-    /// `random` is a random number.
     pub(crate) fn new(random: u64) -> Self {
         Self(Arc::new(Inner {
             next: AtomicU64::new(random),
@@ -60,7 +60,11 @@ impl ClientExits {
         ClientConnection { exits: self.clone(), number, end, has_renewed: AtomicBool::new(false) }
     }
 
-    /// Ignores the ends of all connections from now on, because this member closes them itself.
+    pub(crate) fn is_on(&self) -> bool {
+        !self.0.is_off.load(Ordering::SeqCst)
+    }
+
+    /// Ignores the ends of all connections from now on, for example because this member is about to close them itself.
     pub(crate) fn turn_off(&self) {
         self.0.is_off.store(true, Ordering::SeqCst);
         self.closed().clear();
@@ -98,8 +102,7 @@ impl ClientConnection {
 
 impl Drop for ClientConnection {
     fn drop(&mut self) {
-        let is_over = self.end.is_set() || self.exits.0.is_off.load(Ordering::SeqCst);
-        if *self.has_renewed.get_mut() && !is_over {
+        if *self.has_renewed.get_mut() && !self.end.is_set() && self.exits.is_on() {
             self.exits.closed().push_back((Instant::now(), self.number));
             self.exits.0.has_closed.notify_one();
         }

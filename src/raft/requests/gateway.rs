@@ -132,20 +132,12 @@ impl Gateway {
             Request::Watch(watch) => {
                 Box::pin(async move { self.watch_streams.follow(watch).await.map(Response::Watch) })
             }
-            Request::KeepAlive { leases, forwarded } => Box::pin(async move {
-                let connection = self.connection_for(&leases, forwarded);
-                let to_leader = match connection {
-                    None => Request::KeepAlive { leases: leases.clone(), forwarded: true },
-                    Some(connection) => Request::RenewFor { leases: leases.clone(), connection },
-                };
-                let own = || self.keep_alive(&leases, connection, deadline);
-                self.on_leader(own, to_leader, forwarded, deadline).await
-            }),
-            Request::RenewFor { leases, connection } => Box::pin(async move {
-                let again = Request::RenewFor { leases: leases.clone(), connection };
-                let own = || self.keep_alive(&leases, Some(connection), deadline);
-                self.on_leader(own, again, true, deadline).await
-            }),
+            Request::KeepAlive { leases, forwarded } => {
+                Box::pin(async move { self.keep_alive(leases, forwarded, deadline).await })
+            }
+            Request::RenewSessions(renewal) => {
+                Box::pin(async move { self.renew_sessions(renewal, deadline).await })
+            }
             Request::EndSessions { connections, forwarded } => Box::pin(async move {
                 let to_leader =
                     Request::EndSessions { connections: connections.clone(), forwarded: true };
@@ -370,7 +362,7 @@ impl Gateway {
     // -------------------------------------------------------------------------------- requests that only the leader answers
 
     /// Handles a request on the leader: with `own` if this member leads, else by sending `to_leader` to it.
-    async fn on_leader<F: Future<Output = Result<Response, Error>>>(
+    pub(super) async fn on_leader<F: Future<Output = Result<Response, Error>>>(
         &self,
         own: impl Fn() -> F,
         to_leader: Request,

@@ -4,3 +4,4 @@ pub(crate) mod gateway;
 mod incoming_snapshots;
 pub(crate) mod peer_server;
 mod reads;
+mod renewals;

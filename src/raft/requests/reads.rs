@@ -5,8 +5,6 @@
 //! on threads of their own, because the node's own thread sends the heartbeats.
 
 use super::gateway::{Gateway, late, out_of_time};
-use crate::api::level::Level;
-use crate::api::member_leases::MemberLeases;
 use crate::api::{Query, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
@@ -115,7 +113,10 @@ impl Gateway {
     }
 
     /// Confirms the leader with a quorum, and retries until the deadline.
-    async fn confirm_leader(&self, deadline: Instant) -> Result<crate::mvcc::LogPosition, Error> {
+    pub(super) async fn confirm_leader(
+        &self,
+        deadline: Instant,
+    ) -> Result<crate::mvcc::LogPosition, Error> {
         let started = Instant::now();
         loop {
             let leadership = self.context.leader.current();
@@ -132,7 +133,7 @@ impl Gateway {
         }
     }
 
-    async fn applied(&self, index: u64, deadline: Instant) -> Result<(), Error> {
+    pub(super) async fn applied(&self, index: u64, deadline: Instant) -> Result<(), Error> {
         let started = Instant::now();
         timeout_at(deadline, self.context.applied(index)).await.map_err(|_| late(started))?
     }
@@ -145,49 +146,6 @@ impl Gateway {
         let started = Instant::now();
         let round = timeout_at(deadline, self.context.read_index.confirm()).await;
         Ok(Response::ReadIndex(round.map_err(|_| late(started))??.index))
-    }
-
-    /// Renews leases, after a quorum has confirmed that this member leads. Without this, a leader that was just
-    /// replaced could confirm a renewal that its successor does not know.
-    pub(super) async fn keep_alive(
-        &self,
-        leases: &[LeaseId],
-        connection: Option<u64>,
-        deadline: Instant,
-    ) -> Result<Response, Error> {
-        point(Point::LeaseRenew);
-        self.context.exits.renewed(self.context.identity.group, leases);
-        let confirmed = self.confirm_leader(deadline).await?;
-        self.applied(confirmed.index, deadline).await?;
-        // If another member has become the leader meanwhile, the quorum has confirmed that one. The lessor of this
-        // member must not renew leases then.
-        if confirmed.node != self.context.identity.node {
-            return Err(Reason::NoLeader.into());
-        }
-        point(Point::LeaseConfirmed);
-        let of_clients = MemberLeases::of_remote_clients(self.context.identity.group);
-        let over = |lease| connection.filter(|_| of_clients.contains(lease));
-        let renewed = self.context.state.lessor.renew(confirmed.term, leases, over);
-        point(Point::LeaseRenewed);
-        renewed.map(Response::KeepAlive).ok_or_else(|| Reason::NoLeader.into())
-    }
-
-    /// The connection over which a client renews the leases of its sessions, if these are to end with it.
-    pub(super) fn connection_for(&self, leases: &[LeaseId], forwarded: bool) -> Option<u64> {
-        let connection = self.connection.as_ref().filter(|_| !forwarded)?;
-        let of_clients = MemberLeases::of_remote_clients(self.context.identity.group);
-        let is_known = self.context.level.current() != Level::FIRST;
-        let has_sessions = is_known && leases.iter().any(|lease| of_clients.contains(*lease));
-        has_sessions.then(|| connection.renews())
-    }
-
-    /// Ends the sessions that were last renewed over these connections.
-    pub(super) fn end_sessions(&self, connections: &[u64]) -> Result<Response, Error> {
-        let connections = connections.iter().copied().collect();
-        match self.context.state.lessor.end_renewed_over(&connections) {
-            true => Ok(Response::EndSessions),
-            false => Err(Reason::NoLeader.into()),
-        }
     }
 
     pub(super) async fn leases(

@@ -12,8 +12,8 @@
 //!
 //! Invariants
 //! - A lease never ends before its time to live has passed since its last acknowledged renewal, whichever leader
-//!   acknowledged it. So a new leader gives every lease its full time to live, and sessions the time since the last moment
-//!   at which an earlier leader can have renewed them.
+//!   acknowledged it, unless it belongs to a session whose process has ended. So a new leader gives every lease its full time
+//!   to live. For sessions, that time counts from the last moment at which an earlier leader can have renewed them.
 //! - A renewal is acknowledged only after a quorum has confirmed this leader, in a round that began after the renewal
 //!   arrived.
 //! - A lease that was due once cannot be renewed, whatever happens to the proposal.
@@ -53,8 +53,16 @@ pub(crate) struct Remaining {
     pub(crate) left: Duration,
 }
 
-/// How late a renewal can arrive after a later one over another connection: the timeout of renewals, and a margin.
-const LATE_MAX: Duration = Duration::from_secs(2);
+/// A remote client's request to end its sessions when a connection closes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Binding {
+    pub(crate) connection: u64,
+    /// Grows with each renewal that the client sends.
+    pub(crate) number: u64,
+    /// The latest term that the client knew when it sent the renewal.
+    pub(crate) term: u64,
+}
+
 /// Sessions get at most this much less than their time to live from a new leader.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
@@ -70,10 +78,10 @@ struct TermLeases {
 struct Deadline {
     ttl: Duration,
     due: Instant,
-    /// The connection of a remote client over which the lease was renewed last, if it ends with that.
+    /// The connection of a remote client with which the lease ends.
     connection: Option<u64>,
-    /// When that connection has replaced another one.
-    replaced: Option<Instant>,
+    /// The highest [`Binding::number`] so far.
+    renewal: u64,
     expiring: bool,
 }
 
@@ -94,7 +102,7 @@ impl Lessor {
             self.granted().iter().map(|(at, id)| (*id, *at)).collect();
         let none_for = earlier.none_for.min(SILENCE_MAX);
         let used = |id| match granted.get(&id) {
-            // It may have been granted in this term.
+            // The lease may be younger than the last renewal by an earlier leader.
             Some(at) => (now - *at).min(none_for),
             None => none_for,
         };
@@ -148,17 +156,17 @@ impl Lessor {
     }
 
     /// Renews leases. The caller must have confirmed that this member is the leader, in a round that began after the
-    /// request arrived. `connection` returns the connection with which a lease ends. Returns `None` if this member is not the leader of `term`, or does not know the leases yet.
+    /// request arrived. Returns `None` if this member is not the leader of `term`, or does not know the leases yet.
     pub(crate) fn renew(
         &self,
         term: u64,
         ids: &[LeaseId],
-        connection: impl Fn(LeaseId) -> Option<u64>,
+        binding: Option<Binding>,
     ) -> Option<Vec<Result<Duration, Reason>>> {
         let mut term_leases = self.term_leases();
         let term_leases = term_leases.as_mut().filter(|term_leases| term_leases.term == term)?;
         let now = Instant::now();
-        Some(ids.iter().map(|id| term_leases.renew(*id, connection(*id), now)).collect())
+        Some(ids.iter().map(|id| term_leases.renew(*id, binding, now)).collect())
     }
 
     /// The remaining time of the leases in `only`, or of all. Returns `None` if this member does not hold the
@@ -201,17 +209,13 @@ impl Lessor {
         true
     }
 
-    /// Makes the leases due that were last renewed over one of these connections. Returns `false` if this member does not
+    /// Makes the leases due that are bound to one of these connections. Returns `false` if this member does not
     /// hold the deadlines.
-    pub(crate) fn end_renewed_over(&self, connections: &BTreeSet<u64>) -> bool {
+    pub(crate) fn end_bound_to(&self, connections: &BTreeSet<u64>) -> bool {
         let mut term_leases = self.term_leases();
         let Some(term_leases) = term_leases.as_mut() else { return false };
-        let now = Instant::now();
-        // A member may have been late with a renewal, after the client had already sent the next one over another connection.
-        let is_certain = |lease: &Deadline| lease.replaced.is_none_or(|at| now - at > LATE_MAX);
-        term_leases.end_early(|_, lease| {
-            lease.connection.is_some_and(|it| connections.contains(&it)) && is_certain(lease)
-        });
+        term_leases
+            .end_early(|_, lease| lease.connection.is_some_and(|it| connections.contains(&it)));
         self.changed.notify_one();
         true
     }
@@ -272,13 +276,28 @@ impl Deadline {
     fn is_alive(&self, now: Instant) -> bool {
         !self.expiring && now < self.due
     }
+
+    /// Records the connection of a renewal that the leader of `term` acknowledges.
+    fn bind(&mut self, binding: Option<Binding>, term: u64) {
+        match binding {
+            _ if self.connection.is_some() && bug(Bug::OldConnectionCounts) => {}
+            // A later renewal has overtaken this one, and the client may have closed this one's connection since.
+            Some(late) if late.number < self.renewal => {}
+            Some(binding) => {
+                self.renewal = binding.number;
+                // If the renewal names an earlier term, an earlier leader may have acknowledged the one that overtook it.
+                self.connection = (binding.term == term).then_some(binding.connection);
+            }
+            None => self.connection = None,
+        }
+    }
 }
 
 impl TermLeases {
     fn put(&mut self, id: LeaseId, ttl: Duration, due: Instant) {
         self.take(id);
         self.leases
-            .insert(id, Deadline { ttl, due, connection: None, replaced: None, expiring: false });
+            .insert(id, Deadline { ttl, due, connection: None, renewal: 0, expiring: false });
         self.due.insert((due, id));
     }
 
@@ -302,19 +321,14 @@ impl TermLeases {
     fn renew(
         &mut self,
         id: LeaseId,
-        connection: Option<u64>,
+        binding: Option<Binding>,
         now: Instant,
     ) -> Result<Duration, Reason> {
         match self.leases.get_mut(&id) {
             Some(lease) if lease.is_alive(now) => {
                 self.due.remove(&(lease.due, id));
                 lease.due = later(now, lease.ttl);
-                // The injected bug keeps the connection of the first renewal.
-                let keeps = lease.connection.is_some() && bug(Bug::OldConnectionCounts);
-                if lease.connection.is_some() && lease.connection != connection && !keeps {
-                    lease.replaced = Some(now);
-                }
-                lease.connection = if keeps { lease.connection } else { connection };
+                lease.bind(binding, self.term);
                 self.due.insert((lease.due, id));
                 Ok(lease.ttl)
             }
@@ -378,17 +392,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_session_ends_with_the_connection_of_its_latest_renewal_only() {
         let lessor = Lessor::default();
-        assert!(!lessor.end_renewed_over(&BTreeSet::from([7])));
-        begin(&lessor, 7, (1..=4).map(|number| (id(number), TTL)).collect());
-        lessor.renew(7, &[id(1), id(2), id(3)], |_| Some(70));
-        lessor.renew(7, &[id(2)], |_| Some(71));
-        lessor.renew(7, &[id(3)], |_| None);
-        lessor.renew(7, &[id(4)], |_| Some(71));
-        lessor.renew(7, &[id(4)], |_| Some(70));
-        assert!(lessor.end_renewed_over(&BTreeSet::from([70, 72])));
+        assert!(!lessor.end_bound_to(&BTreeSet::from([7])));
+        begin(&lessor, 7, (1..=6).map(|number| (id(number), TTL)).collect());
+        let over = |connection, number, term| Some(Binding { connection, number, term });
+        lessor.renew(7, &[id(1), id(2), id(3), id(6)], over(70, 1, 7));
+        lessor.renew(7, &[id(2), id(4)], over(71, 3, 7));
+        lessor.renew(7, &[id(3)], None);
+        // The renewal of lease 4 was overtaken, and those of leases 5 and 6 were meant for an earlier leader.
+        lessor.renew(7, &[id(4)], over(70, 2, 7));
+        lessor.renew(7, &[id(5), id(6)], over(70, 4, 6));
+        assert!(lessor.end_bound_to(&BTreeSet::from([70, 72])));
         assert_eq!(lessor.due().await, (7, vec![id(1)]));
-        let left = lessor.remaining(None).unwrap();
-        assert_eq!(left.iter().filter(|(_, left)| left.is_some()).count(), 3);
+        assert!(lessor.end_bound_to(&BTreeSet::from([71])));
+        assert_eq!(lessor.due().await, (7, vec![id(2), id(4)]));
     }
 
     #[tokio::test(start_paused = true)]
@@ -398,7 +414,7 @@ mod tests {
         lessor.note(&[LeaseChange::Granted { id: id(1), ttl: TTL }]);
         let start = Instant::now();
         tokio::time::advance(Duration::from_secs(4)).await;
-        assert_eq!(lessor.renew(7, &[id(1)], |_| None).unwrap(), [Ok(TTL)]);
+        assert_eq!(lessor.renew(7, &[id(1)], None).unwrap(), [Ok(TTL)]);
         assert_eq!(lessor.due().await, (7, vec![id(1)]));
         assert_eq!(start.elapsed().as_secs(), 9);
     }
@@ -418,9 +434,9 @@ mod tests {
         begin(&lessor, 7, vec![(id(1), TTL)]);
         let (term, due) = lessor.due().await;
         let gone = Reason::LeaseNotFound { lease: id(1) };
-        assert_eq!(lessor.renew(7, &[id(1)], |_| None).unwrap(), [Err(gone.clone())]);
+        assert_eq!(lessor.renew(7, &[id(1)], None).unwrap(), [Err(gone.clone())]);
         lessor.retry(term, &due, Instant::now() + Duration::from_millis(200));
-        assert_eq!(lessor.renew(7, &[id(1)], |_| None).unwrap(), [Err(gone)]);
+        assert_eq!(lessor.renew(7, &[id(1)], None).unwrap(), [Err(gone)]);
         assert_eq!(lessor.due().await, (7, vec![id(1)]));
         lessor.note(&[LeaseChange::Ended { id: id(1) }]);
         assert!(!lessor.any_due(&[id(1)]));
@@ -448,7 +464,7 @@ mod tests {
         assert!(!lessor.end_early(6, |_| true));
         assert!(lessor.end_early(7, |lease| lease != id(2)));
         let gone = Err(Reason::LeaseNotFound { lease: id(1) });
-        assert_eq!(lessor.renew(7, &[id(1), id(2)], |_| None).unwrap(), [gone, Ok(TTL)]);
+        assert_eq!(lessor.renew(7, &[id(1), id(2)], None).unwrap(), [gone, Ok(TTL)]);
         let start = Instant::now();
         assert_eq!(lessor.due().await, (7, vec![id(1), id(3)]));
         assert_eq!(start.elapsed(), Duration::ZERO);
@@ -458,11 +474,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_renewal_in_another_term_is_rejected() {
         let lessor = Lessor::default();
-        assert!(lessor.renew(7, &[id(1)], |_| None).is_none());
+        assert!(lessor.renew(7, &[id(1)], None).is_none());
         begin(&lessor, 7, vec![(id(1), TTL)]);
-        assert!(lessor.renew(6, &[id(1)], |_| None).is_none());
+        assert!(lessor.renew(6, &[id(1)], None).is_none());
         lessor.end();
-        assert!(lessor.renew(7, &[id(1)], |_| None).is_none());
+        assert!(lessor.renew(7, &[id(1)], None).is_none());
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,8 +9,8 @@ use super::Client;
 use super::runtime::RuntimeHandle;
 use super::sender::Service;
 use crate::api::{
-    Applied, Call, Command, Cursor, CursorId, Proposal, Query, Request, Response, WatchRequest,
-    WatchResponse,
+    Applied, Call, Command, Cursor, CursorId, Proposal, Query, Request, Response, SessionRenewal,
+    WatchRequest, WatchResponse,
 };
 use crate::error::{Error, Reason, Result};
 use crate::types::{
@@ -381,7 +381,8 @@ impl Fake {
                 Response::Queries(queries.into_iter().map(read).collect())
             }
             Request::Watch(watch) => Response::Watch(self.watch(watch).await?),
-            Request::KeepAlive { leases, .. } | Request::RenewFor { leases, .. } => {
+            Request::KeepAlive { leases, .. }
+            | Request::RenewSessions(SessionRenewal { leases, .. }) => {
                 let mut world = self.world();
                 let renew = |lease: LeaseId| match world.leases.get_mut(&lease.get()) {
                     Some((ttl, until)) => {
@@ -467,9 +468,8 @@ fn describe(request: &Request) -> (Kind, usize) {
         Request::Query(query) => (Kind::Query, query.txn.then.len()),
         Request::Queries(queries) => (Kind::Query, queries.len()),
         Request::Watch(watch) => (Kind::Watch, watch.added.len()),
-        Request::KeepAlive { leases, .. } | Request::RenewFor { leases, .. } => {
-            (Kind::KeepAlive, leases.len())
-        }
+        Request::KeepAlive { leases, .. }
+        | Request::RenewSessions(SessionRenewal { leases, .. }) => (Kind::KeepAlive, leases.len()),
         Request::Leases { .. } => (Kind::Leases, 1),
         _ => (Kind::Status, 1),
     }

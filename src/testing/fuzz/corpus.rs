@@ -4,7 +4,7 @@ use super::{Codec, Heap, MIB, TARGETS, Target, target};
 use crate::api::level::Level;
 use crate::api::{
     Applied, Command, Cursor, CursorId, CursorUpdate, Join, MembershipChange, Position, Proposal,
-    Query, Request, RequestOrigin, Response, WatchRequest, WatchResponse,
+    Query, Request, RequestOrigin, Response, SessionRenewal, WatchRequest, WatchResponse,
 };
 use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
@@ -270,6 +270,16 @@ fn requests() -> Seeds {
         ),
         ("follow", Request::Watch(follow)),
         ("keep-alive", Request::KeepAlive { leases: leases.clone(), forwarded: false }),
+        (
+            "renew-sessions",
+            Request::RenewSessions(SessionRenewal {
+                leases: leases.clone(),
+                number: 3,
+                term: 2,
+                connection: Some(9),
+            }),
+        ),
+        ("end-sessions", Request::EndSessions { connections: vec![9], forwarded: true }),
         ("leases", Request::Leases { only: Some(leases), keys: true, forwarded: false }),
         ("leases-all", Request::Leases { only: None, keys: false, forwarded: true }),
         ("read-index", Request::ReadIndex),
@@ -385,6 +395,7 @@ fn responses() -> Seeds {
         ("queries", Ok(Response::Queries(vec![Ok(outcome()), Err(Reason::NoLeader.into())]))),
         ("follow", Ok(Response::Watch(followed))),
         ("follow-unknown", Ok(Response::Watch(WatchResponse::UnknownStream))),
+        ("renew-sessions", Ok(Response::RenewSessions { renewed: alive.clone(), term: 2 })),
         ("keep-alive", Ok(Response::KeepAlive(alive))),
         (
             "leases",

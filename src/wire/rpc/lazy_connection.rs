@@ -19,6 +19,7 @@
 //! - Dropping the [`LazyConnection`] ends its tasks, and with them its sockets. No task keeps it alive.
 
 use super::renewals::{Channel, OpenConnection, RenewalConnections};
+use crate::api::level::Level;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quietly};
 use crate::wire::connection::{Connection, ConnectionTimeouts, ReceiveCounter};
@@ -29,7 +30,7 @@ use crate::wire::limits::{
 };
 use crate::wire::preamble::{ConnectionKind, Endpoint};
 use crate::wire::socket::Socket;
-use crate::wire::transport::{ClientTransport, is_silence};
+use crate::wire::transport::ClientTransport;
 use futures::future::{Either, select};
 use std::future::{Future, pending};
 use std::pin::pin;
@@ -215,15 +216,6 @@ impl Attempt {
         });
     }
 
-    /// The channel of the connection, as long as it takes new calls.
-    fn channel(&self) -> Option<Channel> {
-        let state = self.state.borrow();
-        match &state.phase {
-            Phase::Up(channel, ..) if state.generation == self.generation => Some(channel.clone()),
-            _ => None,
-        }
-    }
-
     fn failed(&self, error: Error) {
         let failures = self.state.borrow().failures;
         let until = Instant::now() + back_off(failures);
@@ -251,7 +243,8 @@ fn back_off(failures: u32) -> Duration {
 
 /// Opens a connection, and carries its calls until it ends.
 async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<RenewalConnections>) {
-    let (connection, member) = match timeout(CONNECT_TIMEOUT, connect(&server)).await {
+    let began = Instant::now();
+    let (connection, callee) = match timeout(CONNECT_TIMEOUT, connect(&server)).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return attempt.failed(error),
         Err(_) => return attempt.failed(server.dialer.timed_out()),
@@ -265,34 +258,30 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     let received = connection.receive_counter();
     let transport = ClientTransport::new(connection, goodbye);
     let tarpc::client::NewClient { client, dispatch } = tarpc::client::new(config, transport);
-    let mut open = renewals.map(|renewals| renewals.opened(member));
+    // A member of the first level cannot bind sessions to the connection.
+    let renewals = renewals.filter(|_| callee.levels.highest > Level::FIRST);
+    let mut open = renewals.map(|renewals| renewals.opened(callee.node, began));
     attempt.set(Phase::Up(client, received, open.as_ref().map(|open| open.number)));
     let mut dispatch = pin!(quietly(Library::Tarpc, dispatch));
     let ended = {
-        let checks = pin!(async {
-            match &open {
-                Some(open) => open.check(|| attempt.channel()).await,
+        let pings = pin!(async {
+            match &mut open {
+                Some(open) => open.keep_pinging().await,
                 None => pending().await,
             }
         });
-        match select(dispatch.as_mut(), select(drained, checks)).await {
+        match select(dispatch.as_mut(), select(drained, pings)).await {
             Either::Left((ended, _)) => Some(ended),
             Either::Right(_) => None,
         }
     };
     let ended = match ended {
-        Some(ended) => {
-            // Otherwise this client has ended the connection itself, because it was idle or the other side was silent.
-            if ended.as_ref().is_err_and(|error| !is_silence(error)) {
-                open.iter_mut().for_each(OpenConnection::note_closed);
-            }
-            ended
-        }
+        Some(ended) => ended,
         None => {
             // After a goodbye new calls go to a new connection. This one still delivers the outstanding answers, and
             // ends when their callers drop the channel.
             attempt.set(Phase::Idle);
-            open.iter_mut().for_each(OpenConnection::note_goodbye);
+            open.into_iter().for_each(OpenConnection::note_goodbye);
             dispatch.await
         }
     };
@@ -302,8 +291,8 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     attempt.set(Phase::Idle);
 }
 
-/// Returns the connection, and the id of the member at the other end.
-async fn connect(server: &RemoteServer) -> Result<(Connection<Socket>, u64), Error> {
+/// Returns the connection, and the member at the other end.
+async fn connect(server: &RemoteServer) -> Result<(Connection<Socket>, Endpoint), Error> {
     let group = server.group.get().copied().unwrap_or(server.caller.group);
     let caller = Endpoint { group, ..server.caller };
     let (socket, callee) = server.dialer.open(ConnectionKind::Rpc, caller, 0).await?;
@@ -312,5 +301,5 @@ async fn connect(server: &RemoteServer) -> Result<(Connection<Socket>, u64), Err
     }
     let limits = FrameLimits { payload_max: RPC_RESPONSE_BYTES_MAX, crc_required: false };
     let timeouts = ConnectionTimeouts { stall: STALL, idle: CLIENT_IDLE };
-    Ok((Connection::new(socket, limits, timeouts), callee.node))
+    Ok((Connection::new(socket, limits, timeouts), callee))
 }

@@ -1,18 +1,25 @@
 //! Watches the connections over which a remote client renews the leases of its sessions.
 //!
-//! When such a connection closes, the process of the client has probably ended, and the group ends its sessions soon after.
-//! So a client that lives has to notice at once that a connection has closed, and to renew its leases over another one.
+//! The leader binds a session to the connection of its latest renewal. When that connection closes, the process of the client
+//! has probably ended, and the group ends the session soon after. So a client that lives has to notice at once that a
+//! connection has closed, and to renew its sessions over another one.
 //!
 //! ```text
-//! client ── an empty read every 200 ms ──▶ member      if the connection has closed on the member's side only, its
-//!        ◀──────────── answer ───────────              system answers with a reset
+//! client ── a ping every 200 ms ──▶ member      if the connection has closed on the member's side only, its system
+//!        ◀── the leader's term ────             answers with a reset
 //!
-//! the connection closes without a goodbye ─▶ RenewalConnections::changes
+//! the connection closes, or the term changes ─▶ RenewalConnections::changes ─▶ the client renews all sessions
 //! ```
+//!
+//! Invariant: as long as a session may be bound to a connection, the client keeps that connection open, pings over it, and
+//! reports its end.
 
-use crate::api::{Query, Request};
+use crate::api::{Request, Response, SessionRenewal};
+use crate::codec::layout::Layout;
+use crate::error::Error;
+use crate::fault::{Bug, bug};
 use crate::logging::{Library, quietly};
-use crate::types::{Consistency, TxnOp};
+use crate::types::LeaseId;
 use crate::wire::security::Security;
 use crate::wire::tcp::refuses_connections;
 use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, context_for, put_timeout};
@@ -24,18 +31,17 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::{Future, pending};
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often the client checks each connection while it has sessions.
+/// How often the client pings over a connection to which sessions may be bound.
 pub(crate) const PING_EVERY: Duration = Duration::from_millis(200);
-/// A session is lost unless it is renewed within [`PING_EVERY`] and this time, after the connection of its renewals was certainly
-/// open. The group ends it a margin later at the earliest.
+/// How long a client has to renew its sessions after a connection has closed. The time begins [`PING_EVERY`] after the
+/// connection was last known to be open.
 pub(crate) const RENEW_WITHIN: Duration = Duration::from_millis(500);
-/// How long to wait for the answer to a check.
+/// How long to wait for the answer to a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Carries the calls of one connection.
@@ -48,28 +54,41 @@ pub(crate) struct RenewalConnections(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     security: Security,
-    /// The number of live sessions.
-    sessions: AtomicUsize,
-    /// The addresses that the members advertise.
-    members: Mutex<BTreeMap<u64, String>>,
-    /// The number of connections so far.
-    count: AtomicU64,
-    /// The number of the connection over which the latest renewal was sent. Only this one is checked, and the others close
-    /// when they have been idle for long.
-    latest: AtomicU64,
-    /// The connections over which sessions may have been renewed last. The group would end these sessions with them, so they
-    /// stay open until all sessions are renewed over the latest one.
-    in_use: Mutex<Vec<(u64, Channel)>>,
-    changes: Mutex<Vec<ConnectionChange>>,
+    state: Mutex<RenewalState>,
     has_changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct RenewalState {
+    has_sessions: bool,
+    /// The addresses that the members advertise.
+    members: BTreeMap<u64, String>,
+    /// How many connections were opened so far.
+    connections: u64,
+    /// How many renewals were sent so far.
+    renewals: u64,
+    /// The latest term that a member has named. As long as it is 0, no session is bound.
+    term: u64,
+    /// The connections to which sessions may be bound, by their numbers.
+    bound: BTreeMap<u64, BoundConnection>,
+    changes: Vec<ConnectionChange>,
+}
+
+#[derive(Debug)]
+struct BoundConnection {
+    /// Keeps the connection open.
+    channel: Channel,
+    /// When the latest renewal was sent over the connection.
+    used: Instant,
 }
 
 /// A reason to renew all sessions at once.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ConnectionChange {
-    /// The client uses another connection, or has closed one itself.
-    Left,
-    /// A member, or something between it and the client, has closed a connection without a goodbye.
+    /// The sessions are in no danger, but have to be bound again: the leader has changed, the member has said goodbye, or the
+    /// client uses another connection.
+    Rebind,
+    /// A connection to which sessions may be bound has ended without a goodbye.
     Closed {
         member: u64,
         /// The connection was certainly open at this time.
@@ -80,33 +99,34 @@ pub(crate) enum ConnectionChange {
 
 impl RenewalConnections {
     pub(crate) fn new(security: Security) -> Self {
-        Self(Arc::new(Inner {
-            security,
-            sessions: AtomicUsize::new(0),
-            members: Mutex::default(),
-            count: AtomicU64::new(0),
-            latest: AtomicU64::new(0),
-            in_use: Mutex::default(),
-            changes: Mutex::default(),
-            has_changed: Notify::new(),
-        }))
+        Self(Arc::new(Inner { security, state: Mutex::default(), has_changed: Notify::new() }))
+    }
+
+    fn state(&self) -> MutexGuard<'_, RenewalState> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set_sessions(&self, count: usize) {
-        self.0.sessions.store(count, Ordering::Relaxed);
+        let mut state = self.state();
+        state.has_sessions = count > 0;
         if count == 0 {
-            lock(&self.0.in_use).clear();
+            state.bound.clear();
         }
     }
 
-    /// Lets go of all connections but the latest one: all sessions are renewed over that.
-    pub(crate) fn close_others(&self) {
-        let latest = self.0.latest.load(Ordering::Relaxed);
-        lock(&self.0.in_use).retain(|(number, _)| *number == latest);
+    /// Whether sessions may be bound to more than one connection.
+    pub(crate) fn has_several(&self) -> bool {
+        self.state().bound.len() > 1
+    }
+
+    /// Stops watching the connections that have carried no renewal since `renewed`. Each session must have an acknowledged
+    /// renewal that was sent at that time or later.
+    pub(crate) fn release_unused_since(&self, renewed: Instant) {
+        self.state().bound.retain(|_, connection| connection.used >= renewed);
     }
 
     pub(crate) fn set_members(&self, members: BTreeMap<u64, String>) {
-        *lock(&self.0.members) = members;
+        self.state().members = members;
     }
 
     /// Waits for changes while the client has sessions, and returns them.
@@ -116,7 +136,7 @@ impl RenewalConnections {
     pub(crate) async fn changes(&self) -> Vec<ConnectionChange> {
         loop {
             self.0.has_changed.notified().await;
-            let changes = std::mem::take(&mut *lock(&self.0.changes));
+            let changes = std::mem::take(&mut self.state().changes);
             if !changes.is_empty() {
                 return changes;
             }
@@ -126,43 +146,53 @@ impl RenewalConnections {
     /// Whether the process of a member has ended, so that it cannot tell the group of the closed connection: the port that
     /// the member advertises refuses connections.
     pub(crate) async fn has_ended(&self, member: u64) -> bool {
-        let address = lock(&self.0.members).get(&member).cloned();
+        let address = self.state().members.get(&member).cloned();
         match address {
             Some(address) => refuses_connections(&address, &self.0.security).await,
             None => false,
         }
     }
 
-    fn has_sessions(&self) -> bool {
-        self.0.sessions.load(Ordering::Relaxed) > 0
-    }
-
-    fn report(&self, change: ConnectionChange) {
-        if self.has_sessions() {
-            lock(&self.0.changes).push(change);
+    fn report(&self, state: &mut RenewalState, change: ConnectionChange) {
+        if state.has_sessions {
+            state.changes.push(change);
             self.0.has_changed.notify_one();
         }
     }
 
-    /// Notes that a renewal is sent over a connection.
-    pub(super) fn note_use(&self, connection: u64, channel: &Channel) {
-        if self.has_sessions() {
-            let mut in_use = lock(&self.0.in_use);
-            if in_use.iter().all(|(number, _)| *number != connection) {
-                in_use.push((connection, channel.clone()));
+    /// Numbers a renewal that is about to be sent over a connection, and watches that connection from now on.
+    pub(super) fn prepare(
+        &self,
+        leases: Vec<LeaseId>,
+        connection: u64,
+        channel: &Channel,
+    ) -> SessionRenewal {
+        let mut state = self.state();
+        state.renewals += 1;
+        if state.has_sessions && state.term != 0 {
+            let bound = BoundConnection { channel: channel.clone(), used: Instant::now() };
+            if state.bound.insert(connection, bound).is_none() && state.bound.len() > 1 {
+                self.report(&mut state, ConnectionChange::Rebind);
             }
         }
-        let before = self.0.latest.swap(connection, Ordering::Relaxed);
-        if before != connection && before != 0 {
-            self.report(ConnectionChange::Left);
+        SessionRenewal { leases, number: state.renewals, term: state.term, connection: None }
+    }
+
+    /// Records the term in the answer of a member. A new leader does not know the bindings of the one before.
+    pub(crate) fn note_term(&self, term: u64) {
+        let mut state = self.state();
+        if term > state.term {
+            state.term = term;
+            self.report(&mut state, ConnectionChange::Rebind);
         }
     }
 
-    /// A new connection to `member`.
-    pub(super) fn opened(&self, member: u64) -> OpenConnection {
-        let number = self.0.count.fetch_add(1, Ordering::Relaxed) + 1;
-        let was_open = Mutex::new(Instant::now());
-        OpenConnection { connections: self.clone(), number, member, was_open, is_over: false }
+    /// A new connection to `member`, which the client began to open at `began`.
+    pub(super) fn opened(&self, member: u64, began: Instant) -> OpenConnection {
+        let mut state = self.state();
+        state.connections += 1;
+        let (connections, number) = (self.clone(), state.connections);
+        OpenConnection { connections, number, member, was_open: began, is_goodbye: false }
     }
 }
 
@@ -172,58 +202,36 @@ pub(super) struct OpenConnection {
     connections: RenewalConnections,
     pub(super) number: u64,
     member: u64,
-    /// When the latest check was sent that the member has answered.
-    was_open: Mutex<Instant>,
-    /// Whether the end was already reported, or does not matter.
-    is_over: bool,
+    /// When the latest ping was sent that the member has answered.
+    was_open: Instant,
+    is_goodbye: bool,
 }
 
 impl OpenConnection {
-    /// Returns whether sessions may have been renewed last over this connection.
-    fn let_go(&self) -> bool {
-        let mut in_use = lock(&self.connections.0.in_use);
-        let before = in_use.len();
-        in_use.retain(|(number, _)| *number != self.number);
-        in_use.len() < before
+    /// Reports that the member is being shut down. Such a member does not tell the leader of connections that close.
+    pub(super) fn note_goodbye(mut self) {
+        self.is_goodbye = true;
     }
 
-    /// The member is being shut down, and does not tell the group that the connection has closed.
-    pub(super) fn note_goodbye(&mut self) {
-        self.is_over = true;
-        self.let_go();
-        self.connections.report(ConnectionChange::Left);
-    }
-
-    /// The other side has closed the connection.
-    pub(super) fn note_closed(&mut self) {
-        if !self.let_go() {
-            return;
-        }
-        self.is_over = true;
-        let was_open = *lock(&self.was_open);
-        let (member, noticed) = (self.member, Instant::now());
-        self.connections.report(ConnectionChange::Closed { member, was_open, noticed });
-    }
-
-    /// Sends empty reads as long as sessions are renewed over this connection. `channel` returns `None` once it takes no new
-    /// calls.
-    pub(super) async fn check(&self, channel: impl Fn() -> Option<Channel>) -> Infallible {
-        let inner = &self.connections.0;
+    /// Pings whenever sessions may be bound to this connection.
+    pub(super) async fn keep_pinging(&mut self) -> Infallible {
+        // A member that is stopped answers no ping, but its system still resets a connection that has closed. So the next
+        // ping does not wait for the answer to the one before.
         let mut unanswered = FuturesUnordered::new();
         loop {
-            let next = sleep(PING_EVERY);
-            let mut next = pin!(next);
-            while let Either::Left((sent, _)) =
+            let mut next = pin!(sleep(PING_EVERY));
+            while let Either::Left((answer, _)) =
                 select(pin!(next_of(&mut unanswered)), next.as_mut()).await
             {
-                if let Some(sent) = sent {
-                    *lock(&self.was_open) = sent;
+                if let Some((sent, term)) = answer {
+                    self.was_open = self.was_open.max(sent);
+                    self.connections.note_term(term);
                 }
             }
-            let is_latest = inner.latest.load(Ordering::Relaxed) == self.number;
-            let is_needed = is_latest && self.connections.has_sessions();
-            if let Some(channel) = channel().filter(|_| is_needed) {
-                unanswered.push(ping(channel));
+            if let Some(bound) = self.connections.state().bound.get(&self.number)
+                && !bug(Bug::ClientDoesNotPing)
+            {
+                unanswered.push(ping(bound.channel.clone()));
             }
         }
     }
@@ -231,9 +239,17 @@ impl OpenConnection {
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
-        if !self.is_over && self.let_go() {
-            self.connections.report(ConnectionChange::Left);
+        let mut state = self.connections.state();
+        if state.bound.remove(&self.number).is_none() {
+            return;
         }
+        // It does not matter which side has ended the connection: the member sees it close in either case.
+        let (member, was_open) = (self.member, self.was_open);
+        let change = match self.is_goodbye || bug(Bug::ClientOutlivesConnection) {
+            true => ConnectionChange::Rebind,
+            false => ConnectionChange::Closed { member, was_open, noticed: Instant::now() },
+        };
+        self.connections.report(&mut state, change);
     }
 }
 
@@ -245,10 +261,9 @@ async fn next_of<F: Future>(futures: &mut FuturesUnordered<F>) -> F::Output {
     }
 }
 
-/// Sends an empty read. Returns when it was sent, if it is answered.
-async fn ping(channel: Channel) -> Option<Instant> {
-    let (txn, consistency) = (TxnOp::default(), Consistency::Serializable);
-    let request = Request::Query(Query { txn, consistency, revision_min: None });
+/// Sends a renewal without leases. If the member answers, returns when the ping was sent, and the term in the answer or 0.
+async fn ping(channel: Channel) -> Option<(Instant, u64)> {
+    let request = Request::RenewSessions(SessionRenewal::default());
     let mut payload = vec![0; TIMEOUT_BYTES];
     request.write_body(&mut payload);
     put_timeout(&mut payload, PING_TIMEOUT);
@@ -256,10 +271,10 @@ async fn ping(channel: Channel) -> Option<Instant> {
     let outgoing = OutgoingCall { method: request.method(), unsent };
     let sent = Instant::now();
     let answer = quietly(Library::Tarpc, channel.call(context_for(PING_TIMEOUT), outgoing));
-    // Errors of the member are answers, too.
-    timeout(PING_TIMEOUT, answer).await.is_ok_and(|answer| answer.is_ok()).then_some(sent)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    let answer = timeout(PING_TIMEOUT, answer).await.ok()?.ok()?;
+    match Result::<Response, Error>::from_bytes(answer) {
+        Ok(Ok(Response::RenewSessions { term, .. })) => Some((sent, term)),
+        // An error of the member also proves that the connection was open.
+        _ => Some((sent, 0)),
+    }
 }

@@ -119,16 +119,15 @@ impl CallSender {
                 Err(Reason::DeadlinePassed { .. }) => return Err(self.timed_out()),
                 Err(reason) => return Err(reason.into()),
             };
-            if let (Request::KeepAlive { .. }, Some(renewals), Some(connection)) =
-                (&call.request, &self.renewals, open.renewals)
-            {
-                renewals.note_use(connection, &open.channel);
+            let mut method = call.request.method();
+            if let Some(renewal) = self.renewal_over(&open, &call.request) {
+                (method, payload) = (renewal.method(), encode(&renewal)?);
             }
             let left = deadline.saturating_duration_since(Instant::now());
             put_timeout(&mut payload, left);
             let received = open.received();
             let (unsent, guard) = Unsent::new(payload.into());
-            let outgoing = OutgoingCall { method: call.request.method(), unsent };
+            let outgoing = OutgoingCall { method, unsent };
             // Pin each future here, and pass on the reference: a future that is passed by value takes its space twice.
             let answer = open.channel.call(context_for(left), outgoing);
             let answer = pin!(quietly(Library::Tarpc, answer));
@@ -159,6 +158,19 @@ impl CallSender {
             return Err(if is_unknown { failure.unknown_outcome() } else { failure });
         }
         Err(self.server.dialer.unreachable("the connection broke"))
+    }
+
+    /// If `request` is a client's renewal of sessions, returns what to send over this connection in its place.
+    fn renewal_over(&self, open: &OpenChannel, request: &Request) -> Option<Request> {
+        let (Request::RenewSessions(renewal), Some(renewals)) = (request, &self.renewals) else {
+            return None;
+        };
+        let leases = renewal.leases.clone();
+        Some(match open.renewals {
+            Some(number) => Request::RenewSessions(renewals.prepare(leases, number, &open.channel)),
+            // The member has a version that knows plain renewals only.
+            None => Request::KeepAlive { leases, forwarded: false },
+        })
     }
 
     fn decode(&self, answer: Bytes, request: &Request) -> Result<Response, Error> {
@@ -209,7 +221,7 @@ impl CallSender {
     /// up.
     fn connection_for(&self, request: &Request) -> &LazyConnection {
         match request {
-            Request::Watch(_) | Request::KeepAlive { .. } | Request::RenewFor { .. } => {
+            Request::Watch(_) | Request::KeepAlive { .. } | Request::RenewSessions(_) => {
                 &self.follows
             }
             _ => &self.calls,

@@ -14,7 +14,7 @@ use crate::etcd::server as etcd;
 use crate::job::{Act, Job, Place, Reply, Sample};
 use crate::meter::monotonic_ns;
 use crate::proc::{self, Memory};
-use crate::store::{Fresh, Result, Store};
+use crate::store::{Result, Store};
 use bytes::Bytes;
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -384,7 +384,8 @@ impl Group {
                 match write {
                     true => store.put(&Bytes::from_static(b"p/0"), &Bytes::from_static(b"")).await,
                     false => {
-                        store.get(&Bytes::from_static(b"k/00000000"), Fresh::Linearizable).await?;
+                        // A count, because the key exists only if an earlier row has written it.
+                        store.count(&Bytes::from_static(b"k/00000000")).await?;
                         Ok(())
                     }
                 }

@@ -33,8 +33,6 @@ pub struct Peek {
     pub snapshot: Option<EntryId>,
     /// The last purged entry.
     pub purged: Option<EntryId>,
-    /// The voters that the member knows.
-    pub voters: Vec<u64>,
     /// The index of the last applied entry.
     pub applied: Option<u64>,
     /// The index of the last log entry that is on the disk.
@@ -75,7 +73,6 @@ impl MemberContext {
             committed: metrics.local_committed.map(entry),
             snapshot: metrics.snapshot.map(entry),
             purged: metrics.purged.map(entry),
-            voters: metrics.membership_config.membership().voter_ids().collect(),
             applied: head.applied,
             durable: log.durable(),
             durable_state: self.state.flushed(),

@@ -66,6 +66,10 @@ pub trait Hook: Send + Sync + 'static {
     fn shrinks_early(&self) -> bool {
         false
     }
+    /// The pause of a simulated member between two defragmentations, if it is to be longer than a moment.
+    fn defragmentation_pause(&self) -> Option<Duration> {
+        None
+    }
 }
 
 static HOOK: OnceLock<Box<dyn Hook>> = OnceLock::new();

@@ -108,7 +108,6 @@ pub struct Act {
     pub what: String,
     pub who: String,
     pub token: u64,
-    #[expect(dead_code, reason = "printed with a violation")]
     pub at: Moment,
 }
 

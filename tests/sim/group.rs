@@ -50,6 +50,10 @@ pub struct Setup {
     pub history: History,
     /// Whether clients write large values and the quota is small.
     pub is_tight: bool,
+    /// `None` if the members defragment all the time.
+    pub defragmentation_pause: Option<Duration>,
+    /// Whether the clients only take locks, under the faults that concern sessions.
+    pub is_takeover: bool,
     pub weather: Weather,
     /// The rate of each clock relative to the simulated time, as a difference in parts per thousand. The last one is
     /// that of the clients.
@@ -305,7 +309,7 @@ impl Group {
         let builder = if self.setup.is_tight { builder.quota(TIGHT_BYTES) } else { builder };
         let name = format!("m{index}.{}", member.starts);
         let seed = self.setup.seed;
-        let workers = self.setup.workers;
+        let (workers, locks) = (self.setup.workers, self.setup.is_takeover);
         let book = self.book.clone();
         let (host, heartbeat) = (member.host.id, self.setup.heartbeat);
         let (joins, own) = (member.joins, member.address.clone());
@@ -332,7 +336,7 @@ impl Group {
             work::write_once(greeter, client.clone());
             for worker in 0..workers {
                 let worker = Worker::new(&book, seed, format!("{name}.w{worker}"), host, heartbeat);
-                work::embedded(worker, client.clone());
+                work::embedded(if locks { worker.locking() } else { worker }, client.clone());
             }
         });
         self.book.rise(self.members[index].host.id);
@@ -347,8 +351,8 @@ impl Group {
         self.net.runs(CLIENTS);
         let runtime = self.clients.start();
         let _context = runtime.enter();
-        for worker in 0..workers + 2 {
-            let locks = worker >= workers;
+        for worker in 0..=workers {
+            let locks = worker == workers || self.setup.is_takeover;
             let worker = Worker::new(&book, seed, format!("remote.w{worker}"), CLIENTS, heartbeat);
             let worker = if locks { worker.locking() } else { worker };
             work::remote(worker, addresses.clone());
@@ -493,6 +497,16 @@ impl Group {
             self.net.accept_all();
             self.members[index].host.suspended = false;
         }
+    }
+
+    /// Pauses the process of all remote clients, or lets it continue.
+    pub fn pause_clients(&mut self, paused: bool) {
+        self.clients.paused = paused;
+    }
+
+    /// Whether the remote clients would soon notice that a connection was reset.
+    pub fn can_clients_notice(&self) -> bool {
+        !self.clients.paused && self.net.is_good_for(CLIENTS)
     }
 
     /// Pauses a member and its clock until it is told to continue.

@@ -34,6 +34,7 @@ mod points;
 mod power;
 mod restoring;
 mod run;
+mod scenario;
 mod system;
 mod work;
 

@@ -69,8 +69,9 @@ pub fn child(seed: u64) -> Value {
 /// The same with known bugs enabled, on one of the processors.
 fn child_with(seed: u64, bugs: &str, processor: usize) -> Value {
     let mix = Bug::named(bugs).and_then(mix_for).map(|mix| ("MIX", mix.to_owned()));
+    let scenario = Bug::named(bugs).map(|bug| ("SCENARIO", scenario_for(bug).to_owned()));
     let set = [("SEED", seed.to_string()), ("BUGS", bugs.to_owned())];
-    start("seeds", seed, processor, set.into_iter().chain(mix))
+    start("seeds", seed, processor, set.into_iter().chain(mix).chain(scenario))
 }
 
 /// Tests a recording with known bugs enabled.
@@ -92,6 +93,8 @@ fn start(
         .args(["--exact", test, "--nocapture", "--test-threads=1"])
         .envs(set)
         .env("PROCESSOR", processor.to_string())
+        // A larger cache of small allocations saves time.
+        .env("GLIBC_TUNABLES", "glibc.malloc.tcache_count=1024")
         .stdin(Stdio::null())
         .output()
         .expect("cannot start a process");
@@ -138,9 +141,11 @@ struct Sum {
 pub fn many(from: u64, seeds: u64) {
     let started = std::time::Instant::now();
     let sum = Mutex::new(Sum::default());
+    let scenario =
+        std::env::var("SCENARIO").map(|it| format!(" SCENARIO={it}")).unwrap_or_default();
     on_all_processors(from, seeds, |seed, processor| {
         let report = child_with(seed, "", processor);
-        sum.lock().unwrap().add(report, &format!("repeat it with: make sim SEED={seed}"));
+        sum.lock().unwrap().add(report, &format!("repeat it with: make sim SEED={seed}{scenario}"));
         false
     });
     let sum = sum.into_inner().unwrap();
@@ -167,14 +172,34 @@ pub fn recordings(images: u64) {
     assert!(sum.failed.is_empty(), "{} of {recordings} recordings failed", sum.failed.len());
 }
 
+/// The scenario of runs that search for a certain bug.
+fn scenario_for(bug: Bug) -> &'static str {
+    match bug {
+        Bug::ExitWithoutProof
+        | Bug::ExitWithoutGrace
+        | Bug::NoSignOfLife
+        | Bug::StartEndsOtherSessions
+        | Bug::EarlierRenewalsIgnored
+        | Bug::ClientWithoutGrace
+        | Bug::OldConnectionCounts
+        | Bug::ClientDoesNotPing
+        | Bug::ClientOutlivesConnection => "takeover",
+        Bug::LevelRaisedTooEarly => "versions",
+        _ => "",
+    }
+}
+
 /// The only faults in runs that search for a certain bug, if others would hide it.
 fn mix_for(bug: Bug) -> Option<&'static str> {
     match bug {
         // Lease reads rely on clocks that do not stop.
         Bug::LeaseReadWithoutConditions => Some("Suspend"),
         Bug::LateFollowIsAnswered => Some("Twice"),
-        Bug::ExitWithoutGrace => Some("Refuse"),
-        Bug::ClientWithoutGrace | Bug::OldConnectionCounts => Some("Resets"),
+        Bug::ExitWithoutGrace | Bug::NoSignOfLife => Some("Refuse"),
+        Bug::ClientWithoutGrace | Bug::OldConnectionCounts | Bug::ClientDoesNotPing => {
+            Some("Resets")
+        }
+        Bug::ClientOutlivesConnection | Bug::BoundWithoutPromise => Some("ClientsOut"),
         Bug::ReportsAnotherHash => Some("Kill"),
         Bug::UntrustedIsOpened | Bug::TrustedTooEarly => Some("Distrust,PowerLoss,Point"),
         _ => None,

@@ -50,11 +50,15 @@ enum Fault {
     Version,
     /// Something on the network closes connections of a member that lives, and refuses new ones.
     Refuse,
+    /// The connections of all remote clients are reset, and they get no new ones for a while.
+    ClientsOut,
+    /// The process of the remote clients is paused.
+    ClientPause,
 }
 
 /// The faults of normal runs. `Suspend` is only used by runs that search for a certain bug, because sessions give no
 /// guarantees on a suspended machine.
-const ALL: [Fault; 24] = [
+const ALL: [Fault; 25] = [
     Fault::Wipe,
     Fault::Distrust,
     Fault::Differ,
@@ -79,6 +83,21 @@ const ALL: [Fault; 24] = [
     Fault::DiskFails,
     Fault::Version,
     Fault::Refuse,
+    Fault::ClientsOut,
+];
+
+/// The faults of the scenario `takeover`.
+const TAKEOVER: [Fault; 10] = [
+    Fault::Resets,
+    Fault::ClientsOut,
+    Fault::Refuse,
+    Fault::Kill,
+    Fault::ShortPause,
+    Fault::LongPause,
+    Fault::ClientPause,
+    Fault::PowerLoss,
+    Fault::Partition,
+    Fault::Depose,
 ];
 
 /// Longer than the group waits before it ends the sessions of a client whose connection has closed.
@@ -116,14 +135,16 @@ enum End {
     Disk(usize),
     Power(usize),
     Refusals,
+    ClientPause,
 }
 
 impl Nemesis {
     pub fn new(group: &Group) -> Self {
         let mut dice = Dice::new(group.setup.seed).fork("nemesis");
-        let mut all = ALL;
-        dice.shuffle(&mut all);
-        let mut mix = all[..dice.within(0, 8) as usize].to_vec();
+        let is_takeover = group.setup.is_takeover;
+        let mut mix = if is_takeover { TAKEOVER.to_vec() } else { ALL.to_vec() };
+        dice.shuffle(&mut mix);
+        mix.truncate(dice.within(if is_takeover { 2 } else { 0 }, 8) as usize);
         let mut points = Point::ALL.to_vec();
         // The variables `MIX` and `POINTS` limit the faults of a run that searches for a bug.
         let named =
@@ -135,8 +156,9 @@ impl Nemesis {
         if let Ok(only) = std::env::var("POINTS") {
             points.retain(|point| named(&only, point));
         }
-        let quiet = group.setup.heartbeat * dice.within(10, 100) as u32;
-        let next = group.setup.heartbeat * 60;
+        let (first, quiet_max) = if is_takeover { (20, 50) } else { (60, 100) };
+        let quiet = group.setup.heartbeat * dice.within(10, quiet_max) as u32;
+        let next = group.setup.heartbeat * first;
         let calm = group.setup.weather;
         Self {
             dice,
@@ -183,7 +205,7 @@ impl Nemesis {
         if now >= self.next && !self.mix.is_empty() {
             let fault = *self.dice.pick(&self.mix);
             self.begin(group, fault);
-            if self.dice.percent(50) {
+            if !group.setup.is_takeover && self.dice.percent(50) {
                 self.begin(group, Fault::Point);
             }
             let quiet = self.quiet.as_millis() as u64;
@@ -217,8 +239,10 @@ impl Nemesis {
         self.mix.clear();
         self.ends.clear();
         group.points.disarm();
+        group.pause_clients(false);
         group.net.mend();
         group.net.accept_all();
+        group.net.keep_clients_out(group.now);
         group.net.set_weather(self.calm);
         for index in 0..group.members.len() {
             group.pause(index, false);
@@ -250,7 +274,8 @@ impl Nemesis {
         match fault {
             Fault::Refuse => {
                 let is_slow = |it: &Member| it.is_paused() || it.is_in_trouble || !it.is_running();
-                if self.ends.is_empty() && !group.members.iter().any(is_slow) {
+                let is_calm = self.ends.is_empty() && group.now >= self.clients_notice;
+                if is_calm && !group.members.iter().any(is_slow) {
                     // The grace of two heartbeats is enough only if a round trip is much shorter.
                     let (latency, calm) = (heartbeat / 50, self.calm);
                     group.net.set_weather(Weather { latency: (latency, latency * 2), ..calm });
@@ -278,9 +303,22 @@ impl Nemesis {
                     let (one, other) = (self.dice.within(1, hosts), self.dice.within(1, hosts));
                     group.net.reset_one(one as HostId, other as HostId);
                 }
-                if group.net.is_good_for(CLIENTS) {
+                if group.can_clients_notice() {
                     group.net.reset_clients(victim as HostId + 1);
                     self.clients_notice = group.now + CLIENTS_NOTICE;
+                }
+            }
+            Fault::ClientsOut => {
+                if group.can_clients_notice() {
+                    (1..=group.members.len() as HostId).for_each(|it| group.net.reset_clients(it));
+                    group.net.keep_clients_out(until);
+                    self.clients_notice = group.now + CLIENTS_NOTICE;
+                }
+            }
+            Fault::ClientPause => {
+                if group.now >= self.clients_notice {
+                    group.pause_clients(true);
+                    self.ends.push((until, End::ClientPause));
                 }
             }
             Fault::Kill => {
@@ -409,6 +447,7 @@ impl Nemesis {
             End::Restart(index) => group.restart(index),
             End::Resume(index) => group.pause(index, false),
             End::Refusals => group.net.accept_all(),
+            End::ClientPause => group.pause_clients(false),
             End::Power(index) => {
                 group.lose_power(index);
                 self.ends.push((group.now, End::Restart(index)));

@@ -86,6 +86,8 @@ struct Inner {
     off: BTreeSet<HostId>,
     /// Hosts for which something on the network refuses new connections.
     refused: BTreeSet<HostId>,
+    /// Until then, the connection requests of clients are lost.
+    clients_connect: Moment,
     counts: Counts,
     trace: u64,
 }
@@ -237,6 +239,7 @@ impl Inner {
             held: BTreeMap::new(),
             off: BTreeSet::new(),
             refused: BTreeSet::new(),
+            clients_connect: Moment::ZERO,
             counts: Counts::default(),
             trace: 0,
         }
@@ -301,7 +304,8 @@ impl Inner {
             self.counts.held += 1;
             return self.held.entry(link).or_default().push_back(event);
         }
-        if self.off.contains(&link.1) {
+        let is_of_client = matches!(event, Event::Syn(..)) && link.0 >= CLIENT_HOSTS;
+        if self.off.contains(&link.1) || (is_of_client && self.now < self.clients_connect) {
             return self.not_heard(event);
         }
         match event {

@@ -7,7 +7,7 @@
 use crate::book::Book;
 use crate::dice::Dice;
 use crate::disk;
-use crate::group::folder;
+use crate::group::{Setup, folder};
 use crate::net::{CLIENT_HOSTS, HostId, Net, SIMULATION};
 use quorate::sim::{Bug, Hook, Point};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +34,7 @@ struct Inner {
     book: Book,
     folders: Vec<PathBuf>,
     bugs: Vec<Bug>,
+    defragmentation_pause: Option<Duration>,
     state: Mutex<State>,
 }
 
@@ -67,8 +68,8 @@ const BETWEEN_PREEMPTED: u64 = 8;
 
 impl Points {
     /// Points for members with folders in `root`. The variable `BUGS` names the bugs to enable.
-    pub fn new(dice: Dice, net: Net, book: Book, root: &Path, members: usize) -> Self {
-        let folders = (0..members).map(|index| folder(root, index)).collect();
+    pub fn new(dice: Dice, net: Net, book: Book, root: &Path, setup: &Setup) -> Self {
+        let folders = (0..setup.members).map(|index| folder(root, index)).collect();
         let names = std::env::var("BUGS").unwrap_or_default();
         let names = names.split(',').filter(|name| !name.is_empty());
         let bugs = names.map(|name| Bug::named(name).expect("a bug of that name")).collect();
@@ -80,7 +81,15 @@ impl Points {
             fired: BTreeMap::new(),
             differing: BTreeSet::new(),
         };
-        Self(Arc::new(Inner { net, book, folders, bugs, state: Mutex::new(state) }))
+        let defragmentation_pause = setup.defragmentation_pause;
+        Self(Arc::new(Inner {
+            net,
+            book,
+            folders,
+            bugs,
+            defragmentation_pause,
+            state: Mutex::new(state),
+        }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -170,6 +179,10 @@ impl Hook for Points {
         }
         self.0.net.power_off(host);
         self.0.book.fall(host);
+    }
+
+    fn defragmentation_pause(&self) -> Option<Duration> {
+        self.0.defragmentation_pause
     }
 
     fn bug(&self, bug: Bug) -> bool {

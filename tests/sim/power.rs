@@ -60,6 +60,8 @@ pub fn setup(seed: u64) -> Setup {
         step: millis(2),
         history: History::All,
         is_tight: false,
+        defragmentation_pause: None,
+        is_takeover: false,
         snapshot_every: *dice.pick(&[2, 5, 20, 100]),
         weather: Weather { latency: (millis(1), millis(2)), loss: 0, twice: 0, again: millis(200) },
         rates: vec![0; MEMBERS + 1],
@@ -81,7 +83,7 @@ pub fn one(seed: u64, images: u64) -> Report {
     let mut dice = Dice::new(seed).fork("moments");
     let setup = setup(seed);
     let net = Net::new(dice.fork("net"), setup.weather);
-    let points = Points::new(dice.fork("points"), net.clone(), Book::default(), &root, MEMBERS);
+    let points = Points::new(dice.fork("points"), net.clone(), Book::default(), &root, &setup);
     quorate::sim::install_hook(points.clone());
     let recording = Recording::make(&setup, &root);
     let mut report = Report { violations: recording.violations.clone(), ..Report::default() };

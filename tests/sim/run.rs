@@ -5,68 +5,17 @@ use crate::check::agreement::Truth;
 use crate::check::consensus::Consensus;
 use crate::dice::Dice;
 use crate::disk;
-use crate::group::{Group, History, Member, NEWEST, OLDEST, Setup};
+use crate::group::{Group, History, Member, OLDEST};
 use crate::log_printer::LogPrinter;
 use crate::nemesis::Nemesis;
-use crate::net::{Net, Weather};
+use crate::net::Net;
 use crate::points::Points;
+use crate::scenario::setup;
 use crate::system;
 use quorate::Peek;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-pub fn setup(seed: u64) -> Setup {
-    let mut dice = Dice::new(seed).fork("setup");
-    let millis = Duration::from_millis;
-    let members = *dice.pick(&[1, 2, 3, 3, 3, 4, 5, 5, 7]);
-    let is_tight = Dice::new(seed).fork("room").percent(15);
-    let mut history = history(&mut Dice::new(seed).fork("history"));
-    if is_tight && matches!(history, History::All) {
-        // Deleted data only frees space after a compaction.
-        history = History::Revisions(dice.clone().within(20, 200));
-    }
-    let mut versions = Dice::new(seed).fork("versions");
-    let oldest = versions.percent(50).then(|| versions.roll(members as u64) as usize);
-    let is_upgraded = versions.percent(50);
-    let mut level = |index| match oldest {
-        Some(oldest) if oldest == index || versions.percent(50) => OLDEST,
-        _ => NEWEST,
-    };
-    let levels = (0..members).map(&mut level).collect();
-    Setup {
-        seed,
-        members,
-        heartbeat: millis(50),
-        step: millis(2),
-        history,
-        is_tight,
-        snapshot_every: *dice.pick(&[1, 2, 5, 20, 100, 500, 2000]),
-        weather: Weather {
-            latency: (millis(1), millis(dice.within(1, 10))),
-            loss: 0,
-            twice: 0,
-            again: millis(200),
-        },
-        rates: (0..=members).map(|_| dice.within(0, 40) as i64 - 20).collect(),
-        sync_takes: (0..members).map(|_| millis(dice.within(0, 5))).collect(),
-        workers: dice.within(1, 3) as usize,
-        lasts: millis(50) * dice.within(200, 600) as u32,
-        levels,
-        oldest,
-        is_upgraded,
-        network: [0, 0],
-    }
-}
-
-/// In some runs so little history is kept that watches find it compacted.
-fn history(dice: &mut Dice) -> History {
-    match dice.roll(4) {
-        0 => History::Revisions(dice.within(20, 200)),
-        1 => History::For(Duration::from_millis(dice.within(1000, 10_000))),
-        _ => History::All,
-    }
-}
 
 /// The results of a run.
 #[derive(Debug)]
@@ -85,7 +34,7 @@ pub struct Report {
 const RECOVERY_BEATS: u32 = 400;
 
 pub fn run(seed: u64) -> Report {
-    system::use_fresh_pages();
+    system::tune_allocator();
     let root = folder(seed);
     let dice = Dice::new(seed);
     system::take_over_randomness(dice.fork("system"));
@@ -99,8 +48,7 @@ pub fn run(seed: u64) -> Report {
     }
     let setup = setup(seed);
     let net = Net::new(dice.fork("net"), setup.weather);
-    let points =
-        Points::new(dice.fork("points"), net.clone(), book.clone(), root.path(), setup.members);
+    let points = Points::new(dice.fork("points"), net.clone(), book.clone(), root.path(), &setup);
     quorate::sim::install(net.clone());
     quorate::sim::install_hook(points.clone());
     let group = Group::new(setup, root.path(), book, net, points);
@@ -158,7 +106,7 @@ impl Run {
         }
         self.group.book.say(|| "everything heals".to_owned());
         self.nemesis.heal(&mut self.group);
-        self.recover(60);
+        self.recover(if self.group.setup.is_takeover { 10 } else { 60 });
     }
 
     fn has_violations(&self) -> bool {

@@ -73,12 +73,14 @@ pub fn end_after(seconds: u32) {
 }
 
 /// Has large allocations come from fresh pages, which are zero already. LMDB allocates and clears two megabytes for each
-/// environment.
-pub fn use_fresh_pages() {
+/// environment. All threads share one heap that never shrinks, because only one of them runs at a time.
+pub fn tune_allocator() {
     #[cfg(target_env = "gnu")]
     unsafe {
-        libc::mallopt(libc::M_MMAP_THRESHOLD, 1 << 20)
-    };
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 1 << 20);
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 1 << 30);
+    }
 }
 
 /// Binds this process to one processor, so that its threads run one at a time and switch faster. A thread that is woken

@@ -138,7 +138,13 @@ impl DefragmentLimits {
     fn here() -> Self {
         #[cfg(feature = "sim")]
         if crate::sim::world().is_some() {
-            return Self::SIMULATED;
+            let pause = crate::sim::hook().and_then(crate::sim::Hook::defragmentation_pause);
+            return pause.map_or(Self::SIMULATED, |rest| Self {
+                look_every: rest,
+                rest,
+                rest_max: rest,
+                ..Self::SIMULATED
+            });
         } else if crate::sim::hook().is_some_and(crate::sim::Hook::shrinks_early) {
             return Self::EARLY;
         }

@@ -59,6 +59,9 @@ impl Truth {
             // After a restart the member must still have everything, so compare from the beginning.
             next = 2;
         }
+        if starts == now && next == peek.revision + 1 {
+            return;
+        }
         match node.history(next) {
             Ok((changes, upto)) => {
                 changes.into_iter().for_each(|changes| self.compare(index, changes, violations));

@@ -10,6 +10,7 @@ use quorate::Event;
 use std::collections::BTreeMap;
 
 pub fn check(pages: &Pages, truth: &Truth, violations: &mut Vec<String>) {
+    check_keys_outlive_holders(pages, truth, violations);
     let mut newest: BTreeMap<&str, &Act> = BTreeMap::new();
     for act in &pages.acts {
         let newest = newest.entry(&act.what).or_insert(act);
@@ -43,4 +44,25 @@ pub fn check(pages: &Pages, truth: &Truth, violations: &mut Vec<String>) {
             *highest = (*highest).max(token);
         }
     }
+}
+
+/// A holder stops before the group deletes its key, whether or not another client waits for the lock.
+fn check_keys_outlive_holders(pages: &Pages, truth: &Truth, violations: &mut Vec<String>) {
+    // A token is the revision at which the key of the holder was created.
+    let (mut tokens, mut deleted) = (BTreeMap::new(), BTreeMap::new());
+    for (revision, changes) in &truth.history {
+        for event in &changes.events {
+            if let Event::Put { kv, .. } = event {
+                tokens.insert(&kv.key, kv.create_revision.get());
+            } else if let Some(token) = tokens.remove(event.key()) {
+                deleted.insert(token, pages.seen_at(*revision));
+            }
+        }
+    }
+    let late = pages.acts.iter().find_map(|act| {
+        let deleted = (*deleted.get(&act.token)?)?;
+        (act.at > deleted)
+            .then(|| format!("fencing: {act:?} acted after its key was deleted at {deleted:?}"))
+    });
+    violations.extend(late);
 }

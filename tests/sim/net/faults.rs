@@ -1,6 +1,7 @@
 //! The faults of the simulated network: links that are cut, hosts without power, and connections that are reset or refused.
 
 use super::{CLIENT_HOSTS, Event, HostId, Inner, Net, State};
+use crate::history::Moment;
 
 impl Net {
     /// Cuts the link from one host to another, in this direction only.
@@ -37,12 +38,17 @@ impl Net {
     }
 
     /// Has connections to a host refused, although its port is open, until [`Self::accept_all`]. Also resets all its
-    /// connections. In half of the cases only the other hosts get the resets, and this host does not notice.
+    /// connections with other members. In half of the cases only the others get the resets, and this host does not notice.
+    ///
+    /// The connections of clients stay: the guarantees exclude a network that closes these and refuses new ones as well.
     pub fn refuse(&self, host: HostId) {
         let mut inner = self.inner();
         inner.refused.insert(host);
         let is_noticed = inner.dice.percent(50);
-        let of_host = |connection: &&u64| inner.connections[connection].hosts.contains(&host);
+        let of_host = |connection: &&u64| {
+            let hosts = inner.connections[connection].hosts;
+            hosts.contains(&host) && hosts[0] < CLIENT_HOSTS
+        };
         let ids: Vec<u64> = inner.connections.keys().filter(of_host).copied().collect();
         for id in ids {
             if is_noticed {
@@ -69,7 +75,7 @@ impl Net {
         let mut inner = self.inner();
         let of_member = |it: &&u64| {
             let [caller, callee] = inner.connections[it].hosts;
-            caller >= CLIENT_HOSTS && callee == member
+            caller >= CLIENT_HOSTS && callee == member && inner.connections[it].state == State::Open
         };
         let found: Vec<u64> = inner.connections.keys().filter(of_member).copied().collect();
         for id in found {
@@ -78,6 +84,11 @@ impl Net {
                 _ => inner.break_off(id),
             }
         }
+    }
+
+    /// Loses the connection requests of clients until then. Their open connections work.
+    pub fn keep_clients_out(&self, until: Moment) {
+        self.inner().clients_connect = until;
     }
 
     /// Resets one connection between two hosts, if there is any.

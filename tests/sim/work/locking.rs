@@ -19,7 +19,7 @@ impl Worker {
         let ttl = self.heartbeat * self.dice.within(20, longest) as u32;
         let session = client.session(ttl).await?;
         for _ in 0..self.dice.within(1, 4) {
-            let name = format!("lock{}", self.dice.roll(2));
+            let name = format!("lock{}", self.dice.roll(if self.only_locks { 4 } else { 2 }));
             let patience = Duration::from_millis(self.dice.within(50, 8000));
             // A client that stops waiting leaves the queue.
             let Ok(guard) = timeout(patience, session.lock(&name)).await else { continue };
@@ -71,7 +71,7 @@ impl Worker {
                 return;
             }
             self.book.act(|at| Act { what: what.to_owned(), who: self.name.clone(), token, at });
-            if self.dice.percent(10) {
+            if self.dice.percent(if self.only_locks { 2 } else { 10 }) {
                 let write = Op::put(format!("{FENCED}{what}"), token.to_string());
                 let _ = client.txn().when(held.clone()).then(write).await;
             }

@@ -1,0 +1,111 @@
+//! The parameters of a run, which follow from its seed and from the variable `SCENARIO`.
+//!
+//! | `SCENARIO` | runs |
+//! |---|---|
+//! | not set | all kinds of clients under all faults |
+//! | `versions` | the same, and each group has members of two levels |
+//! | `takeover` | shorter runs in which the clients only take locks, under the faults that concern sessions |
+
+use crate::check;
+use crate::dice::Dice;
+use crate::group::{History, NEWEST, OLDEST, Setup};
+use crate::net::Weather;
+use std::time::Duration;
+
+pub fn setup(seed: u64) -> Setup {
+    match std::env::var("SCENARIO").unwrap_or_default().trim() {
+        "" => general(seed, &[1, 2, 3, 3, 3, 4, 5, 5, 7]),
+        "versions" => versions(seed),
+        "takeover" => takeover(seed),
+        other => panic!("there is no scenario {other:?}: choose versions or takeover, or none"),
+    }
+}
+
+fn versions(seed: u64) -> Setup {
+    let mut setup = general(seed, &[2, 3, 3, 3, 3, 3, 4, 5]);
+    let oldest = *setup.oldest.get_or_insert(seed as usize % setup.members);
+    setup.levels[oldest] = OLDEST;
+    setup.levels[(oldest + 1) % setup.members] = NEWEST;
+    setup
+}
+
+fn takeover(seed: u64) -> Setup {
+    let setup = general(seed, &[1, 2, 3, 3, 3, 3, 3, 5]);
+    Setup {
+        is_takeover: true,
+        history: History::All,
+        is_tight: false,
+        defragmentation_pause: Some(Duration::from_secs(3600)),
+        snapshot_every: 200,
+        workers: 1,
+        lasts: setup.lasts * 2 / 5,
+        levels: vec![NEWEST; setup.members],
+        oldest: None,
+        ..setup
+    }
+}
+
+/// A group that has one of these sizes.
+fn general(seed: u64, sizes: &[usize]) -> Setup {
+    let mut dice = Dice::new(seed).fork("setup");
+    let millis = Duration::from_millis;
+    let members = *dice.pick(sizes);
+    let is_tight = Dice::new(seed).fork("room").percent(15);
+    let mut history = history(&mut Dice::new(seed).fork("history"));
+    if is_tight && matches!(history, History::All) {
+        // Deleted data only frees space after a compaction.
+        history = History::Revisions(dice.clone().within(20, 200));
+    }
+    let mut versions = Dice::new(seed).fork("versions");
+    let oldest = versions.percent(50).then(|| versions.roll(members as u64) as usize);
+    let is_upgraded = versions.percent(50);
+    let mut level = |index| match oldest {
+        Some(oldest) if oldest == index || versions.percent(50) => OLDEST,
+        _ => NEWEST,
+    };
+    let levels = (0..members).map(&mut level).collect();
+    Setup {
+        seed,
+        members,
+        heartbeat: millis(50),
+        step: millis(2),
+        history,
+        is_tight,
+        // Constant defragmentation takes much of the time of a run, so most runs have pauses.
+        defragmentation_pause: Dice::new(seed)
+            .fork("defragmentation")
+            .percent(75)
+            .then_some(millis(3000)),
+        is_takeover: false,
+        snapshot_every: *dice.pick(&[1, 2, 5, 20, 100, 500, 2000]),
+        weather: Weather {
+            latency: (millis(1), millis(dice.within(1, 10))),
+            loss: 0,
+            twice: 0,
+            again: millis(200),
+        },
+        rates: (0..=members).map(|_| rate(&mut dice)).collect(),
+        sync_takes: (0..members).map(|_| millis(dice.within(0, 5))).collect(),
+        workers: dice.within(1, 3) as usize,
+        lasts: millis(50) * dice.within(200, 600) as u32,
+        levels,
+        oldest,
+        is_upgraded,
+        network: [0, 0],
+    }
+}
+
+/// The deviation of a clock in parts per thousand. Half of all clocks are as fast or as slow as the guarantees allow.
+fn rate(dice: &mut Dice) -> i64 {
+    let limit = i64::from(check::leases::RATE_MAX);
+    (dice.within(0, 4 * limit as u64) as i64 - 2 * limit).clamp(-limit, limit)
+}
+
+/// In some runs so little history is kept that watches find it compacted.
+fn history(dice: &mut Dice) -> History {
+    match dice.roll(4) {
+        0 => History::Revisions(dice.within(20, 200)),
+        1 => History::For(Duration::from_millis(dice.within(1000, 10_000))),
+        _ => History::All,
+    }
+}

@@ -601,7 +601,9 @@ impl AsyncWrite for End {
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut inner = self.net.inner();
         let to = 1 - self.side;
-        inner.send(self.id, to, Event::End(self.id, to));
+        if inner.connections.get(&self.id).is_some_and(|it| !it.pipes[self.side].is_reset) {
+            inner.send(self.id, to, Event::End(self.id, to));
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -613,8 +615,8 @@ impl Drop for End {
         let Some(connection) = inner.connections.get_mut(&self.id) else { return };
         connection.pipes[self.side].is_closed = true;
         let host = connection.hosts[self.side];
-        // A host without power sends nothing.
-        if !inner.off.contains(&host) {
+        // A host sends nothing without power, and nothing over a connection that was reset on its side.
+        if !connection.pipes[self.side].is_reset && !inner.off.contains(&host) {
             inner.send(self.id, to, Event::End(self.id, to));
         }
         inner.forget_if_over(self.id);

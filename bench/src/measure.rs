@@ -146,7 +146,7 @@ async fn written(
     let warm = Job::Load(Load { warm_ms: 0, run_ms: scale.warm_ms, ..usual });
     group.work(column, &warm).await?;
     let others = disk_bytes_per_second_of_others(group, scale).await?;
-    let job = Job::Load(Load { warm_ms: 0, run_ms: scale.run_ms, ..usual });
+    let job = Job::Load(Load { warm_ms: 0, run_ms: plan::WRITTEN_MS, ..usual });
     let before = group.disk_written_bytes()?;
     let mut sample = group.work(column, &job).await?;
     let written = (group.disk_written_bytes()? - before) as f64;

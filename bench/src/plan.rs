@@ -156,7 +156,7 @@ impl Task {
         };
         match self {
             Self::Load { .. } => window,
-            Self::Written { .. } => 3 * window,
+            Self::Written { .. } => 2 * window + WRITTEN_MS,
             Self::Distinct { keys, .. } => at_rate(*keys, 5_500, 15_000),
             Self::WatchLatency | Self::Lock { .. } => window + 50,
             Self::FanOut { watchers, .. } => window + at_rate(*watchers as u64, 8_000, 8_000),
@@ -173,6 +173,9 @@ impl Task {
         }
     }
 }
+
+/// How long the bytes of a disk are counted. Both sides write their tables in intervals, and several have to be included.
+pub(crate) const WRITTEN_MS: u64 = 2000;
 
 /// All rows.
 pub(crate) fn plans(scale: &Scale) -> Vec<Plan> {

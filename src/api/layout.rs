@@ -493,6 +493,39 @@ mod tests {
 
     /// A caller of version 0.1.0 refuses bytes after the fields that it knows.
     #[test]
+    fn the_bytes_of_requests_about_sessions_are_golden() {
+        let number = u64::to_be_bytes;
+        let one: &[u8] = &[0, 0, 0, 1];
+        let renewal = SessionRenewal {
+            leases: vec![LeaseId::from(9)],
+            number: 3,
+            term: 2,
+            connection: Some(7),
+        };
+        for (request, method, golden) in [
+            (
+                Request::RenewSessions(renewal),
+                13,
+                [one, &number(9), &number(3), &number(2), &[1], &number(7)].concat(),
+            ),
+            (
+                Request::EndSessions { connections: vec![7], forwarded: true },
+                14,
+                [one, &number(7), &[1]].concat(),
+            ),
+        ] {
+            let mut body = Vec::new();
+            request.write_body(&mut body);
+            assert_eq!((request.method(), &body), (method, &golden));
+            assert_eq!(Request::read_body(method, golden.into()).unwrap(), request);
+            assert!(request.is_members_only());
+        }
+        assert!(!Request::RenewSessions(SessionRenewal::default()).is_members_only());
+        let answer = Response::RenewSessions { renewed: Vec::new(), term: 2 };
+        assert_eq!(answer.to_bytes()[..], [14, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2]);
+    }
+
+    #[test]
     fn the_status_for_a_caller_at_the_first_level_ends_before_the_level() {
         let status = |format_level| {
             let status = Status {

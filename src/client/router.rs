@@ -80,6 +80,8 @@ struct Inner {
 struct Endpoints {
     all: Vec<Endpoint>,
     current: usize,
+    /// The addresses of the members. Other endpoints may be proxies.
+    advertised: Vec<String>,
 }
 
 struct Endpoint {
@@ -113,7 +115,7 @@ impl Router {
             renewals,
             group: status.group,
             configured,
-            endpoints: Mutex::new(Endpoints { all, current: 0 }),
+            endpoints: Mutex::new(Endpoints { all, current: 0, advertised: Vec::new() }),
             watch_endpoint,
             failed: Arc::default(),
             task: Mutex::default(),
@@ -145,11 +147,15 @@ impl Router {
         };
         match answer {
             Err(error) if is_endpoint_failure(&error) => {
-                if is_long || !may_need_more_time(error.reason()) {
+                // A load balancer that has dropped one connection probably accepts the next one, and may be the only
+                // endpoint that this client can reach. Trying the others first could cost the client its sessions.
+                let may_recover =
+                    *error.reason() == Reason::ConnectionLost && !self.0.is_advertised(&address);
+                if !may_recover && (is_long || !may_need_more_time(error.reason())) {
                     self.0.mark_failed(&address, &error);
                 } else {
-                    // The timeout was too short to blame the endpoint, but it may hang. The background task checks
-                    // that, because all callers may have such short timeouts.
+                    // This failure is not enough to blame the endpoint, but all requests may fail in this way. So the
+                    // background task checks the endpoint.
                     self.0.failed.notify_one();
                 }
                 if is_watch {
@@ -231,7 +237,7 @@ impl Inner {
     fn mark_failed(&self, address: &str, error: &Error) {
         let now = Instant::now();
         let mut endpoints = self.endpoints();
-        let Endpoints { all, current } = &mut *endpoints;
+        let Endpoints { all, current, .. } = &mut *endpoints;
         let Some(at) = all.iter().position(|it| it.address == address) else { return };
         all[at].failed = Some((now, error.clone()));
         // When an endpoint fails, many requests fail at the same time. Only the first failure switches.
@@ -269,7 +275,7 @@ impl Inner {
     /// Switches to an endpoint that has proved to have a quorum.
     fn switch(&self, from: &str, to: &str, error: &Error) {
         let mut endpoints = self.endpoints();
-        let Endpoints { all, current } = &mut *endpoints;
+        let Endpoints { all, current, .. } = &mut *endpoints;
         let at = |address: &str| all.iter().position(|it| it.address == address);
         // In the meantime a new list of members may have removed one of the two endpoints, or a failed request may
         // already have switched to another one.
@@ -312,6 +318,10 @@ impl Inner {
         let endpoints = self.endpoints();
         let endpoint = endpoints.all.iter().find(|it| it.address == address)?;
         Some((endpoint.address.clone(), endpoint.stub.clone()))
+    }
+
+    fn is_advertised(&self, address: &str) -> bool {
+        self.endpoints().advertised.iter().any(|advertised| advertised == address)
     }
 
     fn clear_failure(&self, address: &str) {
@@ -365,7 +375,8 @@ impl Inner {
         let members = status.members.iter().map(|(_, address)| address).filter(|it| !it.is_empty());
         let members = members.take(MEMBERS_MAX);
         let mut endpoints = self.endpoints();
-        let Endpoints { all, current } = &mut *endpoints;
+        endpoints.advertised = members.clone().cloned().collect();
+        let Endpoints { all, current, .. } = &mut *endpoints;
         let current_address = all[*current].address.clone();
         let before = all.iter().filter(|_| !is_current).map(|it| it.address.clone());
         let before: Vec<String> = before.take(MEMBERS_MAX).collect();

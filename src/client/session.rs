@@ -48,7 +48,10 @@ const LEASE_IDS_TRIED: usize = 8;
 /// A lease that is renewed in the background until the session is closed or its last clone is dropped.
 ///
 /// A session counts as lost shortly before the group can let the lease expire: a tenth of the time to live before, and
-/// at least 100 ms. All clones see the loss at the same time. If two tasks share a session, each of them holds all
+/// at least 100 ms. If a remote client loses the session because its connection has closed, the margin is 150 ms, whatever the
+/// time to live: see [`ClientBuilder::detect_exits`](crate::client::ClientBuilder::detect_exits).
+///
+/// All clones see the loss at the same time. If two tasks share a session, each of them holds all
 /// locks of the session.
 ///
 /// Mutual exclusion requires that the protected resource checks a token: a process can be paused between the check of

@@ -122,6 +122,15 @@ pub(crate) async fn refuses_connections(address: &str, security: &Security) -> b
     }
 }
 
+/// Whether two addresses can stand for the same port.
+pub(super) async fn is_same_port(one: &str, other: &str) -> bool {
+    if one == other {
+        return true;
+    }
+    let (Ok(one), Ok(other)) = (resolve(one).await, resolve(other).await) else { return false };
+    one.iter().any(|address| other.contains(address))
+}
+
 /// Opens a port at `address`. This works at once if the port was in use a moment ago.
 ///
 /// A name may have several addresses: `localhost` often has 127.0.0.1 and ::1. The port is opened on all of them that

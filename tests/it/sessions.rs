@@ -1,9 +1,10 @@
-//! Sessions of remote clients, whose connections close because their process has ended or for other reasons.
+//! Sessions whose connections close because their process has ended or for other reasons.
 
-use crate::kit::PATIENCE;
-use crate::kit::proxy::Proxy;
+use crate::kit::proxy::{Line, Proxy};
 use crate::kit::trio::Trio;
-use quorate::{Client, ClientBuilder, LeaseId};
+use crate::kit::{CALM, PATIENCE, addresses};
+use futures::future::join_all;
+use quorate::{Client, ClientBuilder, LeaseId, Node, Session};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -12,49 +13,141 @@ const TTL: Duration = Duration::from_secs(600);
 /// The group has ended the sessions of a closed connection by then, unless they were renewed.
 const GRACE: Duration = Duration::from_millis(1200);
 
-/// Takes a lock in a runtime of its own, and ends that without closing the session, as at the end of a process.
-async fn lock_and_end(builder: ClientBuilder, lock: &'static str) -> LeaseId {
-    let holder = tokio::task::spawn_blocking(move || {
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let lease = runtime.block_on(async {
-            let client = builder.connect().await.unwrap();
-            let session = client.session(TTL).await.unwrap();
-            Box::leak(Box::new(session.lock(lock).await.unwrap()));
-            // The first renewal follows at once.
-            sleep(Duration::from_millis(300)).await;
-            let lease = session.lease_id();
-            Box::leak(Box::new(session));
-            lease
-        });
-        runtime.shutdown_background();
-        lease
-    });
-    holder.await.unwrap()
+/// A client in a runtime of its own. Ending it closes its connections but not its session, as at the end of a process.
+struct Holder {
+    runtime: tokio::runtime::Runtime,
+    session: Session,
 }
 
-/// Starts a group, and waits until it uses the newest formats: the first ones do not tell the leader about connections.
+impl Holder {
+    async fn open(builder: ClientBuilder) -> Self {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let session = runtime.spawn(async { builder.connect().await?.session(TTL).await });
+        Self { session: session.await.unwrap().unwrap(), runtime }
+    }
+
+    async fn end(self) -> LeaseId {
+        let runtime = self.runtime;
+        tokio::task::spawn_blocking(move || drop(runtime)).await.unwrap();
+        self.session.lease_id()
+    }
+}
+
+/// Waits until the members use the newest formats: the first ones do not bind sessions to connections.
+async fn level_has_risen(nodes: &[&Node]) {
+    let risen = async {
+        while nodes.iter().any(|node| node.status().format_level < 2) {
+            sleep(CALM / 4).await;
+        }
+    };
+    timeout(PATIENCE, risen).await.expect("the level does not rise");
+}
+
 async fn start() -> Trio {
     let group = Trio::calm().await;
-    while (0..3).any(|member| group.node(member).status().format_level < 2) {
-        sleep(Duration::from_millis(50)).await;
-    }
+    level_has_risen(&[0, 1, 2].map(|member| group.node(member))).await;
     group
 }
 
+async fn exists(client: &Client, lease: LeaseId) -> bool {
+    client.lease_time_to_live(lease).await.unwrap().is_some()
+}
+
+async fn ends(client: &Client, lease: LeaseId) {
+    let ended = async {
+        while exists(client, lease).await {
+            sleep(CALM / 4).await;
+        }
+    };
+    timeout(PATIENCE, ended).await.expect("the session outlives its process");
+}
+
+async fn assert_alive(session: &Session) {
+    assert!(session.is_alive() && exists(session.client(), session.lease_id()).await);
+}
+
 #[tokio::test]
-async fn the_sessions_of_a_remote_client_end_with_its_process() {
-    let group = start().await;
+async fn the_sessions_of_a_remote_client_end_with_its_process_also_under_a_new_leader() {
+    let mut group = start().await;
     let builder = |member: usize| Client::builder().endpoints([&group.addresses[member]]);
-    for member in 0..3 {
-        lock_and_end(builder(member), "job").await;
-        let session = group.client(0).session(TTL).await.unwrap();
-        let guard = timeout(PATIENCE, session.lock("job")).await.unwrap().unwrap();
-        guard.release().await.unwrap();
+    let holders = join_all((0..3).map(|member| Holder::open(builder(member)))).await;
+    let kept = Holder::open(builder(0).detect_exits(false)).await.end().await;
+    let (leader, _) = group.leader_and_term().await;
+    group.stop((0..3).find(|member| group.node(*member).id() == leader).unwrap()).await;
+    group.start_all().await;
+    // The clients learn of the new leader by a ping, and bind their sessions again. The API does not show when.
+    sleep(GRACE * 2).await;
+    join_all(holders.iter().map(|holder| assert_alive(&holder.session))).await;
+    for lease in join_all(holders.into_iter().map(Holder::end)).await {
+        ends(&group.client(0), lease).await;
     }
-    let kept = lock_and_end(builder(0).detect_exits(false), "kept").await;
-    sleep(GRACE).await;
-    assert!(group.client(0).lease_time_to_live(kept).await.unwrap().is_some());
+    assert!(exists(&group.client(0), kept).await);
     group.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_session_does_not_end_with_another_client_that_has_renewed_its_lease() {
+    let group = start().await;
+    let builder = || Client::builder().endpoints(&group.addresses);
+    let session = builder().connect().await.unwrap().session(TTL).await.unwrap();
+    let other = Holder::open(builder()).await;
+    other.session.client().lease_keep_alive(session.lease_id()).await.unwrap();
+    other.end().await;
+    sleep(GRACE).await;
+    assert_alive(&session).await;
+    group.shutdown().await;
+}
+
+/// The client reaches the member only through a load balancer: the advertised address never answers.
+#[tokio::test]
+async fn behind_a_load_balancer_a_session_survives_resets_and_is_lost_before_its_lease_ends() {
+    let (folder, port) = (tempfile::tempdir().unwrap(), addresses(1).remove(0));
+    let (advertised, balancer) = (Proxy::to(&port).await, Proxy::to(&port).await);
+    let builder = Node::builder(folder.path()).listen(&port).advertise(&advertised.address);
+    let node = builder.form([&advertised.address]).await.unwrap();
+    level_has_risen(&[&node]).await;
+    advertised.set(Line::Dead);
+    let client = Client::connect([&balancer.address]).await.unwrap();
+    let (session, _watch) =
+        (client.session(TTL).await.unwrap(), client.watch("key").await.unwrap());
+    sleep(GRACE / 2).await;
+    balancer.cut();
+    sleep(GRACE).await;
+    assert_alive(&session).await;
+    // Both addresses refuse connections from now on, although the member lives.
+    drop((advertised, balancer));
+    ends(&node.client(), session.lease_id()).await;
+    assert!(!session.is_alive());
+    node.shutdown().await.unwrap();
+}
+
+/// Members and clients reach each other only through proxies, which accept connections also for a member that is down.
+#[tokio::test]
+async fn proxies_that_close_idle_connections_cost_no_session_during_a_rolling_restart() {
+    let (folder, ports) = (tempfile::tempdir().unwrap(), addresses(3));
+    let proxies = join_all(ports.iter().map(|port| Proxy::to(port))).await;
+    proxies.iter().for_each(|proxy| proxy.set(Line::ClosesIdle(CALM * 5)));
+    let advertised: Vec<_> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
+    let start = async |member: usize| {
+        let builder = Node::builder(folder.path().join(member.to_string())).heartbeat(CALM);
+        let builder = builder.listen(&ports[member]).advertise(&advertised[member]);
+        let node = builder.form(&advertised).await.unwrap();
+        node.ready().await.unwrap();
+        let session = node.client().session(TTL).await.unwrap();
+        (node, session)
+    };
+    let mut members = join_all((0..3).map(&start)).await;
+    level_has_risen(&[0, 1, 2].map(|member| &members[member].0)).await;
+    let remote = Client::connect(&advertised).await.unwrap().session(TTL).await.unwrap();
+    sleep(CALM * 5 + GRACE).await;
+    for member in 0..3 {
+        join_all(members.iter().map(|(_, session)| assert_alive(session))).await;
+        members.remove(0).0.shutdown().await.unwrap();
+        members.push(start(member).await);
+    }
+    sleep(GRACE).await;
+    assert_alive(&remote).await;
+    join_all(members.iter().map(|(_, session)| assert_alive(session))).await;
 }
 
 #[tokio::test]
@@ -75,8 +168,7 @@ async fn a_client_keeps_its_sessions_when_its_connections_close_or_members_resta
         group.start_all().await;
     }
     sleep(GRACE).await;
-    assert!(session.is_alive());
-    assert!(client.lease_time_to_live(session.lease_id()).await.unwrap().is_some());
+    assert_alive(&session).await;
     lock.release().await.unwrap();
     group.shutdown().await;
 }

@@ -46,12 +46,14 @@ const RENEW_PART: u32 = 3;
 /// The timeout of a renewal is a fifth of the shortest time to live in the call, but not less than [`ATTEMPT_MIN`].
 const ATTEMPT_PART: u32 = 5;
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
-/// The timeout of a renewal after a connection has closed, so that there is time for other endpoints.
-const ATTEMPT_AGAIN: Duration = Duration::from_millis(160);
+/// The timeout of a renewal just after a connection has closed. It leaves time to try one more endpoint.
+const URGENT_ATTEMPT: Duration = Duration::from_millis(300);
+/// The longest pause between two such renewals.
+const URGENT_PAUSE: Duration = Duration::from_millis(20);
 /// How long to find out whether the member at the other end of a closed connection has ended.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(250);
-/// A lease is renewed early, together with leases that are due, if it is due within a twelfth of its time to live, and
-/// within [`EARLY_MAX`].
+/// A lease is renewed early, together with one that is due, by at most a twelfth of the shorter time to live, and at most
+/// [`EARLY_MAX`].
 const EARLY_PART: u32 = 12;
 const EARLY_MAX: Duration = Duration::from_secs(1);
 /// The most cleanups of a client. If a session adds more, its lease is given up instead: all its keys are gone when it
@@ -420,10 +422,10 @@ impl KeepAliveLoop {
             kept.backoff.reset();
             self.due.insert((now, *lease));
         }
-        let ConnectionChange::Closed { member, was_open, noticed } = change else { return };
+        let ConnectionChange::Closed { member, dialed, was_open, noticed } = change else { return };
         self.closed = Some(now);
         self.calls.push(Box::pin(async move {
-            let check = timeout(CHECK_TIMEOUT, renewals.has_ended(member));
+            let check = timeout(CHECK_TIMEOUT, renewals.has_ended(member, &dialed));
             CallResult::Checked { was_open, noticed, has_ended: check.await == Ok(true) }
         }));
     }
@@ -448,15 +450,14 @@ impl KeepAliveLoop {
 
     /// Renews all leases that are due, and those that will be due soon, in as few calls as possible.
     fn send_renewals(&mut self, now: Instant) {
-        if self.due.first().is_none_or(|(at, _)| *at > now) {
-            return;
-        }
-        let soon = self.due.iter().take_while(|(at, _)| *at <= now + EARLY_MAX);
-        let is_due = |(at, lease): &&(Instant, LeaseId)| {
-            let ttl = self.leases.get(lease).map_or(Duration::ZERO, |kept| kept.session.ttl());
-            *at <= now + ttl / EARLY_PART
+        let Some((_, first)) = self.due.first().filter(|(at, _)| *at <= now) else { return };
+        let early = |lease| {
+            self.leases.get(lease).map_or(Duration::ZERO, |kept| kept.session.ttl() / EARLY_PART)
         };
-        let due: Vec<_> = soon.filter(is_due).copied().collect();
+        // Looking further ahead would pass over the same leases again each time that one is due.
+        let until = now + early(first).min(EARLY_MAX);
+        let soon = self.due.iter().take_while(|(at, _)| *at <= until);
+        let due: Vec<_> = soon.filter(|(at, lease)| *at <= now + early(lease)).copied().collect();
         let mut leases = Vec::with_capacity(due.len());
         for (at, lease) in due {
             self.due.remove(&(at, lease));
@@ -473,11 +474,15 @@ impl KeepAliveLoop {
         }
     }
 
+    /// Whether a connection has just closed, so that the sessions are lost unless a renewal succeeds soon.
+    fn is_urgent(&self) -> bool {
+        self.closed.is_some_and(|closed| closed.elapsed() < PING_EVERY + RENEW_WITHIN)
+    }
+
     fn renew(&mut self, leases: Vec<LeaseId>) {
         let kept = leases.iter().filter_map(|lease| self.leases.get(lease));
         let attempt = kept.map(|kept| kept.session.ttl()).min().map(|ttl| ttl / ATTEMPT_PART);
-        let is_urgent = self.closed.is_some_and(|closed| closed.elapsed() < RENEW_WITHIN);
-        let longest = if is_urgent { ATTEMPT_AGAIN } else { self.sender.timeout() };
+        let longest = if self.is_urgent() { URGENT_ATTEMPT } else { self.sender.timeout() };
         let timeout = attempt.map(|attempt| attempt.min(longest).max(ATTEMPT_MIN));
         let request = match (leases.clone(), &self.renewals) {
             (leases, Some(_)) => {
@@ -550,13 +555,14 @@ impl KeepAliveLoop {
 
     /// Schedules another renewal after a failed one.
     fn retry(&mut self, lease: LeaseId, error: Error) {
+        let longest = if self.is_urgent() { URGENT_PAUSE } else { Duration::MAX };
         let Some(kept) = self.leases.get_mut(&lease) else { return };
         kept.session.set_last_error(Some(error));
         if !kept.session.is_alive() {
             self.leases.remove(&lease);
             return;
         }
-        let at = Instant::now() + kept.backoff.next();
+        let at = Instant::now() + kept.backoff.next().min(longest);
         kept.due = Some(at);
         self.due.insert((at, lease));
     }

@@ -243,7 +243,6 @@ fn back_off(failures: u32) -> Duration {
 
 /// Opens a connection, and carries its calls until it ends.
 async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<RenewalConnections>) {
-    let began = Instant::now();
     let (connection, callee) = match timeout(CONNECT_TIMEOUT, connect(&server)).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return attempt.failed(error),
@@ -260,7 +259,8 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     let tarpc::client::NewClient { client, dispatch } = tarpc::client::new(config, transport);
     // A member of the first level cannot bind sessions to the connection.
     let renewals = renewals.filter(|_| callee.levels.highest > Level::FIRST);
-    let mut open = renewals.map(|renewals| renewals.opened(callee.node, began));
+    let mut open =
+        renewals.map(|renewals| renewals.opened(callee.node, server.dialer.address.clone()));
     attempt.set(Phase::Up(client, received, open.as_ref().map(|open| open.number)));
     let mut dispatch = pin!(quietly(Library::Tarpc, dispatch));
     let ended = {

@@ -21,7 +21,7 @@ use crate::fault::{Bug, bug};
 use crate::logging::{Library, quietly};
 use crate::types::LeaseId;
 use crate::wire::security::Security;
-use crate::wire::tcp::refuses_connections;
+use crate::wire::tcp::{is_same_port, refuses_connections};
 use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, context_for, put_timeout};
 use crate::wire::unsent::Unsent;
 use bytes::Bytes;
@@ -78,12 +78,14 @@ struct RenewalState {
 struct BoundConnection {
     /// Keeps the connection open.
     channel: Channel,
+    /// When the first renewal was sent that can have bound a session. If it did, the connection was open then.
+    since: Instant,
     /// When the latest renewal was sent over the connection.
     used: Instant,
 }
 
 /// A reason to renew all sessions at once.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum ConnectionChange {
     /// The sessions are in no danger, but have to be bound again: the leader has changed, the member has said goodbye, or the
     /// client uses another connection.
@@ -91,7 +93,9 @@ pub(crate) enum ConnectionChange {
     /// A connection to which sessions may be bound has ended without a goodbye.
     Closed {
         member: u64,
-        /// The connection was certainly open at this time.
+        /// The address that the client had connected to.
+        dialed: String,
+        /// If any session is bound to the connection, the connection was open at this time.
         was_open: Instant,
         noticed: Instant,
     },
@@ -145,12 +149,13 @@ impl RenewalConnections {
 
     /// Whether the process of a member has ended, so that it cannot tell the group of the closed connection: the port that
     /// the member advertises refuses connections.
-    pub(crate) async fn has_ended(&self, member: u64) -> bool {
-        let address = self.state().members.get(&member).cloned();
-        match address {
-            Some(address) => refuses_connections(&address, &self.0.security).await,
-            None => false,
-        }
+    ///
+    /// That counts only if the client had `dialed` this port. Behind a tunnel or proxy, the advertised address may refuse this
+    /// client all the time.
+    pub(crate) async fn has_ended(&self, member: u64, dialed: &str) -> bool {
+        let Some(advertised) = self.state().members.get(&member).cloned() else { return false };
+        is_same_port(dialed, &advertised).await
+            && refuses_connections(&advertised, &self.0.security).await
     }
 
     fn report(&self, state: &mut RenewalState, change: ConnectionChange) {
@@ -170,7 +175,9 @@ impl RenewalConnections {
         let mut state = self.state();
         state.renewals += 1;
         if state.has_sessions && state.term != 0 {
-            let bound = BoundConnection { channel: channel.clone(), used: Instant::now() };
+            let used = Instant::now();
+            let since = state.bound.get(&connection).map_or(used, |before| before.since);
+            let bound = BoundConnection { channel: channel.clone(), since, used };
             if state.bound.insert(connection, bound).is_none() && state.bound.len() > 1 {
                 self.report(&mut state, ConnectionChange::Rebind);
             }
@@ -187,12 +194,12 @@ impl RenewalConnections {
         }
     }
 
-    /// A new connection to `member`, which the client began to open at `began`.
-    pub(super) fn opened(&self, member: u64, began: Instant) -> OpenConnection {
+    /// A new connection to `member`, at the address `dialed`.
+    pub(super) fn opened(&self, member: u64, dialed: String) -> OpenConnection {
         let mut state = self.state();
         state.connections += 1;
         let (connections, number) = (self.clone(), state.connections);
-        OpenConnection { connections, number, member, was_open: began, is_goodbye: false }
+        OpenConnection { connections, number, member, dialed, pinged: None, is_goodbye: false }
     }
 }
 
@@ -202,8 +209,9 @@ pub(super) struct OpenConnection {
     connections: RenewalConnections,
     pub(super) number: u64,
     member: u64,
+    dialed: String,
     /// When the latest ping was sent that the member has answered.
-    was_open: Instant,
+    pinged: Option<Instant>,
     is_goodbye: bool,
 }
 
@@ -224,7 +232,7 @@ impl OpenConnection {
                 select(pin!(next_of(&mut unanswered)), next.as_mut()).await
             {
                 if let Some((sent, term)) = answer {
-                    self.was_open = self.was_open.max(sent);
+                    self.pinged = self.pinged.max(Some(sent));
                     self.connections.note_term(term);
                 }
             }
@@ -240,14 +248,13 @@ impl OpenConnection {
 impl Drop for OpenConnection {
     fn drop(&mut self) {
         let mut state = self.connections.state();
-        if state.bound.remove(&self.number).is_none() {
-            return;
-        }
+        let Some(BoundConnection { since, .. }) = state.bound.remove(&self.number) else { return };
+        let was_open = self.pinged.map_or(since, |pinged| pinged.max(since));
+        let (member, dialed) = (self.member, std::mem::take(&mut self.dialed));
         // It does not matter which side has ended the connection: the member sees it close in either case.
-        let (member, was_open) = (self.member, self.was_open);
         let change = match self.is_goodbye || bug(Bug::ClientOutlivesConnection) {
             true => ConnectionChange::Rebind,
-            false => ConnectionChange::Closed { member, was_open, noticed: Instant::now() },
+            false => ConnectionChange::Closed { member, dialed, was_open, noticed: Instant::now() },
         };
         self.connections.report(&mut state, change);
     }
@@ -276,5 +283,25 @@ async fn ping(channel: Channel) -> Option<(Instant, u64)> {
         Ok(Ok(Response::RenewSessions { term, .. })) => Some((sent, term)),
         // An error of the member also proves that the connection was open.
         _ => Some((sent, 0)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::net::TcpSocket;
+
+    #[tokio::test]
+    async fn a_refusal_counts_only_at_the_port_that_the_client_had_dialed() {
+        // A port that is bound but does not listen refuses connections.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let port = socket.local_addr().unwrap().port();
+        let connections = RenewalConnections::new(Security::default());
+        connections.set_members(BTreeMap::from([(1, format!("127.0.0.1:{port}"))]));
+        assert!(connections.has_ended(1, &format!("127.0.0.1:{port}")).await);
+        assert!(connections.has_ended(1, &format!("localhost:{port}")).await);
+        assert!(!connections.has_ended(1, &format!("127.0.0.2:{port}")).await, "a tunnel");
+        assert!(!connections.has_ended(2, &format!("127.0.0.1:{port}")).await, "an unknown member");
     }
 }

@@ -17,6 +17,8 @@ pub(crate) enum Line {
     Slow(Duration),
     /// Holds it back, and keeps the connections open.
     Dead,
+    /// Forwards it, and closes a connection when one direction has been idle for so long.
+    ClosesIdle(Duration),
 }
 
 /// Accepts connections and forwards them to a member.
@@ -85,10 +87,14 @@ async fn pump(
     (mut line, forgotten): (watch::Receiver<Line>, watch::Receiver<u64>),
 ) {
     let mut bytes = vec![0; 16 * 1024];
-    while let Ok(read @ 1..) = from.read(&mut bytes).await {
+    loop {
+        let idle_max =
+            if let Line::ClosesIdle(after) = *line.borrow() { after } else { Duration::MAX };
+        let read = tokio::time::timeout(idle_max, from.read(&mut bytes)).await;
+        let Ok(Ok(read @ 1..)) = read else { return };
         let now = *line.borrow_and_update();
         match now {
-            Line::Good => {}
+            Line::Good | Line::ClosesIdle(_) => {}
             Line::Slow(late) => tokio::time::sleep(late).await,
             Line::Dead => drop(line.wait_for(|line| *line != Line::Dead).await),
         }

@@ -24,7 +24,7 @@ impl Client {
     /// Each endpoint has the form `host:port`. One text may contain several, separated by commas or spaces. The client
     /// uses the endpoint that answers first, and learns the other members from it. If it fails, the client continues
     /// with another member. It uses the addresses that the members advertise: if these cannot be reached from here,
-    /// pass an endpoint for each member.
+    /// pass an endpoint for each member, or that of a load balancer.
     ///
     /// Must be called within a tokio runtime that has timers and I/O enabled. The background tasks of the client run
     /// there.
@@ -170,7 +170,8 @@ impl ClientBuilder {
     ///
     /// Turn this off if a round trip takes more than 50 ms, or if something between the client and the group can close
     /// connections and then accept none for so long, as a proxy does that is restarted. The sessions of a process that has
-    /// ended then last for their time to live.
+    /// ended then last for their time to live. Also turn it off if a connection can be closed while this process is paused: it
+    /// would notice that too late, and could go on working after another process has taken its lock.
     ///
     /// ```
     /// let builder = quorate::Client::builder().endpoints(["10.0.0.1:7401"]).detect_exits(false);

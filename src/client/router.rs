@@ -30,6 +30,7 @@ use crate::types::{Consistency, Status, TxnOp};
 use crate::wire::{Endpoint as WireEndpoint, RenewalConnections, RpcClient, Security};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, ready, select, select_ok};
+use futures::stream::{FuturesUnordered, StreamExt};
 use std::fmt;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -72,7 +73,7 @@ struct Inner {
     /// The endpoint that watches use. A waiting `Watch` call ends when this changes to another endpoint.
     watch_endpoint: watch::Sender<String>,
     failed: Arc<Notify>,
-    /// The task that runs [`refresh`].
+    /// The tasks that run [`refresh`] and [`notice_proxy`].
     task: Mutex<JoinSet<()>>,
 }
 
@@ -82,6 +83,9 @@ struct Endpoints {
     current: usize,
     /// The addresses of the members. Other endpoints may be proxies.
     advertised: Vec<String>,
+    /// Whether the client has tried these addresses and reached none, so that a failure makes it switch among the configured
+    /// endpoints only.
+    is_behind_proxy: bool,
 }
 
 struct Endpoint {
@@ -115,7 +119,12 @@ impl Router {
             renewals,
             group: status.group,
             configured,
-            endpoints: Mutex::new(Endpoints { all, current: 0, advertised: Vec::new() }),
+            endpoints: Mutex::new(Endpoints {
+                all,
+                current: 0,
+                advertised: Vec::new(),
+                is_behind_proxy: false,
+            }),
             watch_endpoint,
             failed: Arc::default(),
             task: Mutex::default(),
@@ -123,6 +132,9 @@ impl Router {
         router.0.update_members(status, true);
         let refresh = refresh(Arc::downgrade(&router.0), Arc::clone(&router.0.failed));
         lock(&router.0.task).spawn_on(refresh, runtime);
+        if !router.0.configured.iter().any(|address| router.0.is_advertised(address)) {
+            lock(&router.0.task).spawn_on(notice_proxy(Arc::downgrade(&router.0)), runtime);
+        }
         router
     }
 
@@ -237,7 +249,7 @@ impl Inner {
     fn mark_failed(&self, address: &str, error: &Error) {
         let now = Instant::now();
         let mut endpoints = self.endpoints();
-        let Endpoints { all, current, .. } = &mut *endpoints;
+        let Endpoints { all, current, is_behind_proxy, .. } = &mut *endpoints;
         let Some(at) = all.iter().position(|it| it.address == address) else { return };
         all[at].failed = Some((now, error.clone()));
         // When an endpoint fails, many requests fail at the same time. Only the first failure switches.
@@ -251,7 +263,9 @@ impl Inner {
             // them would use the same member.
             let first = at + 1 + random() as usize % (all.len() - 1);
             let others = (first..first + all.len()).map(|other| other % all.len());
-            let others = others.filter(|other| *other != at);
+            let is_reachable =
+                |it: &Endpoint| !*is_behind_proxy || self.configured.contains(&it.address);
+            let others = others.filter(|other| *other != at && is_reachable(&all[*other]));
             let fresh = others.clone().find(|other| !is_avoided(&all[*other]));
             let oldest = || {
                 let failed = |at: &usize| all[*at].failed.as_ref().map(|(failed, _)| *failed);
@@ -472,6 +486,29 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
     }
 }
 
+/// Tries the advertised addresses until one of them answers. A client that reaches none of them must not try them after a
+/// failure: it would lose its sessions while it waits for each.
+async fn notice_proxy(router: Weak<Inner>) {
+    while let Some(inner) = router.upgrade() {
+        let advertised = inner.endpoints().advertised.clone();
+        let stubs = advertised.iter().map(|address| inner.endpoint(address).stub);
+        let status = |stub: RpcClient| async move {
+            stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT }).await.is_ok()
+        };
+        let answers: FuturesUnordered<_> = stubs.map(status).collect();
+        // The task must not keep the router alive while it waits.
+        drop(inner);
+        let is_behind_proxy = !answers.is_empty() && !answers.any(ready).await;
+        if let Some(inner) = router.upgrade() {
+            inner.endpoints().is_behind_proxy = is_behind_proxy;
+        }
+        if !is_behind_proxy {
+            return;
+        }
+        tokio::time::sleep(jitter(REFRESH_EVERY)).await;
+    }
+}
+
 /// Whether a quorum check gives no reason to leave an endpoint. A member that is busy is not cut off.
 fn is_usable(quorum: &Result<(), Error>) -> bool {
     quorum.as_ref().err().is_none_or(|error| *error.reason() == Reason::TooManyRequests)
@@ -556,78 +593,4 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn router_of(configured: &[String]) -> Router {
-        let (runtime, security) = (Handle::current(), Security::Loopback);
-        let first = configured[1].clone();
-        let (identity, safe) = (WireEndpoint::client(), security.clone());
-        let stub = RpcClient::new(first.clone(), identity, safe, runtime.clone());
-        let status = crate::client::fake::Fake::status_of(1);
-        Router::new(&runtime, (security, None), configured.to_vec(), (first, stub), &status)
-    }
-
-    /// The endpoint of a removed member is no longer in the list.
-    #[tokio::test]
-    async fn the_removal_of_one_member_is_a_retryable_error() {
-        let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
-        let router = router_of(&configured);
-        let removed = Error::new(Reason::MemberRemoved { node: 9.into() });
-        let error = router.0.with_all_failures("127.0.0.1:9", removed);
-        assert!(matches!(error.reason(), Reason::Unreachable { .. }), "{error}");
-    }
-
-    /// A member that was left behind lists other members that were left behind as well.
-    #[tokio::test]
-    async fn a_member_list_removes_endpoints_only_if_it_is_current() {
-        let configured: Vec<String> = (1..=2).map(|port| format!("127.0.0.1:{port}")).collect();
-        let router = router_of(&configured);
-        let of = |ports: std::ops::RangeInclusive<u64>| Status {
-            members: ports.map(|port| (port.into(), format!("127.0.0.1:{port}"))).collect(),
-            ..crate::client::fake::Fake::status_of(1)
-        };
-        let known = |port: u64| router.0.known(&format!("127.0.0.1:{port}")).is_some();
-        router.0.update_members(&of(6..=8), true);
-        router.0.update_members(&of(3..=5), false);
-        assert!((1..=8).all(known), "it may be the others who are there");
-        router.0.update_members(&of(3..=5), true);
-        assert!((1..=5).all(known) && !(6..=8).any(known));
-        // The error is retryable because other endpoints are left.
-        let failed = Error::new(Reason::DiskFailed { detail: String::new() });
-        assert!(router.0.with_all_failures(&configured[1], failed).is_retryable());
-    }
-
-    /// The client would otherwise retry forever.
-    #[tokio::test]
-    async fn the_error_is_final_when_all_endpoints_belong_to_another_group() {
-        let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
-        let router = router_of(&configured);
-        for (position, address) in configured.iter().enumerate() {
-            let error = Error::new(Reason::GroupMismatch);
-            router.0.mark_failed(address, &error);
-            let is_last = position + 1 == configured.len();
-            assert_eq!(router.0.with_all_failures(address, error).is_retryable(), !is_last);
-        }
-    }
-
-    /// If clients always took the next endpoint, a rolling restart would leave all of them at the same member.
-    #[tokio::test]
-    async fn clients_switch_to_a_random_other_endpoint() {
-        let configured: Vec<String> = (1..=4).map(|port| format!("127.0.0.1:{port}")).collect();
-        let mut current = std::collections::BTreeMap::<String, usize>::new();
-        for _ in 0..100 {
-            let router = router_of(&configured);
-            assert_eq!(router.0.current().1.group(), 1, "it was starting when it was connected to");
-            let error = Error::new(Reason::ConnectionLost);
-            router.0.mark_failed(&configured[1], &error);
-            *current.entry(router.0.current().0).or_default() += 1;
-            // An endpoint that has just failed is avoided while there are others.
-            let second = router.0.current().0;
-            router.0.mark_failed(&second, &error);
-            let third = router.0.current().0;
-            assert!(third != second && third != configured[1], "{third}");
-        }
-        assert!(current.len() == 3 && current.values().all(|count| *count > 10), "{current:?}");
-    }
-}
+mod tests;

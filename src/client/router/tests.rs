@@ -1,0 +1,98 @@
+//! Tests of the choice of endpoints.
+
+use super::*;
+
+fn router_of(configured: &[String]) -> Router {
+    let (runtime, security) = (Handle::current(), Security::Loopback);
+    let first = configured[1].clone();
+    let (identity, safe) = (WireEndpoint::client(), security.clone());
+    let stub = RpcClient::new(first.clone(), identity, safe, runtime.clone());
+    let status = crate::client::fake::Fake::status_of(1);
+    Router::new(&runtime, (security, None), configured.to_vec(), (first, stub), &status)
+}
+
+/// The endpoint of a removed member is no longer in the list.
+#[tokio::test]
+async fn the_removal_of_one_member_is_a_retryable_error() {
+    let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
+    let router = router_of(&configured);
+    let removed = Error::new(Reason::MemberRemoved { node: 9.into() });
+    let error = router.0.with_all_failures("127.0.0.1:9", removed);
+    assert!(matches!(error.reason(), Reason::Unreachable { .. }), "{error}");
+}
+
+/// A member that was left behind lists other members that were left behind as well.
+#[tokio::test]
+async fn a_member_list_removes_endpoints_only_if_it_is_current() {
+    let configured: Vec<String> = (1..=2).map(|port| format!("127.0.0.1:{port}")).collect();
+    let router = router_of(&configured);
+    let of = |ports: std::ops::RangeInclusive<u64>| Status {
+        members: ports.map(|port| (port.into(), format!("127.0.0.1:{port}"))).collect(),
+        ..crate::client::fake::Fake::status_of(1)
+    };
+    let known = |port: u64| router.0.known(&format!("127.0.0.1:{port}")).is_some();
+    router.0.update_members(&of(6..=8), true);
+    router.0.update_members(&of(3..=5), false);
+    assert!((1..=8).all(known), "it may be the others who are there");
+    router.0.update_members(&of(3..=5), true);
+    assert!((1..=5).all(known) && !(6..=8).any(known));
+    // The error is retryable because other endpoints are left.
+    let failed = Error::new(Reason::DiskFailed { detail: String::new() });
+    assert!(router.0.with_all_failures(&configured[1], failed).is_retryable());
+}
+
+/// The client would otherwise retry forever.
+#[tokio::test]
+async fn the_error_is_final_when_all_endpoints_belong_to_another_group() {
+    let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
+    let router = router_of(&configured);
+    for (position, address) in configured.iter().enumerate() {
+        let error = Error::new(Reason::GroupMismatch);
+        router.0.mark_failed(address, &error);
+        let is_last = position + 1 == configured.len();
+        assert_eq!(router.0.with_all_failures(address, error).is_retryable(), !is_last);
+    }
+}
+
+/// If clients always took the next endpoint, a rolling restart would leave all of them at the same member.
+#[tokio::test]
+async fn clients_switch_to_a_random_other_endpoint() {
+    let configured: Vec<String> = (1..=4).map(|port| format!("127.0.0.1:{port}")).collect();
+    let mut current = std::collections::BTreeMap::<String, usize>::new();
+    for _ in 0..100 {
+        let router = router_of(&configured);
+        assert_eq!(router.0.current().1.group(), 1, "it was starting when it was connected to");
+        let error = Error::new(Reason::ConnectionLost);
+        router.0.mark_failed(&configured[1], &error);
+        *current.entry(router.0.current().0).or_default() += 1;
+        // An endpoint that has just failed is avoided while there are others.
+        let second = router.0.current().0;
+        router.0.mark_failed(&second, &error);
+        let third = router.0.current().0;
+        assert!(third != second && third != configured[1], "{third}");
+    }
+    assert!(current.len() == 3 && current.values().all(|count| *count > 10), "{current:?}");
+}
+
+#[tokio::test]
+async fn a_client_that_reaches_no_member_directly_stays_with_its_proxies() {
+    let configured: Vec<String> = (1..=2).map(|port| format!("127.0.0.1:{port}")).collect();
+    let router = router_of(&configured);
+    // A port that is bound but does not listen refuses connections.
+    let member = tokio::net::TcpSocket::new_v4().unwrap();
+    member.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let members = [(1.into(), member.local_addr().unwrap().to_string())].into();
+    router.0.update_members(&Status { members, ..crate::client::fake::Fake::status_of(1) }, true);
+    let noticed = async {
+        while !router.0.endpoints().is_behind_proxy {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    select(pin!(noticed), pin!(notice_proxy(Arc::downgrade(&router.0)))).await;
+    for _ in 0..10 {
+        let before = router.0.current().0;
+        router.0.mark_failed(&before, &Error::new(Reason::NoLeader));
+        let after = router.0.current().0;
+        assert!(after != before && configured.contains(&after), "{after}");
+    }
+}

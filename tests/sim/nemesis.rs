@@ -234,6 +234,11 @@ impl Nemesis {
         }
     }
 
+    /// Whether a client may have a connection that was reset on the member's side only.
+    pub fn has_reset_clients(&self) -> bool {
+        !self.clients_notice.is_zero()
+    }
+
     /// Ends all faults.
     pub fn heal(&mut self, group: &mut Group) {
         self.mix.clear();

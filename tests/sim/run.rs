@@ -32,6 +32,9 @@ pub struct Report {
 
 /// The number of heartbeats within which a group must serve again after all faults have ended.
 const RECOVERY_BEATS: u32 = 400;
+/// How much longer a watch may take whose connection was reset on the member's side only. Its client sends nothing until its
+/// wait of about 20 s for events has timed out.
+const WATCH_NOTICES: Duration = Duration::from_secs(30);
 
 pub fn run(seed: u64) -> Report {
     system::tune_allocator();
@@ -177,7 +180,8 @@ impl Run {
     /// Runs until the group serves again, all members are equal, and at least `rest` heartbeats have passed since.
     /// Fails if this takes too long.
     pub fn recover(&mut self, rest: u32) {
-        let limit = self.group.now + self.group.setup.heartbeat * RECOVERY_BEATS;
+        let mut limit = self.group.now + self.group.setup.heartbeat * RECOVERY_BEATS;
+        let mut may_extend = self.nemesis.has_reset_clients();
         let (mut is_probing, mut quiet_since) = (false, None);
         while self.group.now < limit && !self.has_violations() {
             self.nemesis.act(&mut self.group);
@@ -195,6 +199,12 @@ impl Run {
                 && self.is_settled()
             {
                 return;
+            }
+            if self.group.now >= limit
+                && std::mem::take(&mut may_extend)
+                && !check::watches::behind(&self.group.book.pages(), &self.truth).is_empty()
+            {
+                limit += WATCH_NOTICES;
             }
         }
         if !self.has_violations() {

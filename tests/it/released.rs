@@ -17,8 +17,8 @@ use std::path::Path;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-/// The released versions, each with an archive in `tests/released`.
-const VERSIONS: [&str; 1] = ["5fdf7b6"];
+/// The archives in `tests/released`: one for each level of formats.
+const VERSIONS: [&str; 2] = ["5fdf7b6", "level-2"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_of_one_that_was_shut_down_opens_whole() {

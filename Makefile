@@ -7,7 +7,10 @@ TIMED ?=
 # How long `make fuzz` stays with each target.
 SECONDS ?= 60
 
-.PHONY: verify thorough package semver upgrade sim power bugs crash fix audit fuzz
+.PHONY: verify thorough package semver upgrade upgrade-build upgrade-run sim sim-build sim-long takeover power bugs crash fix audit fuzz
+
+# Selected together, they share one build of their dependencies.
+OTHER_CRATES = -p quorate-bench -p quorate-example-balance
 
 # Clippy checks all code once with all test features, and then the library as applications build it: as a member and as a
 # remote client, without the features that tests enable in dependencies.
@@ -18,13 +21,14 @@ verify:
 	$(TIMED) cargo clippy --locked --lib --no-default-features -- -D warnings
 	$(TIMED) cargo test --locked
 	$(TIMED) cargo test --locked --no-default-features --lib
-	$(TIMED) cargo test --locked -p quorate-bench
+	$(TIMED) cargo test --locked $(OTHER_CRATES)
 	for example in quickstart leader_election distributed_lock config_reload remote_client service_discovery \
 			transactions typed_map; do \
 		cargo run --locked --quiet --example $$example > target/$$example.log || exit 1; \
 	done
 	cargo run --locked --quiet --example takeover -- 1 > target/takeover.log
-	cargo run --locked --quiet -p quorate-example-balance > target/balance.log
+	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
+	$(or $(CARGO_TARGET_DIR),target)/debug/quorate-example-balance > target/balance.log
 	$(TIMED) env RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps
 	$(TIMED) env RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
 
@@ -43,11 +47,31 @@ semver:
 	cargo semver-checks --baseline-rev 5fdf7b6 --release-type minor --default-features --features tls,discover
 
 # Whole groups in one thread, under faults: SEEDS of them, or again the one that is SEED, saying what happens.
+# tests/sim/scenario.rs has the values of SCENARIO.
 SEEDS ?= 200
 FROM ?= 0
 sim:
 	$(if $(SEED),TRACE=1 SEED=$(SEED),SEEDS=$(SEEDS) FROM=$(FROM)) \
-		cargo test --locked --profile sim --features sim --test sim -- --nocapture $(if $(SEED),seeds)
+		cargo test --locked --profile sim --features sim --test sim -- --nocapture $(if $(SEED)$(SCENARIO),seeds)
+
+sim-build:
+	cargo test --locked --profile sim --features sim --test sim --no-run
+
+# The seeds that are due before a release. They run without openraft's check of its own state at each access, which takes an
+# eighth of the time.
+LONG = cargo test --locked --profile sim --config profile.sim.incremental=false \
+	--config profile.sim.package.validit.debug-assertions=false --features sim --test sim -- --nocapture --exact seeds
+sim-long:
+	SEEDS=1000 $(LONG)
+	SEEDS=10000 SCENARIO=takeover $(LONG)
+	SEEDS=5000 SCENARIO=versions $(LONG)
+
+# How soon another process leads, and how soon the group accepts writes again after the end of its leader.
+ROUNDS ?= 50
+takeover:
+	cargo run --locked --example takeover -- $(ROUNDS)
+	cargo run --locked --release -p quorate-bench -- \
+		compare --quick --workloads failover --peers none --heartbeat-ms 200 --rounds $(ROUNDS)
 
 # The power goes on all members of a group at once, at so many moments of so many recordings of real members.
 IMAGES ?= 5000
@@ -92,7 +116,11 @@ fuzz:
 RELEASED = 5fdf7b6
 OLD = target/released/$(RELEASED)
 MEMBER = target/released/member
-upgrade:
+UPGRADE_TEST = cargo test --manifest-path $(MEMBER)/Cargo.toml --features levels --target-dir target/released/build
+upgrade: upgrade-build
+	$(MAKE) upgrade-run
+
+upgrade-build:
 	@git cat-file -e $(RELEASED)^{commit} 2> /dev/null || \
 		{ echo "The released version $(RELEASED) is not in this clone. Get it with: git fetch --unshallow"; exit 1; }
 	mkdir -p $(OLD)/target/released
@@ -104,5 +132,7 @@ upgrade:
 	cp Cargo.lock $(MEMBER)
 	cargo build --manifest-path $(OLD)/$(MEMBER)/Cargo.toml --target-dir target/released/build
 	cp target/released/build/debug/released-member target/released/old-member
-	OLD_MEMBER=$(CURDIR)/target/released/old-member \
-		cargo test --manifest-path $(MEMBER)/Cargo.toml --features levels --target-dir target/released/build -- --nocapture --test-threads 1
+	$(UPGRADE_TEST) --no-run
+
+upgrade-run:
+	OLD_MEMBER=$(CURDIR)/target/released/old-member $(UPGRADE_TEST) -- --nocapture --test-threads 1

@@ -394,7 +394,7 @@ pub(crate) enum Command {
     RaiseLevel { level: Level },
 }
 
-/// The number of intervals in the time for which history is kept.
+/// The leader writes this many `HistoryTick` commands, at equal distances, in the time for which history is kept.
 pub(crate) const HISTORY_TICKS: usize = 10;
 /// The number of intervals after which an inactive client is forgotten.
 pub(crate) const CLIENT_TICKS: u64 = 10;

@@ -15,10 +15,11 @@
 //! Invariants
 //! - The result depends only on the state and the entry: not on a clock, on random numbers or on the order of a hash
 //!   map.
-//! - A command creates one revision if it changes a key, and none otherwise. An expiry creates one for each lease.
+//! - A command creates one revision if it changes a key, and none otherwise. An `Expire` command creates one revision
+//!   for each ended lease that has keys.
 //! - A key changes at most once per revision.
 //! - A rejected command changes only the answers that are kept for its client.
-//! - After an `Err(Fault)` the changes of the call are never shown and never flushed.
+//! - After an `Err(Fault)` the changes of the failed call never become visible to readers and are never flushed.
 
 use super::dedup::{Clients, Outcome};
 use super::head::Head;
@@ -93,7 +94,7 @@ pub(crate) struct Batch {
     pub(crate) revision: Revision,
     /// Every changed key, in order. The watches of these keys are woken.
     pub(crate) touched: Vec<(Revision, Bytes)>,
-    /// The changes of leases, in order. The leader tracks the deadlines of leases.
+    /// The changes of leases, in order. The leader needs them to track the deadlines of leases.
     pub(crate) leases: Vec<LeaseChange>,
     /// The new compact revision, if the entries changed it.
     pub(crate) compacted: Option<Revision>,
@@ -218,8 +219,8 @@ impl Core {
         self.active.bytes()
     }
 
-    /// Adds the size of the entries that are applied next. The memtable shares the memory of their keys and values, and
-    /// one value can keep a whole entry in memory.
+    /// Counts the size of the log entries that are applied next towards the size of the active memtable. The memtable
+    /// shares the memory of their keys and values, and one value can keep a whole entry in memory.
     pub(crate) fn charge(&self, bytes: usize) {
         self.active.add_bytes(bytes);
     }
@@ -562,7 +563,7 @@ impl<'core> Writer<'core> {
     }
 }
 
-/// Refuses an entry that was applied before. The log checks that no entry is missing.
+/// Refuses an entry that was applied before. Gaps between entries are checked by the Raft log and not here.
 fn check_order(applied: Option<LogPosition>, next: LogPosition) -> Result<(), Fault> {
     match applied {
         Some(applied) if next.index <= applied.index => Err(Fault::assertion(format!(

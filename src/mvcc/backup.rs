@@ -67,7 +67,8 @@ impl BackupOrigin {
     }
 }
 
-/// Reads a state as a backup. It holds a [`View`], so the file grows until the reader is dropped.
+/// Reads a state as a backup. It holds a [`View`], so LMDB cannot reuse pages and its file grows until the reader is
+/// dropped.
 #[derive(Debug)]
 pub(crate) struct BackupReader {
     header: Option<Bytes>,
@@ -191,7 +192,7 @@ impl BackupVerifier {
         Ok(VerifiedBackup { info, head, membership: self.totals.membership })
     }
 
-    /// Parses the header when it is complete, and passes the remaining bytes on to the rows.
+    /// Parses the header when it is complete, and passes the remaining bytes on to the snapshot parser.
     fn read_header(&mut self) -> Result<(), Fault> {
         let there = self.header.len().min(MAGIC.len());
         if self.header[..there] != MAGIC[..there] {
@@ -262,7 +263,7 @@ struct BackupTotals {
     clients: u64,
     keys: u64,
     leases: u64,
-    /// The highest revision that a current key mentions.
+    /// The highest create or modification revision of the current keys.
     newest: Revision,
     /// The hashes of all large values that keys and changes refer to, minus those of all stored large values. The
     /// result is 0 at the end if the two match.
@@ -301,7 +302,7 @@ impl BackupTotals {
     /// Adds a row. The parser has checked its checksum and content.
     fn count(&mut self, row: &SnapshotRow) -> Result<(), &'static str> {
         const WHAT: &str = "a row of the snapshot is damaged";
-        // Without this check the next change of the key would stop all members.
+        // Invalid keys are refused. If one was restored, its next change would stop all members.
         const KEY: &str = "a row with an invalid key";
         let SnapshotRow { table, key, row } = row;
         match table {
@@ -393,7 +394,7 @@ impl BackupTotals {
             (Some(begin), Some(end)) => begin.revision == first && end.revision == head.revision,
             _ => head.revision == Revision::FIRST,
         };
-        // The next revisions must be higher than those of all keys.
+        // No key may be newer than the head, because new revisions must be higher than those of all keys.
         let is_present = self.newest <= head.revision;
         let sums = [head.rows_hash.wrapping_sub(self.rows_hash), self.large, self.attached];
         if has_history
@@ -416,8 +417,8 @@ fn of_large(key: &[u8], image: &Image) -> u128 {
     }
 }
 
-/// The hash of a large value with its key and the position of its put. An inline value gets a hash that no reference
-/// has, because it must not be in the table of large values.
+/// The hash of a large value with its key and the position of its put. A value that is short enough to be inline must
+/// not be in the table of large values. Such a value gets a hash that matches no reference, so the backup is refused.
 fn of_value(key: &[u8], at: Position, value: &StoredValue) -> u128 {
     let digest = match value {
         StoredValue::Large { digest, .. } => *digest,

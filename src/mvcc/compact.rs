@@ -16,8 +16,9 @@
 //! replaced it. A current large value has not been replaced, so it stays.
 //!
 //! Retention by age also works without a clock in the state machine. The leader proposes a
-//! [`HistoryTick`](crate::api::Command::HistoryTick) command at regular intervals, and the head keeps the revisions of
-//! the last few commands. After a change of the leader history stays for at most one interval longer.
+//! [`HistoryTick`](crate::api::Command::HistoryTick) command at regular intervals, and the state records the newest
+//! revision at each of the last few ticks. Each tick compacts up to the oldest recorded revision. After a change of the
+//! leader, history stays for at most one interval longer.
 
 use super::apply::Writer;
 use super::head::Head;
@@ -87,8 +88,8 @@ pub(super) fn step(env: &lmdb::Env, tables: Tables, rows_max: usize) -> Result<b
     Ok(dead.len() < rows_max)
 }
 
-/// The size of the history that can be deleted only after another revision exists. Returns 0 while older history
-/// remains.
+/// The bytes that the history of revision `newest` takes. Compaction can delete this history only after a later
+/// revision exists. Returns 0 while rows of older revisions remain.
 pub(super) fn bytes_held(txn: &RoTxn<'_>, tables: Tables, newest: Revision) -> Result<u64, Fault> {
     let start = tables::position_key(Position::start_of(newest));
     let (all, start) = (Bound::Unbounded, &start[..]);

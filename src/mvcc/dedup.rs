@@ -17,7 +17,8 @@
 //! Invariants
 //! - A change and its kept answer belong to the same log entry: in memory, on disk, in snapshots and in the hash.
 //! - Each client id is used once. A write of a forgotten client is rejected. A client is forgotten only if it has not
-//!   written for [`limits::CLIENT_IDLE`]. The leader measures this time and puts it into the log.
+//!   written for [`limits::CLIENT_IDLE`]. The leader measures this time by proposing `ClientTick` commands at
+//!   intervals.
 //! - The size of the kept answers is limited, for each client and in total. For an answer that is too large only its
 //!   revision is kept.
 
@@ -37,9 +38,10 @@ pub(crate) type Outcome = Result<Applied, Reason>;
 
 /// The largest answer that is kept.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
-/// Answers up to this size are small. Most answers contain little more than a revision.
+/// Answers up to this size are always kept in full. Most answers contain little more than a revision.
 const SMALL_BYTES: usize = 128;
-/// The maximum size of the kept answers of one client, without small ones. They have to fit into one row.
+/// The maximum total size of the kept answers of one client, which have to fit into one row. Answers of at most
+/// `SMALL_BYTES` are kept even above this limit.
 const CLIENT_BYTES_MAX: usize = 1 << 20;
 /// The approximate maximum size of all kept answers. A client without a kept answer can always add one.
 const ALL_BYTES_MAX: usize = 64 << 20;
@@ -62,7 +64,8 @@ impl TableRow for ClientRow {
 }
 
 impl ClientRow {
-    /// Whether this program can have written the row.
+    /// Whether the row is plausible: its answers are sorted and not below `lowest_outstanding`, and all numbers are
+    /// within their limits.
     pub(super) fn is_possible(&self) -> bool {
         let Self { lowest_outstanding, active_tick, answers } = self;
         let is_order = answers.is_sorted_by(|(one, _), (next, _)| one < next);
@@ -154,7 +157,7 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Reads the clients from the tables. Their number must be the one in the head.
+    /// Reads the clients from the tables. Fails if their count differs from `head.clients`.
     pub(super) fn read(
         rows: impl Iterator<Item = Result<(u64, ClientRow), Fault>>,
         head: &Head,
@@ -225,8 +228,9 @@ impl Clients {
             // The answer was encoded by `bytes_of`, so it can be decoded unless its row was damaged.
             return Ok(Some(kept.map_err(|_| Table::Dedup.corrupt(&id.to_be_bytes()))?));
         }
-        // The limit is for the distance from the lowest outstanding number and not for the number of answers. Otherwise
-        // later writes could block the lowest one, which the client needs to make progress.
+        // The limit applies to the distance from the lowest outstanding number and not to the count of kept answers.
+        // Otherwise later writes could use up the limit and block the lowest outstanding write, which the client needs
+        // to make progress.
         let is_far =
             sequence.saturating_sub(client.lowest_outstanding) >= limits::OUTSTANDING_MAX as u64;
         let is_full = self.bytes > ALL_BYTES_MAX
@@ -287,8 +291,8 @@ impl Clients {
     }
 }
 
-/// Encodes an answer to keep it. A rejection is kept without its text, so that all versions store and hash the same
-/// bytes.
+/// Encodes an answer to keep it. A rejection is kept without its text, so that all versions of quorate store and hash
+/// the same bytes.
 fn bytes_of(outcome: &Outcome) -> Bytes {
     match outcome {
         Ok(_) => outcome.to_bytes(),

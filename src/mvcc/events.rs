@@ -17,9 +17,10 @@
 //!
 //! Invariants
 //! - `next` never decreases, and no event before it is sent again.
-//! - If and only if `fragment` is set, `next.sub` is above 0: the last change continues in the next step. A step that
-//!   begins inside a revision returns an entry for this revision even if it has no events, so that the client learns
-//!   where the fragments end. The only exception is a step for a revision that this member has not applied yet.
+//! - If and only if `fragment` is set, `next.sub` is above 0: the last revision of the step continues in the next step.
+//!   A step that begins inside a revision returns an entry for this revision even if it has no events, so that the
+//!   client learns where the fragments end. The only exception is a step for a revision that this member has not
+//!   applied yet.
 //! - A missing row of the history is a fault. A watch never skips it.
 
 use super::read::{OpError, Reader};
@@ -33,7 +34,7 @@ use std::ops::Bound;
 
 /// The maximum number of rows per step. A watch of a quiet key in a busy group reads many rows without a match.
 const ROWS_MAX: usize = 4096;
-/// The size of an event without its keys and values.
+/// The fixed overhead that each event counts towards the byte limit of a step, on top of its key and values.
 const EVENT_BYTES: usize = 128;
 
 /// The result of one step of a watch.
@@ -43,7 +44,7 @@ pub(crate) struct Events {
     pub(crate) changes: Vec<Changes>,
     /// The position where the next step begins.
     pub(crate) next: Position,
-    /// Whether the last change continues in the next step.
+    /// Whether the last revision in `changes` is incomplete and continues in the next step.
     pub(crate) fragment: bool,
     /// Whether the step ended before the requested revision.
     pub(crate) more: bool,

@@ -15,13 +15,14 @@
 //! Invariants
 //! - A state is complete and durable before `CURRENT` names it. The file has a checksum, because a wrong name would
 //!   lead to the deletion of the right state.
-//! - A process uses no number twice in a folder, and none that it has found there. Otherwise the cleanup of a node that
-//!   was shut down, which can take minutes, could delete the state of a new node in the same folder.
+//! - A process never gives a new state a number that it has already used or found in the same data folder. Otherwise
+//!   the cleanup of a node that was shut down, which can take minutes, could delete the state of a new node in the same
+//!   folder.
 //! - States are published one at a time. The caller ensures this.
 //! - A folder with states but without `CURRENT` is refused, and so is one whose `CURRENT` names a missing state. If a
 //!   new, empty state was created there, the member would lack entries that it has acknowledged to its group.
-//! - `RESTORING` exists before the first restored file and is removed when all of them are durable. A node refuses such
-//!   a folder.
+//! - `RESTORING` exists before the first restored file and is removed when all of them are durable. A node refuses a
+//!   folder that contains `RESTORING`.
 //! - `UNTRUSTED` is removed only after `CURRENT` names another state.
 
 use crate::error::{Fault, Reason};
@@ -51,8 +52,8 @@ const LOG: &str = "raft";
 /// nothing reports when the last file of a node is gone.
 static GIVEN: Mutex<BTreeMap<PathBuf, Arc<AtomicU64>>> = Mutex::new(BTreeMap::new());
 
-/// Returns the counter with the highest state number that this process has used in a folder. Raises it to `found`
-/// if it is lower: this is the highest number among the states in the folder.
+/// Returns the counter with the highest state number that this process has used in a folder. The counter is raised to
+/// at least `found`, the highest number among the states that are in the folder now.
 fn numbers_above(folder: &Path, found: u64) -> Result<Arc<AtomicU64>, Fault> {
     let cannot = lmdb::cannot("open", folder);
     let real = folder.canonicalize().map_err(cannot)?;
@@ -193,8 +194,8 @@ impl Generations {
         Self::untrusted(&self.folder).map(|note| note.is_some())
     }
 
-    /// Removes the mark after another state was published. If a crash comes first, the next start replaces the state
-    /// again.
+    /// Removes the file `UNTRUSTED` after another state was published. If the node crashes before the removal, the next
+    /// start replaces the state again.
     pub(crate) fn trust(&self) -> Result<(), Fault> {
         remove_file(&self.folder, UNTRUSTED)
     }
@@ -254,7 +255,7 @@ fn remove(path: &Path) -> Result<(), Fault> {
 pub(crate) struct RestoreFolder(PathBuf);
 
 impl RestoreFolder {
-    /// Starts in a folder without data of a member, or continues after an interrupted restore.
+    /// Begins a restore in a folder without data of a member. The files of an interrupted restore are deleted first.
     pub(crate) fn begin(folder: &Path) -> Result<Self, Fault> {
         let names = names(folder)?;
         let began = names.iter().any(|name| name == MARK);
@@ -288,7 +289,7 @@ impl RestoreFolder {
         let _ = self.clear().and_then(|()| self.remove_mark());
     }
 
-    /// Deletes all restored files but not the mark.
+    /// Deletes all restored files but not the file `RESTORING`.
     fn clear(&self) -> Result<(), Fault> {
         for name in names(&self.0)?.iter().filter(|name| is_restored(name)) {
             let path = self.0.join(name);
@@ -312,9 +313,9 @@ fn remove_file(folder: &Path, name: &str) -> Result<(), Fault> {
     lmdb::sync_folder(folder)
 }
 
-/// Whether a name is one of a member's data. Without such a name a folder counts as empty, for a new member and for a
-/// restore. All other names belong to the user or the file system (`lost+found`, `.snapshot`), and this module never
-/// reads, changes or deletes them.
+/// Whether a file or folder of this name is part of a member's data. Without such a name a folder counts as empty, for
+/// a new member and for a restore. All other names belong to the user or the file system (`lost+found`, `.snapshot`),
+/// and this module never reads, changes or deletes them.
 fn is_of_member(text: &str) -> bool {
     [CURRENT, UNTRUSTED, LOG].contains(&text) || parse(text).is_some()
 }

@@ -9,8 +9,8 @@
 //!      + Σ key(k, its Image) + Σ lease(id, ttl) + Σ client(id, …) + Σ answer(client, number, bytes)    modulo 2^128
 //! ```
 //!
-//! A missing row does not change the updated hash. It is found when a [full scan](super::verify::FullScan) computes the
-//! sum again from all rows.
+//! A row that is lost on disk does not change this running sum. The loss is found when a [full
+//! scan](super::verify::FullScan) computes the sum again from all rows.
 //!
 //! The hashes of the rows must be pseudo-random, or errors could cancel out in the sum. The function is similar to
 //! SipHash: four words of state, two rounds per input word and four rounds at the end. Its key is constant, because the
@@ -22,7 +22,7 @@
 /// the same state gets another hash. Otherwise a rolling upgrade would look like damage.
 pub(crate) const HASH_FORMAT: u8 = 4;
 
-/// A hash of 128 bits over the bytes and their number.
+/// A 128-bit hash of the bytes and their length.
 pub(super) fn digest(bytes: &[u8]) -> u128 {
     let mut state = State::NEW;
     let (words, tail) = bytes.as_chunks::<8>();
@@ -36,7 +36,7 @@ pub(super) fn digest(bytes: &[u8]) -> u128 {
     state.finish()
 }
 
-/// A hash for tables in memory. It cannot be predicted without the seed.
+/// The hash of a key for in-memory hash tables. It cannot be predicted without the seed.
 pub(super) fn seeded(seed: u64, key: &[u8]) -> u64 {
     let mut state = State::NEW;
     state.0[1] ^= seed;

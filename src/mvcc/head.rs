@@ -21,7 +21,7 @@ pub(super) struct Head {
     pub(super) compact_revision: Revision,
     /// The number of keys.
     pub(super) keys: u64,
-    /// The last lease id that the group chose itself.
+    /// The last lease id that the state machine chose for a grant without an id.
     pub(super) lease_chosen: u64,
     /// The last id that a client got.
     pub(super) client_chosen: u64,
@@ -29,13 +29,13 @@ pub(super) struct Head {
     pub(super) clients: u64,
     /// The number of `ClientTick` commands so far. A client that does not write for too many ticks is forgotten.
     pub(super) client_ticks: u64,
-    /// The newest revisions at the last `HistoryTick` commands.
+    /// The revision of the state at each of the most recent `HistoryTick` commands, for compaction by age.
     pub(super) history_ticks: TickRevisions,
     /// Whether commands that need disk space are rejected.
     pub(super) is_short_of_room: bool,
     /// The sum of the hashes of all keys, leases, clients and the membership.
     pub(super) rows_hash: u128,
-    /// The level of the group.
+    /// The format level of the group: which log entries, rows and messages its members may use.
     pub(super) level: Level,
 }
 
@@ -87,7 +87,7 @@ impl TickRevisions {
         Revision::from(oldest)
     }
 
-    /// Whether the revision was the same at all ticks.
+    /// Whether the state was at `revision` at all recorded ticks.
     pub(super) fn are_all(&self, revision: Revision) -> bool {
         self.0.iter().all(|age| *age == revision.get())
     }

@@ -12,8 +12,8 @@
 //! Invariants
 //! - `lease_keys` contains exactly the leases of the keys in `latest`.
 //! - A lease ends together with its keys, in one revision and in key order. A lease without keys creates no revision.
-//! - A lease has at most [`limits::LEASE_KEYS_MAX`] keys. An expiry that has deleted as many keys as a transaction may
-//!   delete ends no further lease.
+//! - A lease has at most [`limits::LEASE_KEYS_MAX`] keys. Once an `Expire` command has deleted as many keys as one
+//!   transaction may delete, the command skips its remaining leases.
 //! - An expiry is valid only in the term of the leader that proposed it. Otherwise a deposed leader could end a lease
 //!   that its successor has renewed.
 
@@ -28,7 +28,7 @@ use crate::types::{LeaseId, limits};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// After deleting this number of keys, an expiry ends no further lease.
+/// Once an `Expire` command has deleted this many keys, it skips its remaining leases.
 const ENDED_KEYS_MAX: u64 = if cfg!(test) { 1000 } else { limits::DELETED_KEYS_MAX };
 
 impl Writer<'_> {
@@ -37,7 +37,8 @@ impl Writer<'_> {
         if ttl > limits::TTL_MAX {
             return Err(Reason::TtlTooLarge.into());
         }
-        // The log carries milliseconds. Without this the leader would keep a finer value than its followers.
+        // Round down to milliseconds, as the encoded log entry does. Otherwise the leader would keep a finer value than
+        // its followers.
         let ttl = Duration::from_millis(ttl.as_millis().try_into().expect("below 100 years"));
         // Id 0 stands for "no lease" in comparisons and on disk.
         let id = match id.filter(|id| id.get() != 0) {

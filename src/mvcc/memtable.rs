@@ -45,7 +45,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering as Memory};
 
-/// The approximate size of an entry without its key and its values.
+/// The approximate memory that each memtable entry takes in addition to the bytes of its key and its values.
 const ENTRY_BYTES: usize = 384;
 
 /// The changes that were applied since the last memtable was frozen.
@@ -55,7 +55,7 @@ pub(super) struct Memtable {
     pub(super) changes: VersionedMap<MemtableChange>,
     /// Leases by the key of their row. `None` stands for a lease that has ended.
     pub(super) leases: VersionedMap<Option<LeaseRow>>,
-    /// Whether a key is attached to a lease, by the key of their row in `lease_keys`.
+    /// Whether a key is attached to a lease, indexed by the row key of this pair in the table `lease_keys`.
     pub(super) attachments: VersionedMap<bool>,
     bytes: AtomicUsize,
 }
@@ -68,7 +68,7 @@ pub(super) struct MemtableChange {
     pub(super) prev: Option<Image>,
     pub(super) deleted_at: Option<Position>,
     pub(super) sequence: u8,
-    /// The value, if it is too long for the image.
+    /// The new value, if it is too long to be stored inline in `new`.
     pub(super) large: Option<Bytes>,
 }
 
@@ -122,7 +122,8 @@ impl Memtable {
     }
 
     pub(super) fn put_change(&self, key: Bytes, change: MemtableChange) {
-        // The previous value comes from the tables. The size of the new one was counted with its log entry.
+        // Count only the previous value, which can be a copy from the tables. The new value was already counted with
+        // its log entry.
         let prev = match change.prev.as_ref().map(|image| &image.value) {
             Some(StoredValue::Inline(value)) => value.len(),
             _ => 0,
@@ -149,7 +150,7 @@ impl Memtable {
         }
     }
 
-    /// The number of the first change at or after a position.
+    /// The entry number of the first change at or after position `at`, among the first `upto` changes.
     pub(super) fn seek(&self, at: Position, upto: u32) -> u32 {
         let (mut low, mut high) = (0, upto.min(self.changes.len()));
         while low < high {
@@ -378,7 +379,7 @@ impl RecentFlushes {
         }
     }
 
-    /// The newest change of a key, if it can be at or after a position. This is cheap for older positions.
+    /// Like `newest_change`, but returns `None` without a lookup if `at` is older than all changes in this cache.
     pub(super) fn newest_change_since(&self, key: &[u8], at: Position) -> Option<&MemtableChange> {
         let may_be_here = self.begin.is_some_and(|begin| begin <= at);
         may_be_here.then(|| self.newest_change(key)).flatten()
@@ -407,7 +408,8 @@ impl RecentFlushes {
         }
         let first = if parts.len() == 1 { Arc::clone(flushed) } else { Arc::new(merged(&parts)) };
         let small = std::iter::once(first).chain(older.cloned()).collect::<Vec<_>>();
-        // The merged memtable is the only small one now: each older one was small enough to be merged with it.
+        // If the merged memtable is large enough to be indexed, it is the only one in `small`: each older one was small
+        // enough to be merged into it.
         if small[0].bytes() >= INDEXED_BYTES {
             let indexed = Arc::new(self.indexed.followed_by(small.iter().rev()));
             return Self::new(Arc::default(), indexed);
@@ -537,7 +539,7 @@ impl IndexedFlushes {
 /// Merges memtables, given from the newest to the oldest. Only the newest change of each key remains.
 fn merged(parts: &[&Arc<Memtable>]) -> Memtable {
     let seed = parts.first().map_or(0, |it| it.changes.seed());
-    // The result can have more keys, but rarely many more, because the oldest memtable is the largest.
+    // Reserve capacity for the keys of the largest part, which is the oldest. The result rarely has many more keys.
     let keys = parts.iter().map(|it| it.changes.keys()).max().unwrap_or(0);
     let merged = Memtable::with_capacity(seed, keys);
     for part in parts {

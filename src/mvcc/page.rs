@@ -19,7 +19,7 @@ use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
-/// The size of an entry without its key and its value.
+/// The fixed overhead that each entry counts towards the byte limit of a page, on top of its key and value.
 const ENTRY_BYTES: usize = 64;
 
 impl Reader<'_> {
@@ -72,9 +72,9 @@ impl Reader<'_> {
 
 /// The entries of a page during a scan.
 ///
-/// A page has as many entries as the limits allow, but at least one. Further entries can only push others out of the
-/// page and never back in. The scan can therefore drop the excess early, and it holds at most about two pages in
-/// memory.
+/// A page has as many entries as the limits allow, but at least one. An entry that does not fit into the page now will
+/// not fit after more entries are scanned either. The scan can therefore drop the excess early, and it holds at most
+/// about two pages in memory.
 struct Listing<'op, 'txn> {
     op: &'op RangeOp,
     reader: &'op Reader<'txn>,

@@ -10,7 +10,8 @@
 //! ```
 //!
 //! A check against the state before the transaction is exact: no key changes twice in a transaction
-//! ([`check_txn`](crate::api::check_txn)), so no operation creates or deletes a key whose value a later one keeps.
+//! ([`check_txn`](crate::api::check_txn)), so no operation creates or deletes a key whose value a later put keeps with
+//! `ignore_value`.
 //!
 //! The size of the answer depends on the state at this log entry, so the member that received the request cannot check
 //! it. `check_budget` computes an upper bound:
@@ -158,11 +159,12 @@ fn relates<T: Ord>(relation: Relation, stored: &T, wanted: &T) -> bool {
     }
 }
 
-/// The size of a key-value without its key and its value.
+/// The fixed overhead that each returned key-value pair counts towards the size of an answer, on top of the bytes of
+/// its key and value.
 const ENTRY_BYTES: usize = 64;
 const ENTRY_BYTES_MAX: usize = ENTRY_BYTES + limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX;
 
-/// The resources that the operations use, up to the current one.
+/// Running totals over the operations of a plan that were checked so far: answer size, put keys and deleted keys.
 struct Budget<'a> {
     state: &'a Reader<'a>,
     scan_limit: &'a ScanLimit,
@@ -292,7 +294,8 @@ impl LeaseKeyCounts {
     /// Notes that a key has moved from one lease to another.
     pub(super) fn moves(&mut self, from: Option<LeaseId>, to: Option<LeaseId>) {
         if let Some(count) = from.and_then(|from| self.0.get_mut(&from)) {
-            // If the table is damaged, the first count can have been too low.
+            // Saturate, because the count that was read from the table `lease_keys` can be too low if that table is
+            // damaged.
             *count = count.saturating_sub(1);
         }
         if let Some(count) = to.and_then(|to| self.0.get_mut(&to)) {

@@ -169,7 +169,7 @@ impl<'a> Reader<'a> {
             None => self.image(key)?,
         };
         match image {
-            // The state is too new, so the row of the change that replaced the older one is missing.
+            // The state that was found is newer than `at`, so a change of this key is missing from the history.
             Some(image) if image.modified.revision > at => Err(Table::Events.missing(key)),
             image => Ok(image),
         }
@@ -360,13 +360,13 @@ pub(super) fn key_value(key: Bytes, image: &Image, value: Bytes) -> KeyValue {
     }
 }
 
-/// A value counts as one key for each multiple of this size.
+/// A value that is compared or sorted counts towards the scan limit: as one key per this many bytes.
 const VALUE_BYTES: usize = 4096;
 /// The maximum number of keys that a write can scan.
 pub(super) const READ_KEYS_MAX: u64 = if cfg!(test) { 20_000 } else { limits::READ_KEYS_MAX };
 
 /// The number of keys that a transaction can still scan. Every member scans the keys of a write on the thread that
-/// applies entries, so the number is limited. It must be the same on all members.
+/// applies entries, so the number is limited. All members must count the same number for the same transaction.
 pub(super) struct ScanLimit {
     left: Cell<Option<u64>>,
 }
@@ -409,7 +409,7 @@ impl ScanLimit {
     }
 }
 
-/// The approximate size of a key in a list, without its bytes.
+/// The approximate overhead of each key in the list of a lease's keys, in addition to the length of the key.
 pub(crate) const LISTED_KEY_BYTES: usize = 8;
 
 /// A lease with its keys.
@@ -576,8 +576,9 @@ impl<'a> Reader<'a> {
         Ok(first)
     }
 
-    /// Changes of a key from position `from` up to and excluding `to`, in order. The result can end early, but it is
-    /// empty only if there are no such changes.
+    /// Changes of a key from position `from` up to and excluding `to`, in order. The result may contain only the
+    /// earliest few of these changes, and the caller then asks again for the rest. The result is empty only if there
+    /// are no such changes.
     pub(super) fn changes_of_key(
         &self,
         key: &[u8],

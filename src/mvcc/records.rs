@@ -34,13 +34,13 @@ use crate::types::{LeaseId, Revision};
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The version of all rows but one.
+/// The version byte of all rows, except for a head row with `HEAD_WITH_LEVEL`.
 pub(super) const VERSION: u8 = 1;
 /// The key of the row of the [head](super::head).
 pub(super) const HEAD_KEY: &[u8] = b"head";
-/// The version of that row from the second level on. It ends with the level.
+/// The version byte of the head row in a group at format level 2 or higher. Such a row ends with the level.
 pub(super) const HEAD_WITH_LEVEL: u8 = 2;
-/// The sequence numbers wrap around here, so one of this many changes of a key is in `kidx`.
+/// The sequence numbers wrap around at this value, so one in this many changes of a key is in `kidx`.
 pub(super) const SEQUENCE_COUNT: u8 = 64;
 /// The sequence number of the first change of a key.
 pub(super) const FIRST_SEQUENCE: u8 = 1;
@@ -303,8 +303,8 @@ impl KeyChange {
         self.prev.as_ref().map(|prev| prev.modified).or(self.deleted_at)
     }
 
-    /// Reads only the key of a change, and whether it is a put. A watch skips most rows with this. The key of a marker
-    /// is empty.
+    /// Reads only the key of a change, and whether it is a put. A watch skips most rows with this. The marker of a
+    /// restored state has an empty key.
     pub(super) fn peek(content: &[u8]) -> Option<(&[u8], bool)> {
         let (number, rest) = content.split_first()?;
         let (key, _) = split_prefixed(rest)?;
@@ -386,7 +386,8 @@ impl TableRow for Tombstone {
     const TABLE: Table = Table::Tombstones;
 }
 
-/// A value that is too long for its image. The key shows whether a snapshot needs the value.
+/// A value that is too long to be stored inline in its `Image`. The row also contains the user key, so that the
+/// snapshot reader can look up whether the value is still needed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LargeValue {
     pub(super) key: Bytes,
@@ -456,8 +457,8 @@ pub(super) struct Format {
 layout!(struct Format { schema, codec });
 
 impl Format {
-    /// The schema of a group at the first level. Each level has one more, so that a version that does not support the
-    /// level refuses the state.
+    /// The schema number of a group at the first format level. The number increases by one with each level, so that a
+    /// version of quorate that does not support the level refuses the state.
     const FIRST_SCHEMA: u16 = 4;
 
     /// The format of a state at a level.

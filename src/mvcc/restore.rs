@@ -7,9 +7,9 @@
 //! ```
 //!
 //! The new group has a new log, but its clients can still hold numbers from the old group. No number may be used twice:
-//! revisions, which are also fencing tokens, and ids of leases and clients. They continue `bump` above the backup,
-//! which is more than the old group can have used after it. A watch from a revision of the old group gets the error
-//! that it is compacted.
+//! revisions, which are also fencing tokens, and ids of leases and clients. The restore therefore adds `bump` to each
+//! of these counters. `bump` is more than the old group can have counted since the backup was taken. A watch from a
+//! revision of the old group gets the error that it is compacted.
 //!
 //! Invariants
 //! - A key keeps its value, lease, revisions, version and sequence number.
@@ -143,7 +143,7 @@ fn keep(txn: &mut RwTxn<'_>, tables: Tables, row: &SnapshotRow) -> Result<(), Fa
 
 /// Adds the bump to a number of the old group.
 fn bumped(number: u64, bump: u64) -> Result<u64, Fault> {
-    // The upper half of the range remains for the new group.
+    // Stay within half of `COUNT_MAX`, so that the new group can still increase the counter.
     let bumped = number.checked_add(bump).filter(|bumped| bump > 0 && *bumped <= COUNT_MAX / 2);
     bumped.ok_or_else(|| {
         let detail = format!("revisions cannot continue {bump} above {number}");

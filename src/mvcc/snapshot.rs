@@ -58,7 +58,8 @@ pub(super) const ROW_BYTES_MAX: usize = 2 * limits::VALUE_BYTES_MAX;
 /// The maximum size of the data that the loader writes in one transaction.
 pub(super) const LOAD_BYTES: usize = 8 * 1024 * 1024;
 
-/// Reads a state as a stream. It holds a [`View`], so the file grows until the reader is dropped.
+/// Reads a state as a stream. It holds a [`View`], so LMDB cannot reuse pages and its file grows until the reader is
+/// dropped.
 #[derive(Debug)]
 pub(crate) struct SnapshotReader {
     view: View,
@@ -127,7 +128,8 @@ impl SnapshotReader {
             if !is_needed(view, table, key, row)? {
                 continue;
             }
-            // The receiver would refuse a damaged row, and this member would not learn about its damaged disk.
+            // Check before sending. Otherwise only the receiver would notice a damaged row, and this member would not
+            // learn about its damaged disk.
             check_row(table, key, row)?;
             let begin = ready.len();
             write_row(table, key, row, ready);
@@ -165,8 +167,7 @@ fn is_needed(view: &View, table: Table, key: &[u8], row: &[u8]) -> Result<bool, 
         Table::Values => {
             let at = tables::parse_position_key(key).ok_or_else(|| table.corrupt(key))?;
             let Some(before) = kept.get().checked_sub(1).filter(|_| at.revision < kept) else {
-                // A change that has replaced this value is later than the compact revision, so it still refers to the
-                // value.
+                // The put is not compacted. So the value is current, or a later change in the history refers to it.
                 return Ok(true);
             };
             // The put of this value is older than the history. The value is needed if the key still had it when the
@@ -319,7 +320,8 @@ impl SnapshotLoader {
     }
 }
 
-/// Marks a fault as one of the new folder. Otherwise the current state of the member would count as damaged.
+/// Attributes a fault to the folder into which the snapshot is loaded. Otherwise the current state of the member would
+/// count as damaged.
 fn of_draft(error: LoadError) -> LoadError {
     match error {
         LoadError::Fault(fault) => LoadError::Fault(fault.elsewhere()),
@@ -330,7 +332,8 @@ fn of_draft(error: LoadError) -> LoadError {
 /// Checks that the rows add up to the hash in their head, and that rows without a checksum match the others. A member
 /// must not spread damaged data.
 ///
-/// A small state is verified completely, because the next start would do the same and could fail.
+/// A small state is verified completely, because the node verifies it at its next start and would fail then on damage
+/// that was accepted here.
 pub(super) fn check_sums(view: &View, is_small: bool) -> Result<(), LoadError> {
     const WHAT: &str = "the rows of the snapshot do not match each other";
     let wrong = |_| LoadError::Malformed(WHAT);

@@ -194,7 +194,7 @@ pub(super) fn open_environment(
 }
 
 /// The head in the newest transaction that was read. Views of the same transaction share it, because reading the head
-/// took a third of the time of a key lookup.
+/// each time would take a third of the time of a key lookup.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NewestHead(Arc<RwLock<Option<(usize, Head)>>>);
 
@@ -203,8 +203,8 @@ impl NewestHead {
     ///
     /// A transaction id identifies the committed rows as long as the environment is open. But when LMDB begins a read
     /// transaction, it reads the id first and the roots of the tables afterwards, so the roots can belong to a later
-    /// commit. If the newest commit still has this id afterwards, the roots belong to it. Otherwise the head is read
-    /// from the tables.
+    /// commit. If the newest commit still has this id afterwards, the roots belong to that commit, and the cached head
+    /// can be used. Otherwise the head is read from the tables.
     pub(super) fn of(
         &self,
         env: &lmdb::Env,
@@ -287,8 +287,8 @@ impl Flush {
         self.head.applied.map(|at| at.index)
     }
 
-    /// Returns the recent flushes, including this one. Removes them from this value, because defragmentation can keep
-    /// it for long, and their memory with it.
+    /// Returns the recent flushes, including this one. Moves them out of `self`, because defragmentation can hold a
+    /// `Flush` for a long time, which would keep them in memory.
     pub(crate) fn take_recent(&mut self) -> RecentFlushes {
         std::mem::take(&mut self.recent).followed_by(&self.memtable)
     }
@@ -299,7 +299,7 @@ impl Flush {
         Ok(store.read_head()?.0 == self.from)
     }
 
-    /// The approximate size in memory. A memtable takes more than its changes.
+    /// The approximate size in memory. It includes the fixed overhead of the memtable.
     pub(crate) fn bytes(&self) -> usize {
         let rows = self.clients.iter().filter_map(|(_, row)| row.as_ref());
         let clients: usize = rows.map(ClientRow::bytes).sum();

@@ -116,7 +116,8 @@ impl Tables {
         Ok(Self(opened.unwrap_commit()))
     }
 
-    /// Writes the first rows of `meta` if they are missing. If other tables have rows, the rows of `meta` were lost.
+    /// Writes the first rows of `meta` if they are missing. Fails if they are missing although a table has rows,
+    /// because this means that they were lost.
     fn make_empty_state(&self, env: &lmdb::Env) -> Result<(), Fault> {
         let mut txn = env.write_txn()?;
         if self.find_meta::<Format>(&txn)?.is_some() {
@@ -311,7 +312,8 @@ impl Tables {
         row: &[u8],
     ) -> Result<(), Fault> {
         match self.rows(table).put_with_flags(txn, PutFlags::APPEND, key, row) {
-            // The table already has a row with this key or a higher one. It comes from a later revision than the head.
+            // The table already has a row with this key or a higher one. That row would be newer than the newest
+            // revision of the state, so the table is damaged.
             Err(heed::Error::Mdb(heed::MdbError::KeyExist)) => Err(table.corrupt(key)),
             written => Ok(written?),
         }

@@ -46,7 +46,8 @@ use crate::types::Revision;
 use std::borrow::Borrow;
 use std::ops::Bound;
 
-/// States up to this size are verified completely when they are opened or received. Only this finds a missing row.
+/// States up to this size are verified completely when they are opened or received. The checksums of single rows would
+/// not reveal a missing row.
 pub(crate) const VERIFIED_BYTES: u64 = 32 << 20;
 
 /// The tables whose rows are part of the hash. The other tables contain the history and indexes.
@@ -81,8 +82,8 @@ impl<V: Borrow<View>> FullScan<V> {
         self.view.borrow()
     }
 
-    /// Checks rows with about `bytes_max` bytes and returns their size. Returns 0 when all rows were checked and are
-    /// correct.
+    /// Checks the next rows, about `bytes_max` bytes in total, and returns their size. Returns 0 when all rows were
+    /// checked and are correct.
     pub(crate) fn step(&mut self, bytes_max: usize) -> Result<usize, Fault> {
         let bytes = self.scan_rows(bytes_max)?;
         if bytes == 0 && self.hash() != self.view().hash() {
@@ -119,7 +120,7 @@ impl<V: Borrow<View>> FullScan<V> {
         let (mut bytes, mut last) = (0, None);
         for row in state.tables.range(state.txn, table, start, Bound::Unbounded)? {
             let (key, row) = row?;
-            // Keys must ascend. A damaged page that leads back would otherwise cause an endless loop.
+            // Keys must ascend. A damaged page that points to earlier rows would otherwise cause an endless loop.
             if last.or(self.last.as_deref()).is_some_and(|last| last >= key) {
                 return Err(table.corrupt(key));
             }
@@ -225,7 +226,8 @@ impl View {
     }
 }
 
-/// Checks the rows without content against the rows that they refer to. They have no checksums.
+/// Checks the rows of `lease_keys` and `kidx`, which are empty and have no checksums, against the rows that they refer
+/// to.
 pub(super) fn check_links(view: &View) -> Result<(), Fault> {
     let state = view.reader();
     check_leases(&state)?;

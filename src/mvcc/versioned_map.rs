@@ -1,7 +1,7 @@
 //! An ordered map in memory with one writer and any number of readers, which need no locks.
 //!
-//! Entries are only added. A version of the map is therefore a number of entries: a reader that knows the number finds
-//! for each key the newest of these entries.
+//! Entries are only added. A version of the map is therefore a count of entries: a reader of version n sees, for each
+//! key, the newest among the first n entries.
 //!
 //! ```text
 //! entries   0: b=1   1: a=1   2: b=2   3: b=3           each links to older entries of its key
@@ -103,7 +103,7 @@ impl<V> VersionedMap<V> {
     fn back_to(&self, before: u32) -> BackLinks {
         let back = |number: u32| self.entry(number).and_then(|entry| entry.back);
         let count = |number: u32| back(number).map_or(0, |back| back.count);
-        // If the last two long links have the same length, the new link spans both.
+        // Follow two `far` links from `before`. If both skip equally many entries, the new `far` link spans both.
         let long_links = back(before).and_then(|first| Some((first.far, back(first.far)?.far)));
         let have_equal_length = |(first, second): &(u32, u32)| {
             count(before) - count(*first) == count(*first) - count(*second)
@@ -244,7 +244,7 @@ impl<'a, V> Iterator for Range<'a, V> {
             })?;
             let (run, left) = &mut self.runs[least];
             let first = *run.get(left.next()?)?;
-            // Each key is in exactly one run. A key can be newer than the version.
+            // Each key is in exactly one run. A key that was added after this version is skipped.
             let newest =
                 self.map.entry(first).and_then(|it| self.map.newest(&it.key, self.version));
             if let Some(newest) = newest {

@@ -51,8 +51,8 @@ impl View {
         mut newest: impl FnMut() -> Result<Arc<StateVersion>, Fault>,
     ) -> Result<Self, Fault> {
         loop {
-            // The version must come first. Changes that leave the memtables after this are already in the tables of the
-            // transaction.
+            // Get the version before beginning the read transaction. Each change that is no longer in the memtables of
+            // the version was flushed earlier, so the transaction sees it.
             let mut version = newest()?;
             let store = version.store.clone();
             let permit = store.permit()?;
@@ -240,7 +240,7 @@ impl StateVersion {
         self.memtables().bytes() as u64
     }
 
-    /// The level of the group.
+    /// The format level of the group: which log entries, rows and messages its members may use.
     pub(crate) fn level(&self) -> Level {
         self.head.level
     }
@@ -250,14 +250,15 @@ impl StateVersion {
         self.head.is_short_of_room
     }
 
-    /// Whether history is left that can become too old.
+    /// Whether history is left for compaction by age, so that the leader must keep proposing `HistoryTick` commands.
     pub(crate) fn has_aging_history(&self) -> bool {
         let Head { revision, compact_revision, history_ticks, .. } = &self.head;
         let is_compacted = compact_revision == revision && history_ticks.are_all(*revision);
         *revision != Revision::FIRST && !is_compacted
     }
 
-    /// A value that changes with each applied `HistoryTick`, but not with a `Compact` command while history is left.
+    /// An opaque value that a member compares to notice that a `HistoryTick` was applied. While history is left, a
+    /// `Compact` command does not change the value.
     pub(crate) fn history_ticks(&self) -> impl PartialEq + use<> {
         (self.head.history_ticks, self.has_aging_history())
     }

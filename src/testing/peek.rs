@@ -49,7 +49,7 @@ pub struct Peek {
     pub hash: u128,
     /// The log index at which the members have different states and no majority has the same one.
     pub states_differ_at: Option<u64>,
-    /// The level of the group.
+    /// The format level of the group: which log entries, rows and messages its members may use.
     pub level: u16,
     /// The fault, if the member has failed.
     pub failed: Option<Error>,
@@ -86,7 +86,7 @@ impl MemberContext {
         }
     }
 
-    /// Returns the committed history from a revision on, and the revision after it.
+    /// Returns the committed history from a revision on, and the revision at which the next call continues.
     pub(crate) fn history(&self, from: u64) -> Result<(Vec<Changes>, u64)> {
         let next = Position { revision: Revision::from(from), sub: 0 };
         let cursor = Cursor { range: KeyRange::all(), next, puts: true, deletes: true, prev: true };

@@ -2,8 +2,8 @@
 //!
 //! This module needs the feature `sim`, is hidden, and is no part of the API. A simulation runs a whole group in one
 //! thread. Each member has its own tokio runtime, and the simulation controls its clock. So timers and tasks need no
-//! replacement. The simulation replaces random numbers and the disk by its own functions of the C library. This module
-//! is for the rest.
+//! replacement. The simulation replaces random numbers and the disk by overriding functions of the C library. This
+//! module covers what is left: sockets and worker threads.
 //!
 //! ```text
 //! wire::socket ── connect, bind ──▶ World                            the simulation's thread
@@ -13,8 +13,9 @@
 //!                                        └──────────── yields: idle, or a busy disk ────────── worker thread
 //! ```
 //!
-//! A worker keeps its own thread, because LMDB binds transactions to a thread. But it runs only while its pump waits
-//! for it. So only one thread runs at any time, and a run depends only on its seed.
+//! A worker keeps its own thread, because LMDB binds transactions to a thread. But the worker runs only while its pump,
+//! a task of the member that resumes the worker, waits for it. So only one thread runs at any time, and a run depends
+//! only on its seed.
 //!
 //! Invariants
 //! - Without a [`World`] everything works as without the feature. So normal tests and simulations share one build.
@@ -59,14 +60,14 @@ pub trait World: Send + Sync + 'static {
 pub trait Hook: Send + Sync + 'static {
     /// The member that is running now has reached a point.
     fn point(&self, point: Point);
-    /// Whether to restore a bug.
+    /// Whether to enable a known bug, to show that the checks of the test find it.
     fn bug(&self, bug: Bug) -> bool;
     /// Whether to defragment files as soon as a few of their pages are free. Tests with real processes last only
     /// seconds, and would never reach the normal limits.
     fn shrinks_early(&self) -> bool {
         false
     }
-    /// The pause of a simulated member between two defragmentations, if it is to be longer than a moment.
+    /// The pause of a simulated member between two defragmentations. `None` selects the short default.
     fn defragmentation_pause(&self) -> Option<Duration> {
         None
     }
@@ -132,8 +133,8 @@ thread_local! {
     static WORKERS: RefCell<Vec<Weak<Baton>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Runs the workers of the current member in the middle of its work, like concurrent threads. Their disk is not busy
-/// meanwhile. Has no effect on the thread of a worker.
+/// Interrupts the calling task to run the workers of its member, as if they were concurrent threads. Simulated disk
+/// delays are skipped. Has no effect on the thread of a worker.
 pub fn give_way() {
     let Ok(runtime) = Handle::try_current() else { return };
     let workers = workers_of(runtime.id());
@@ -194,7 +195,7 @@ impl Baton {
         *state
     }
 
-    /// Runs the worker until it has no messages. Its disk is not busy meanwhile.
+    /// Runs the worker until it has no messages. Simulated disk delays are skipped.
     fn drain(&self) -> BatonState {
         loop {
             match self.resume() {
@@ -267,7 +268,7 @@ impl Drop for Pump {
 struct Drained(Arc<Baton>);
 
 impl Drained {
-    /// Waits until the started thread holds the baton.
+    /// Waits until the new worker thread has suspended itself in `Baton::hold`, and registers the worker.
     fn new(baton: Arc<Baton>) -> Self {
         let mut state = baton.lock_state();
         while *state == BatonState::Worker {
@@ -284,7 +285,8 @@ impl Drop for Drained {
         if self.0.drain() == BatonState::Ended {
             return;
         }
-        // Its last messages may have sent work to other workers, whose pumps were dropped before.
+        // While finishing its messages, this worker may have sent work to other workers, whose pumps were dropped
+        // before.
         loop {
             let mut others = workers_of(self.0.runtime.id());
             others.retain(|other| other.wanted.notified().now_or_never().is_some());

@@ -188,7 +188,7 @@ fn the_refusal_of_another_version_names_it() {
         let error = Error::from(inspect(bytes, 999).unwrap_err());
         assert!(matches!(error.reason(), Reason::UnreadableFormat { .. }), "{error}");
     }
-    // A row with a correct checksum, and the format of the state.
+    // Two more cases, both with correct checksums: a row of a newer version, and a format row with a newer schema.
     let header = whole().windows(4).position(|it| it == b"QSNP").unwrap();
     let (head, stream) = whole().split_at(header);
     for name in [&b"last"[..], b"format"] {
@@ -312,7 +312,7 @@ fn a_restored_state_has_current_keys_and_no_history() {
     let lease = LeaseId::from(1);
     assert_eq!(view.lease(lease).unwrap(), old.lease(lease).unwrap());
 
-    // Compare all rows: these, the marker, the format and the head.
+    // Compare all rows: those kept from the backup, the restore marker, the format and the head.
     let values: Vec<_> =
         [3u64, 8].map(|at| tables::position_key(Position::start_of(at.into()))).into();
     let kept = |(table, key, _): &(Table, Vec<u8>, Vec<u8>)| match table {

@@ -126,8 +126,8 @@ fn a_revision_that_is_too_large_for_a_step_is_fragmented() {
         }
     }
 
-    // A step that ends inside a revision is marked as a fragment even without events, and so is the end of the
-    // revision.
+    // A step that ends inside a revision is marked as a fragment even without events. The step that completes the
+    // revision also returns an entry for it, even without events.
     assert_eq!(
         steps(&view, "k0999", revision),
         [(4096, true, vec![0]), (8192, true, vec![0]), (0, false, vec![10])]

@@ -28,7 +28,7 @@ fn the_golden_trace() {
     assert_eq!((show(&prev).as_str(), revision), ("a{2,2,1}=1", 3));
     assert_eq!(show(&lab.get("a").unwrap()), "a{2,3,2}=2");
 
-    // 3: a grant is no revision; a put with the lease is.
+    // 3: a grant creates no revision; a put with the lease creates one.
     let lease = lab.grant();
     assert_eq!(lab.view().revision(), rev(3));
     assert_eq!(lab.run(Op::put("b", "1").lease(lease)).unwrap().1, 4);
@@ -57,11 +57,11 @@ fn the_golden_trace() {
     assert_eq!(show_changes(&of_five.changes), [format!("5: put c{{5,5,1}}=1, delete b was {b}")]);
     assert!(lab.lease_keys(lease).is_empty());
 
-    // 6: a transaction that only reads has the revision of now.
+    // 6: a transaction that only reads returns the current revision.
     let outcome = lab.txn([Compare::absent("zz")], [Op::get("a")], []).unwrap();
     assert_eq!((outcome.succeeded, outcome.revision), (true, rev(5)));
 
-    // 7: the past, and the future.
+    // 7: reads at a past and at a future revision.
     let page = lab.page(Op::range("a").at(rev(2)));
     assert_eq!((show(&page.entries[0]).as_str(), page.revision), ("a{2,2,1}=1", rev(5)));
     let future = Err(Reason::FutureRevision { current: rev(5) });
@@ -77,7 +77,7 @@ fn the_golden_trace() {
     assert_eq!(compact(&mut lab, 3), Err(Reason::Compacted { at: rev(3) }));
     assert_eq!(compact(&mut lab, 6), Err(Reason::FutureRevision { current: rev(5) }));
 
-    // 9: a second life.
+    // 9: a deleted key is created again.
     assert_eq!(lab.run(Op::delete("a")).unwrap().1, 6);
     assert_eq!(lab.put("a", "9"), 7);
     assert_eq!(show(&lab.get("a").unwrap()), "a{7,7,1}=9");
@@ -96,10 +96,10 @@ fn the_golden_trace() {
         assert!(lab.store().compact_step(100).unwrap());
     }
 
-    // 11: a revoke without keys is no revision.
+    // 11: a revoke without keys creates no revision.
     assert_eq!(lab.apply(Command::Revoke(lease)), Ok(Applied::Revoked { revision: rev(7) }));
 
-    // 12: a revoke with keys is one.
+    // 12: a revoke with keys creates a revision.
     let lease = lab.grant();
     assert_eq!(lab.run(Op::put("c", "2").lease(lease)).unwrap().1, 8);
     assert_eq!(lab.run(Op::put("d", "1").lease(lease)).unwrap().1, 9);
@@ -120,7 +120,7 @@ fn the_golden_trace() {
     assert_eq!(lab.txn([], [k(), prefix], []), Err(Reason::DuplicateKey));
     assert_eq!(lab.view().revision(), rev(10));
 
-    // 16, 17: comparisons of what is not there.
+    // 16, 17: comparisons of missing keys.
     for compare in [
         Compare::value("missing").equals("x"),
         Compare::value("missing").differs("x"),
@@ -131,7 +131,7 @@ fn the_golden_trace() {
     }
     assert!(lab.txn([Compare::absent(KeyRange::prefix("p/"))], [], []).unwrap().succeeded);
 
-    // 18: a nested comparison sees the state before.
+    // 18: a nested comparison sees the state before the transaction.
     let inner =
         Op::txn([Compare::value("n").equals("1")], [Op::put("m", "1")], [Op::put("o", "1")]);
     let outcome = lab.txn([], [Op::put("n", "1"), inner], []).unwrap();
@@ -154,7 +154,7 @@ fn the_golden_trace() {
         ["12: put a{7,12,2}=9 was a{7,7,1}=9"]
     );
 
-    // 21: a watch from the future gets nothing, and no progress, until then.
+    // 21: a watch from a future revision gets no events and does not advance until that revision exists.
     for number in 13..=21 {
         let events = lab.watch(.., 20).unwrap();
         assert!(events.changes.is_empty());

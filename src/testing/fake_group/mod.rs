@@ -88,7 +88,7 @@ pub(crate) struct World {
     outage: Option<Reason>,
     /// The most events of one cursor in one answer.
     pub(crate) fragment: usize,
-    /// How long the transfer of a byte takes. Each answer with changes has the requested size.
+    /// How long the transfer of a byte takes. A watch answer with changes is delayed as if it had `bytes_max` bytes.
     pub(crate) byte_takes: Duration,
     /// The size of the answer that the latest `Watch` call has requested.
     pub(crate) asked_bytes: u32,
@@ -96,7 +96,7 @@ pub(crate) struct World {
     pub(crate) stale: u64,
     /// The most entries of one page.
     pub(crate) page: usize,
-    /// All calls, with the number of their parts.
+    /// All calls, each with its number of items, such as proposals, queries, added cursors or leases.
     pub(crate) calls: Vec<(Kind, usize)>,
     last_step: Option<WatchResponse>,
     cut_off: Option<LeaseId>,
@@ -286,7 +286,7 @@ impl Fake {
         let _ = tokio::time::advance(duration).now_or_never();
     }
 
-    /// Runs all tasks until nothing happens without the clock.
+    /// Yields often enough for all other tasks to run until they wait. Does not advance the clock.
     pub(crate) async fn settle(&self) {
         for _ in 0..200 {
             tokio::task::yield_now().await;
@@ -337,7 +337,7 @@ impl Fake {
             Some(Fault::Repeat) => {
                 let last = self.world().last_step.clone();
                 match (&call.request, last) {
-                    // Only an answer that was received before. Answers of different calls are never mixed up.
+                    // Repeat only a step that the client has received. A network never mixes up answers of calls.
                     (
                         Request::Watch(WatchRequest { after, .. }),
                         Some(last @ WatchResponse::Step { number, .. }),
@@ -476,7 +476,7 @@ fn describe(request: &Request) -> (Kind, usize) {
 }
 
 impl World {
-    /// Like a group that never forgets an answer.
+    /// Applies a proposal, or returns the stored answer to a repeated request. Stored answers are never dropped.
     fn propose(&mut self, Proposal { origin, command }: Proposal) -> Result<Applied, Reason> {
         let Some(origin) = origin else { return self.apply(command) };
         if origin.client <= self.forgotten {

@@ -6,13 +6,14 @@ use crate::error::Reason;
 use crate::types::{Changes, Event, Revision};
 
 impl World {
-    /// Returns the next step of a stream, or `None` if there are no changes yet. `last` tells that the wait is over.
+    /// Returns the next step of a stream, or `None` if there are no changes yet. If `last` is set, the wait of the call
+    /// is over, and a step is returned even without changes.
     pub(super) fn step(&mut self, watch: &WatchRequest, last: bool) -> Option<WatchResponse> {
         if self.forgetful && watch.after > 0 {
             return Some(WatchResponse::UnknownStream);
         }
         assert!(watch.call > 0, "calls are numbered from 1");
-        // A restarted stream keeps its number, and the numbers of its calls continue.
+        // A restarted stream keeps its id and its call numbers continue, so a lower number means an outdated call.
         let newest = self.streams.get(&watch.stream).map_or(0, |stream| stream.call);
         if watch.call < newest {
             return Some(WatchResponse::UnknownStream);

@@ -302,7 +302,7 @@ fn requests() -> Seeds {
     let mut seeds: Seeds = all.iter().map(|(name, it)| seed(name, body(it))).collect();
     seeds.push(seed("an-unknown-method", [9]));
     seeds.push(seed("a-wild-count", [4, 0, 0, 16, 1, 0, 0]));
-    // The most memory for the fewest bytes.
+    // The input that takes the most memory per byte when it is decoded.
     let empty = [5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0].repeat(500);
     let many = [&[2, 0, 0, 0, 0, 0, 0, 1, 244][..], &empty, &[0, 0, 0, 0, 1, 0]].concat();
     seeds.push(seed("many-empty-transactions", many));
@@ -426,7 +426,7 @@ fn responses() -> Seeds {
             }
         }
     }
-    // The most memory for the fewest bytes.
+    // The input that takes the most memory per byte when it is decoded.
     let many = [&[1, 5, 0, 0, 16, 0][..], &[0; 4096]].concat();
     seeds.push(seed("many-unknown-leases", many));
     seeds.push(seed("a-wild-count", [1, 5, 255, 255, 255, 255, 0]));

@@ -31,7 +31,7 @@ pub struct Target {
     heap: Heap,
 }
 
-/// The maximum heap for an input: a part for each of its bytes, and a constant part.
+/// The heap that a target may use: `for_each_byte` times the length of the input, plus `constant`.
 #[derive(Clone, Copy, Debug)]
 struct Heap {
     for_each_byte: u64,
@@ -43,16 +43,17 @@ const MIB: u64 = 1024 * KIB;
 
 /// For decoders of flat records. Small items are larger in memory, and a list exists twice while it grows.
 const RECORDS: Heap = Heap { for_each_byte: 64, constant: 64 * KIB };
-/// For responses to a client, whose number of items is not limited. The status of an unknown lease is one byte there,
-/// and 64 bytes in memory.
+/// For responses to a client, whose number of items is not limited. The status of an unknown lease is one byte in the
+/// response, and 64 bytes in memory.
 const ANSWERS: Heap = Heap { for_each_byte: 256, constant: 64 * KIB };
 /// For structs that are decoded with serde. The decoder trusts lengths up to 1 MiB, for a list and for its items.
 const COLD: Heap = Heap { for_each_byte: 64, constant: 2 * MIB + 64 * KIB };
-/// For a state, without its rows, which are in LMDB's pages: responses, and a part of a stream.
+/// For targets that load a state or a log. The heap holds only responses and a part of a stream. The rows of a state
+/// are in LMDB's pages and do not count.
 const STATE: Heap = Heap { for_each_byte: 64, constant: 256 * KIB };
 /// For commands. A single byte can create a value of thousands of bytes, and read it repeatedly.
 const COMMANDS: Heap = Heap { for_each_byte: 4 * KIB, constant: MIB };
-/// For files that the input only patches.
+/// For targets whose input is a list of patches to a much larger file.
 const FILE: Heap = Heap { for_each_byte: 64, constant: 4 * MIB };
 
 /// All targets.

@@ -114,8 +114,8 @@ pub(crate) fn peer_call(input: &[u8]) {
     }
 }
 
-/// Decodes a record, and checks that it is encoded to an equal one. The bytes may differ, because a set in memory can
-/// be an unsorted list in the input.
+/// Decodes a record, and checks that encoding and decoding it again gives an equal record. The encoded bytes may differ
+/// from the input, because a set in memory can be an unsorted list in the input.
 fn round_trips<T: Layout + Debug>(bytes: Bytes) -> Option<T> {
     let record = T::from_bytes(bytes).ok()?;
     let written = record.to_bytes();

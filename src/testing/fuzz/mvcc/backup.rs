@@ -51,7 +51,8 @@ fn restore(folder: &Path, bytes: &[u8], cut: usize) -> Result<Store, Fault> {
     restorer.finish().map(|(store, _)| store)
 }
 
-/// Whether the file was refused. If the revision is too high for the bump, the reason is an invalid option.
+/// Whether the file was refused. `BadOption` counts too: the restore reports it if the revision of the backup is too
+/// high to be increased.
 fn is_refusal(fault: &Fault) -> bool {
     let reason = fault.reason();
     matches!(

@@ -14,9 +14,9 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// The size of a patch without its content.
+/// The size of the header of a patch: `how` and `offset` (see `patched`).
 const PATCH_HEAD_BYTES: usize = 4;
-/// The size of a page, and of its header with the first offsets. LMDB follows the numbers in there.
+/// The size of a page, and of its start: the header and the first node offsets, which LMDB follows unchecked.
 const PAGE_BYTES: usize = 4096;
 const PAGE_HEAD_BYTES: usize = 160;
 /// The maximum number of patches per file.
@@ -70,7 +70,7 @@ fn changes() -> [Op; 4] {
     ]
 }
 
-/// Applies the patches to an image.
+/// Applies the patches to a copy of a valid LMDB file.
 ///
 /// ```text
 /// how: u8      0xff              the file is cut off at `offset`

@@ -74,7 +74,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     let rows = super::snapshot::rows(&stream);
     let mut all = Vec::new();
     for (number, (table, key, row)) in rows.iter().enumerate() {
-        // Use only one large value, to keep the corpus small.
+        // Skip long rows, to keep the corpus small.
         if row.len() > 1000 {
             continue;
         }

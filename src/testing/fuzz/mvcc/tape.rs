@@ -1,8 +1,8 @@
 //! Generates random commands from random bytes.
 //!
-//! proptest and the fuzzer generate the bytes and shrink them. All bytes give valid commands, and fewer or smaller
-//! bytes give fewer or simpler ones. The tape knows the revisions and leases of the state, so that most commands are
-//! accepted.
+//! proptest and the fuzzer generate the bytes and shrink them. Any byte string yields commands, and fewer or smaller
+//! bytes give fewer or simpler commands. A `Tape` consumes the bytes one by one. It knows the revisions and leases of
+//! the state, so that most commands are accepted.
 
 use crate::api::{Command, Cursor, Position, Proposal, RequestOrigin};
 use crate::types::{
@@ -46,7 +46,7 @@ impl<'bytes> Tape<'bytes> {
         usize::from(self.byte()) % end
     }
 
-    /// True for one of `times` byte values, and never for 0.
+    /// Consumes a byte and returns true in about one of `times` cases, but never for the byte 0.
     pub(in crate::mvcc) fn once_in(&mut self, times: u8) -> bool {
         self.byte() % times == times - 1
     }

@@ -231,11 +231,12 @@ impl NodeBuilder {
     /// - The log, free pages in the file, and the copy that a defragmentation makes do not count.
     /// - Writes that were accepted before the quota was reached are still applied. That can be about 64 MiB.
     ///
-    /// The group also refuses such writes while the leader's disk is nearly full: while less than 256 MiB are free, or
-    /// a sixteenth of a disk below 4 GiB. Free pages in the state's file count as free space, for up to half of that.
-    /// The leader checks this four times a second. If the disk fills up faster than that, the member fails, without
-    /// losing acknowledged writes. Each member also compacts its log earlier while its disk is nearly full, so that a
-    /// member that is far behind then needs a snapshot.
+    /// The group also refuses such writes while the leader's disk is nearly full: while less than a reserve of 256 MiB
+    /// is free. On a disk below 4 GiB the reserve is a sixteenth of the disk or 96 MiB, whichever is more, but at most
+    /// a quarter of the disk. Free pages in the state's file count as free space, for up to half of the reserve. The
+    /// leader checks this four times a second. If the disk fills up faster than that, the member fails, without losing
+    /// acknowledged writes. Each member also compacts its log earlier while its disk is nearly full, so that a member
+    /// that is far behind then needs a snapshot.
     pub fn quota(mut self, bytes: u64) -> Self {
         self.quota = Quota(bytes);
         self
@@ -279,13 +280,13 @@ impl NodeBuilder {
     /// Whether the group reacts at once when the process of a member ends: yes by default.
     ///
     /// When a process ends, its system closes its connections, and its port refuses new ones. So the other members know
-    /// of it within milliseconds. If it was the leader, they elect another one without waiting for the election timeout.
-    /// The [sessions](crate::Client::session) of the process end after two heartbeats without a sign of life, so that
-    /// others can take its locks and leaderships.
+    /// of it within milliseconds. If it was the leader, they elect another one without waiting for the election
+    /// timeout. The [sessions](crate::Client::session) of the process end after two heartbeats without a sign of life,
+    /// so that others can take its locks and leaderships.
     ///
-    /// Turn this off on all members if something between them, as a firewall or a sidecar proxy, refuses connections for
-    /// processes that live. If it also keeps such a process from the leader for two heartbeats, two processes can hold the
-    /// same lock.
+    /// Turn this off on all members if a firewall, a sidecar proxy or the like between them can refuse connections to a
+    /// running process. If such a process also cannot reach the leader for two heartbeats, its sessions end, and two
+    /// processes can hold the same lock.
     ///
     /// ```
     /// let builder = quorate::Node::builder("data").detect_exits(false);
@@ -300,9 +301,9 @@ impl NodeBuilder {
     /// to the version that they had before an upgrade.
     ///
     /// Without this, a group uses the formats of a new version as soon as all its members have that version. To try a
-    /// version for some days, set this on the first member that you upgrade, and restart that member without it in the
-    /// end. The level is also held while this member is stopped, but not after it was removed or replaced. A level that
-    /// has risen never falls again.
+    /// version for some days, set this on the first member that you upgrade, and restart that member without the option
+    /// when you decide to keep the version. The level is also held while this member is stopped, but not after it was
+    /// removed or replaced. A level that has risen never falls again.
     ///
     /// ```
     /// let builder = quorate::Node::builder("data").hold_format_level();
@@ -359,8 +360,8 @@ impl NodeBuilder {
     ///
     /// A founder with an empty folder asks the other founders whether the group exists. If it is the only founder, or
     /// the others have lost their folders too, it founds a new group. To avoid that, start the node with
-    /// [`join`](Self::join) and the addresses of other members once there are some. If its data is lost, it then joins
-    /// as a new member.
+    /// [`join`](Self::join) and the addresses of other members once the group has other members. If the node loses its
+    /// data, it then joins as a new member.
     ///
     /// # Errors
     ///

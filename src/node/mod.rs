@@ -255,9 +255,9 @@ impl Node {
     /// closes all sockets and files.
     ///
     /// Sessions, locks and registrations that the node's clients have dropped are released first. If the group confirms
-    /// none of these releases for ten heartbeats, the rest stays until the other members notice that this node has
-    /// ended. The same holds for those that the application still has, which are lost at once: drop them, or
-    /// [`close`](crate::Session::close) their session, before the shutdown.
+    /// none of these releases for ten heartbeats, the unreleased ones stay until the other members notice that this
+    /// node has ended. Those that the application still holds stay just as long, although the application loses them at
+    /// once: drop them, or [`close`](crate::Session::close) their session, before the shutdown.
     ///
     /// # Errors
     ///
@@ -370,7 +370,8 @@ impl RunningNode {
         };
         let _ = unless_failed(member.failed(), cleanups_done).await;
         member.hand_over().await;
-        // The group ends the sessions of a process whose port is closed, so they must be lost for their holders before.
+        // The group ends the sessions of a process whose port is closed, so tell the application that its sessions are
+        // lost before the port closes.
         client_runtime.end_sessions();
         drop(session_tasks);
         handler.close();
@@ -413,8 +414,8 @@ impl PrivateRuntime {
         if crate::sim::world().is_some() {
             return Ok(Self { handle: Handle::current(), own: None });
         }
-        // All tasks are short, so one thread is enough. On few processors a second thread costs more for the wake-ups
-        // between the two than it gains.
+        // All tasks are short, so two threads are enough. With one or two processors a second thread costs more for the
+        // wake-ups between the two than it gains.
         let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(if processors <= 2 { 1 } else { 2 })

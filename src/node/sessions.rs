@@ -1,8 +1,8 @@
 //! Ties the sessions of a node's clients to the process.
 //!
-//! When a process has ended, the group ends its sessions, and does not wait for their time to live. So a process that
-//! lives gives a sign of life whenever the leader could doubt it, and a process that starts ends the sessions of the one
-//! before.
+//! When a process has ended, the group ends its sessions, and does not wait for their time to live. So a running
+//! process gives a sign of life whenever the leader could suspect that it has ended. A starting process ends the
+//! sessions that earlier processes on the same data folder have left.
 //!
 //! ```text
 //! the leader's last connection closes, the leader changes, or it is silent ─▶ connect to all members: one of them may lead
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// The leader counts as silent after so many halves of a heartbeat.
+/// The leader counts as silent after this many half heartbeat intervals without a message.
 const SILENT_HALVES: u32 = 3;
 /// How many leases are revoked at once.
 const REVOKED_AT_ONCE: usize = 64;
@@ -41,7 +41,8 @@ impl Node {
     }
 }
 
-/// Connects to all members each time that the leader could take this process as ended, as long as it has sessions.
+/// While this process has sessions, connects to all members whenever the leader could suspect that the process has
+/// ended. The leader counts the connection as a sign of life.
 async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle) {
     let (mut left, mut leadership) = (context.exits.left(), context.leader.changes());
     let heartbeat = context.timing.heartbeat;
@@ -52,7 +53,8 @@ async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle)
         let now = leadership.borrow_and_update().clone();
         one_has_left |= left.has_changed().unwrap_or(false);
         let has_leader_left = one_has_left && now.leader == Some(*left.borrow_and_update());
-        // The leader's connection may have been reset on its side only. Then this member notices only that it is silent.
+        // The leader's connection may have been reset on the leader's side only. This member then sees no closed
+        // connection, only a silent leader.
         let left_to_wait = limit.checked_sub(context.leader.silent_for());
         let left_to_wait = left_to_wait.filter(|left| !left.is_zero() && !now.is_me);
         let is_silent = now.leader.is_none() || (left_to_wait.is_none() && !now.is_me);

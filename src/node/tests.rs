@@ -463,7 +463,7 @@ async fn a_member_is_identified_by_the_committed_membership_only() {
     assert_eq!(PeerServer::new(shared).hello(&hello), crate::wire::PreambleStatus::Ok);
 }
 
-/// A write may examine a limited number of keys, so the one that joins the queue must not read all of it.
+/// A write may examine a limited number of keys, so the write that adds a waiter must not read the whole queue.
 #[tokio::test]
 async fn a_lock_with_twenty_thousand_waiters_accepts_another() {
     let folder = tempfile::tempdir().unwrap();

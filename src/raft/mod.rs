@@ -142,8 +142,8 @@ fn cause(error: &StorageError<Types>) -> Option<&Cause> {
     error.source().and_then(|source| source.downcast_ref())
 }
 
-/// The reason why openraft did not start. At a start openraft compares the log with the state. An error of its own
-/// means that they do not fit together.
+/// The reason why openraft did not start. At a start openraft compares the log with the state. An error that openraft
+/// has created itself means that the log and the state do not fit together.
 pub(crate) fn refused_to_start(fatal: &Fatal<Types>, panic: &Panic) -> Option<Fault> {
     match fatal {
         Fatal::StorageError(error) if panic.text().is_none() => match cause(error) {
@@ -173,7 +173,7 @@ pub(crate) fn ended(fatal: &Fatal<Types>, panic: &Panic) -> Option<Fault> {
     }
 }
 
-/// Runs blocking work on tokio's threads for that, and waits for the result. A panic of the work continues here.
+/// Runs `work` on tokio's blocking pool, and waits for the result. If `work` panics, the panic resumes in the caller.
 ///
 /// # Errors
 /// If the runtime has ended.
@@ -191,8 +191,8 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     }
 }
 
-/// Drops a value on tokio's threads for blocking work, because dropping it can take long. Only the end of the runtime waits
-/// for it.
+/// Drops a value on tokio's threads for blocking work, because dropping it can take long. The caller does not wait for
+/// the drop; only the shutdown of the runtime does.
 pub(crate) fn drop_in_background<T: Send + 'static>(old: T) {
     #[cfg(feature = "sim")]
     if crate::sim::world().is_some() {
@@ -201,7 +201,8 @@ pub(crate) fn drop_in_background<T: Send + 'static>(old: T) {
     drop(tokio::task::spawn_blocking(move || drop(old)));
 }
 
-/// A random part of a time, so that the members do not all begin a task at once. Zero if there are no random numbers.
+/// A random duration below `time`, so that the members do not all begin a task at once. Zero if there are no random
+/// numbers.
 pub(crate) fn random_part_of(time: Duration) -> Duration {
     let part = (getrandom::u64().unwrap_or(0) % 1024) as u32;
     time / 1024 * part

@@ -240,7 +240,7 @@ async fn a_used_up_quota_stops_writes_until_there_is_space() {
     assert!(matches!(error.reason(), Reason::BadOption { .. }), "{error:?}");
 }
 
-/// No operator has to compact it, and it does not have to reach its age.
+/// The leader compacts history without an operator, and before its retention period has passed.
 #[tokio::test]
 async fn history_is_compacted_early_when_space_is_needed() {
     let folder = tempfile::tempdir().unwrap();

@@ -298,7 +298,7 @@ async fn a_repaired_member_raises_its_vote_to_the_term_of_the_state() {
 fn rot(data: &Path, value: &str) {
     use std::os::unix::fs::FileExt;
     let current = std::fs::read_to_string(data.join("CURRENT")).unwrap();
-    // The checksum follows the value.
+    // `CURRENT` holds the name of the state's folder, followed by a checksum.
     let name = current.split(' ').next().unwrap();
     let path = data.join(name).join("data.mdb");
     let bytes = std::fs::read(&path).unwrap();

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 /// The highest id of a founder. Members that join later get higher ids.
 pub(crate) const FOUNDERS_MAX: usize = 1023;
 
-/// The id of the member that is added by the membership change after the one at log index `membership`.
+/// The id of the member that joins while the newest membership entry is the one at log index `membership`.
 pub(crate) fn id_after(membership: u64) -> u64 {
     FOUNDERS_MAX as u64 + 1 + membership
 }

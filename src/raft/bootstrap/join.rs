@@ -89,8 +89,8 @@ fn is_refusal(error: &Error) -> bool {
     is_final && !is_own && !is_unreached(error)
 }
 
-/// Whether the leader could not connect to this node. This may pass: the name of a new host can take a while to
-/// resolve.
+/// Whether the leader could not connect to this node. The failure may be temporary: the name of a new host can take a
+/// while to resolve.
 fn is_unreached(error: &Error) -> bool {
     matches!(error.reason(), Reason::BadAddress { .. })
 }

@@ -66,7 +66,7 @@ pub(super) enum BootstrapAnswer {
 #[derive(Clone, Debug)]
 pub(crate) struct Founders {
     pub(crate) name: String,
-    /// Sorted by what the addresses mean, not by their spelling.
+    /// Sorted by the canonical form of each address, so that different spellings give the same order.
     pub(crate) addresses: Vec<String>,
     pub(crate) own: String,
     /// The state that this founder begins with, if it was restored from a backup.
@@ -74,7 +74,8 @@ pub(crate) struct Founders {
 }
 
 impl Founders {
-    /// Checks that each address is listed once, that it can be reached, and that `own` is in the list.
+    /// Checks that each address is listed once, that it has neither port 0 nor a wildcard host, and that `own` is in
+    /// the list.
     pub(crate) fn new(name: &str, mut addresses: Vec<String>, own: &str) -> Result<Self, Error> {
         let bad = |detail: String| Err(Reason::BadMembers { detail }.into());
         address::sort(&mut addresses, |address| address);
@@ -390,8 +391,8 @@ impl BootstrapState {
                         return Err(Reason::BadMembers { detail }.into());
                     }
                 }
-                // A refusal is final, except for a certificate that is not trusted: the right one may still be on its
-                // way.
+                // A refusal is final, except for a certificate that is not trusted: a trusted certificate may still be
+                // installed before the time limit.
                 Err(error)
                     if !error.is_retryable() && error.kind() != ErrorKind::Unauthenticated =>
                 {

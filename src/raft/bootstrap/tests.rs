@@ -46,7 +46,7 @@ async fn ids_follow_the_order_in_the_founding_record() {
             BootstrapRecord { group: 1, name: String::new(), founders: record, base: None };
         records.found(&log, founding).await.unwrap();
         for listed in [list, ["[::1]:1", "A:1", "b:1"]] {
-            // Both the list of that time and a list in today's order are accepted.
+            // The list is accepted both in the order of the older version and in that of this version.
             let own = if listed == list { own } else { ["b:1", "[::1]:1", "A:1"][place] };
             let bootstrap = BootstrapState::new(founders(&listed, own), records.clone());
             assert_eq!(bootstrap.initializes(), place == 0, "{own}");

@@ -1,4 +1,5 @@
-//! Which connections of remote clients have closed, after sessions were renewed over them.
+//! Tracks the closed connections of remote clients. A connection counts only if its client has renewed sessions over
+//! it.
 //!
 //! When the process of a client ends, its system closes its connections.
 //!
@@ -21,7 +22,8 @@ pub(crate) struct ClientExits(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// The number of the next connection. It begins with a random one, so that no other process has the same numbers.
+    /// The number of the next connection. The counter starts at a random value, so that no other process has the same
+    /// numbers.
     next: AtomicU64,
     is_off: AtomicBool,
     /// When each connection has closed, and its number, oldest first.
@@ -34,8 +36,8 @@ struct Inner {
 pub(crate) struct ClientConnection {
     exits: ClientExits,
     number: u64,
-    /// Set if this member has closed the connection because the client was silent. Such a client may live without knowing of
-    /// the end, so its sessions stay.
+    /// Set if this member has closed the connection because the client was silent. The client may still be running and
+    /// unaware that the connection is closed, so its sessions must not end early.
     end: SilentEnd,
     has_renewed: AtomicBool,
 }
@@ -54,7 +56,8 @@ impl ClientExits {
         self.0.closed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `end` tells later whether the client has closed the connection.
+    /// Registers a new connection. After the connection has closed, `end` tells whether this member closed it because
+    /// the client was silent.
     pub(crate) fn connected(&self, end: SilentEnd) -> ClientConnection {
         let number = self.0.next.fetch_add(1, Ordering::Relaxed);
         ClientConnection { exits: self.clone(), number, end, has_renewed: AtomicBool::new(false) }

@@ -112,7 +112,8 @@ impl Quota {
     /// accepts.
     const SPARE: u64 = 256 << 20;
 
-    /// Limits the quota for a database of at most `map_bytes`: to three quarters of it, or to half of a small one.
+    /// Limits the quota for a database of at most `map_bytes`. A quarter of `map_bytes` stays free, or `SPARE` if that
+    /// is more, but never more than half.
     pub(crate) fn within(self, map_bytes: u64) -> Result<Self, Error> {
         if self.0 < Self::MIN {
             let detail = format!("a quota must have at least {} bytes", Self::MIN);
@@ -169,8 +170,8 @@ pub(crate) fn config(timing: Timing, retention: Retention) -> Config {
         // Must stay off. A restarted leader would continue its term, and could reuse the ids of entries that had not
         // reached its disk for other entries. Followers compare only ids, so the members' logs would differ undetected.
         enable_leader_restore: Some(bug(Bug::LeaderRestore)),
-        // A leader that has lost its quorum can still reach some followers. If others need their votes, its heartbeats
-        // would block elections for ever, so it pauses them.
+        // A leader that has lost its quorum can still reach some followers. Its heartbeats would keep these followers
+        // from voting for another candidate, and could block elections for ever. So the leader pauses its heartbeats.
         quorum_loss_probe_interval: Some(2 * millis(timing.election_max())),
         // The size in bytes is limited by the log, when it reads entries for replication.
         max_payload_entries: 2048,

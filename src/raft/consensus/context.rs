@@ -117,8 +117,8 @@ impl MemberContext {
     /// Whether writes that need space are refused: the alarm is raised, or this leader is about to raise it.
     pub(crate) fn is_short_of_room(&self) -> bool {
         let Ok(version) = self.state.version() else { return false };
-        // Only the space of the leader counts. Otherwise a full follower could refuse writes for ever that the group
-        // accepts.
+        // Only the space of the leader counts. Otherwise a follower without space could go on refusing writes that the
+        // leader would accept.
         let used = self.state.used() + version.bytes_ahead();
         let is_full = || self.quota.is_short(used, false) || self.is_disk_short();
         version.is_short_of_room() || (self.leader.current().is_me && is_full())

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LevelOption {
     pub(crate) highest: Level,
-    /// Whether the group may not get a higher level while this member is in it.
+    /// Whether this member holds the level: the leader must not raise the level while this member is in the group.
     pub(crate) is_held: bool,
 }
 
@@ -29,8 +29,8 @@ impl Default for LevelOption {
 }
 
 impl LevelOption {
-    /// Fails if this member does not support the level of its data folder. Only a member that plays an older version in
-    /// a simulation gets here with a higher level: normally the format of the folder is refused before.
+    /// Fails if this member does not support the level of its data folder. This happens only in a simulation, where a
+    /// member can act as an older version. A real older version refuses the folder earlier, because of its format.
     pub(crate) fn check(self, found: Level) -> Result<(), Fault> {
         let highest = self.highest;
         match found > highest {
@@ -88,9 +88,9 @@ impl GroupLevel {
         }
     }
 
-    /// The highest level that this member and all `others` support, if it is higher than that of the group and no member
-    /// holds the level. Each of the others must have answered within `fresh`: a member that is silent may have been
-    /// started again with another version.
+    /// The highest level that this member and all `others` support, if it is higher than that of the group and no
+    /// member holds the level. Each of the others must have answered within `fresh`: a member that is silent may have
+    /// been started again with another version.
     pub(crate) fn next(&self, others: impl Iterator<Item = u64>, fresh: Duration) -> Option<Level> {
         if self.own.is_held {
             return None;

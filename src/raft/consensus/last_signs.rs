@@ -1,19 +1,21 @@
-//! When this member has last confirmed the leader of each term.
+//! Records the last *sign* of the leader of each term: the last time at which this member may have counted towards the
+//! quorum of that leader.
 //!
-//! A leader renews a lease only after a quorum has confirmed it. So the member knows since when it has not taken part in any
-//! renewal by earlier leaders.
+//! A leader renews a lease only after a quorum has confirmed its leadership. So these times tell a new leader how long
+//! ago this member can last have helped an earlier leader to renew a lease.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The number of terms that are kept apart.
+/// The maximum number of recorded terms. Above it, the records of the two lowest terms are merged.
 const TERMS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct LastSigns {
-    /// An earlier process of this member may have confirmed any leader until then.
+    /// When this member started. Signs are not kept across a restart, so the member must assume that it has confirmed a
+    /// leader just before this time.
     started: Instant,
     terms: Mutex<BTreeMap<u64, Instant>>,
 }
@@ -31,7 +33,8 @@ impl LastSigns {
         if terms.len() > TERMS_MAX
             && let (Some((lowest, one)), Some((_, other))) = (terms.pop_first(), terms.pop_first())
         {
-            // As if both signs had come in the lower term, so that they count for every later one.
+            // Keep the later time under the lower term. The merge can then only shorten the result of `silence_before`,
+            // which is safe.
             terms.insert(lowest, one.max(other));
         }
     }

@@ -11,8 +11,9 @@
 //! has just started     none yet                                   known only after a message, or its own election
 //! ```
 //!
-//! The second election timeout begins when this task has noticed the end of the first one. If the whole process was
-//! paused, it can read the messages that have arrived meanwhile before it gives up the leader.
+//! The second election timeout begins when the task `follow_leadership` has noticed the end of the first one. So after
+//! a pause of the whole process, this member has time to read the waiting messages before it reports that there is no
+//! leader.
 
 use super::config::Timing;
 use super::last_signs::LastSigns;
@@ -61,13 +62,14 @@ pub(crate) struct LeaderTracker {
     security: Security,
     runtime: Handle,
     published: watch::Sender<LeadershipTerm>,
-    /// Clients of members that have led, by address.
+    /// The RPC clients for calls to the current and earlier leaders, by address.
     clients: Mutex<HashMap<String, RpcClient>>,
     started: Instant,
     /// When each leader has last sent a message. There can be two for a moment: a replaced leader continues until it
     /// learns of its successor.
     heard: Mutex<BTreeMap<u64, Instant>>,
-    /// The same by term, and until when this member has led itself.
+    /// For each term, when its leader has last sent a message. For a term in which this member has led, when that
+    /// leadership ended.
     signs: LastSigns,
     /// Notified when a leader sends a message while no leader is known.
     heard_from_leader: Notify,
@@ -103,7 +105,7 @@ impl LeaderTracker {
         self.published.send_replace(leadership);
     }
 
-    /// A client of the leader, if that is another member.
+    /// An RPC client for calls to the leader, if the leader is another member.
     pub(crate) fn client(&self, leadership: &LeadershipTerm) -> Option<RpcClient> {
         let address = leadership.address.as_ref().filter(|_| !leadership.is_me)?;
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
@@ -154,21 +156,23 @@ impl LeaderTracker {
         }
     }
 
-    /// Records a part of a snapshot. The leaders of all terms count as its sender.
+    /// Records a message on a snapshot connection. The sender's term is not known, so the message is recorded under
+    /// term 0, which counts as earlier than the term of every new leader.
     pub(crate) fn note_snapshot(&self) {
         self.signs.note(0);
     }
 
-    /// How long no leader of an earlier term can have had a confirmation of this member, which must have voted in `term` or
-    /// a later one.
+    /// The time since this member can last have confirmed a leader of a term before `term`. Call this only after this
+    /// member has voted in `term` or a later one: until that vote it can still confirm such a leader.
     pub(crate) fn earlier_silent_for(&self, term: u64) -> Duration {
         let now = self.current();
-        // The end of the own leadership is recorded before it is published.
+        // `follow_leadership` records the end of this member's leadership in `signs` before it publishes the change. So
+        // either `now` or `signs` shows an earlier leadership of this member.
         if now.is_me && now.term < term { Duration::ZERO } else { self.signs.silence_before(term) }
     }
 
-    /// Converts openraft's error that this member does not lead. The new leader is named only if this member tracks it
-    /// too.
+    /// Converts openraft's error that this member does not lead. The new leader is named only if this tracker has
+    /// published the same leader.
     pub(crate) fn not_leader(&self, forward: &ForwardToLeader<Types>) -> Error {
         let known = self.published.borrow().leader;
         let leader = forward.leader_id.filter(|leader| known == Some(*leader));
@@ -296,10 +300,10 @@ impl LeaderLog {
     }
 }
 
-/// Converts an error of the leader for the client of member `own`, which has forwarded the request. The end of the
-/// leader is not the end of this member, and another one will lead soon, so the client gets an error that it can retry.
-/// The same holds if this member and the leader do not trust each other, which can happen while certificates are
-/// replaced.
+/// Converts an error of the leader for the client of member `own`, which has forwarded the request. If the leader has
+/// failed, was shut down or was removed, member `own` still works, and the group will soon have another leader. So the
+/// client gets an error that it can retry. The same holds if this member and the leader do not trust each other, which
+/// can happen while certificates are replaced.
 fn convert_leader_error(own: u64, error: Error) -> Error {
     let is_its_end = match error.reason() {
         Reason::MemberRemoved { node } => node.get() != own,

@@ -57,8 +57,8 @@ pub(crate) mod method {
     pub(crate) const VOTE: u16 = 2;
     pub(crate) const PRE_VOTE: u16 = 3;
     pub(crate) const TRANSFER: u16 = 4;
-    /// `transfer u64 | bytes u64`: begins a snapshot with this id and approximate size. Drops an unfinished one of the
-    /// same sender. Refused if the disk has too little free space.
+    /// `transfer u64 | bytes u64`: begins a snapshot with this id and approximate size. The receiver drops an
+    /// unfinished snapshot of the same sender. It refuses the new one if its disk has too little free space.
     pub(crate) const SNAPSHOT_BEGIN: u16 = 5;
     /// `offset u64 | bytes`
     pub(crate) const SNAPSHOT_CHUNK: u16 = 6;
@@ -66,16 +66,18 @@ pub(crate) mod method {
     pub(crate) const SNAPSHOT_END: u16 = 7;
     /// Requests the hash checkpoints of a member.
     pub(crate) const HASH_CHECKPOINTS: u16 = 8;
-    /// `transfer u64`: begins to send the whole state for a repair, under this id, whether this member is the leader or
-    /// not. Returns the log id up to which the state is applied. Drops an unfinished transfer to the same member.
+    /// `transfer u64`: asks the called member, leader or not, to begin a transfer of its whole state under this id, for
+    /// the caller's repair. Returns the log id up to which the state is applied. Drops an unfinished transfer to the
+    /// same caller.
     pub(crate) const REPAIR_BEGIN: u16 = 9;
-    /// `transfer u64 | offset u64`: requests the next bytes of that state, from `offset` on. The answer after the last
-    /// ones is empty.
+    /// `transfer u64 | offset u64`: requests the next bytes of a repair transfer, from `offset` on. An empty answer
+    /// marks the end of the state.
     pub(crate) const REPAIR_NEXT: u16 = 10;
     /// `transfer u64`: requests how many bytes of a snapshot have arrived. `none` if the receiver does not know the
     /// transfer.
     pub(crate) const SNAPSHOT_RESUME: u16 = 11;
-    /// `term u64`: a new leader asks how long this member has not confirmed any leader before that term.
+    /// `term u64`: a new leader asks how much time has passed since the called member last confirmed a leader of a term
+    /// before `term`.
     pub(crate) const LAST_LEADER: u16 = 12;
 }
 
@@ -85,7 +87,8 @@ pub(crate) mod method {
 pub(crate) const SNAPSHOT_RATE: NonZeroU64 = NonZeroU64::new(16 << 20).expect("it is not zero");
 /// The prefix of the receiver's error text for a damaged snapshot.
 pub(crate) const DAMAGED: &str = "rows of a snapshot: ";
-/// How long the sender tries to resume a snapshot after its connection broke. Its view keeps pages from being reused.
+/// How long the sender tries to resume a snapshot after its connection broke. The time is limited because the sender's
+/// open view keeps database pages from being reused.
 const RESUME_LIMIT: Duration = Duration::from_secs(30);
 /// The slowest supported connection between members, in bytes per second: one megabit.
 const SLOWEST: f64 = 128.0 * 1024.0;
@@ -121,7 +124,7 @@ impl Refusals {
         let mut refusals = self.by.lock().unwrap_or_else(PoisonError::into_inner);
         match answer {
             Ok(_) => drop(refusals.remove(&member)),
-            // The member reports its own removal, not that of this member.
+            // The called member reports that it was removed itself. That is not a refusal of the caller.
             Err(error) if is_removed(error) == Some(member) => {}
             Err(error) if error.kind() == ErrorKind::WrongGroup => {
                 refusals.insert(member, error.clone());
@@ -409,7 +412,8 @@ impl PeerConnection {
         error
     }
 
-    /// Sends a chunk, and repeats that over new connections if necessary.
+    /// Sends a chunk. If the connection fails before the chunk has arrived, sends the chunk again over a new
+    /// connection.
     async fn send_chunk(&mut self, transfer: u64, offset: u64, chunk: &Bytes) -> Result<(), Error> {
         let message = Bytes::from([&offset.to_bytes()[..], chunk].concat());
         let begun = Instant::now();
@@ -469,8 +473,8 @@ pub(crate) fn read_answer<A: Layout>(bytes: Bytes) -> Result<A, Error> {
     A::from_bytes(bytes).map_err(malformed)
 }
 
-/// Converts an error for openraft. It pauses before the next call to an unreachable member, and retries at once after
-/// other errors.
+/// Converts an error for openraft, which pauses before the next call to an unreachable member, and retries at once
+/// after other errors.
 fn rpc_error(error: &Error) -> RPCError<Types> {
     match error.reason() {
         Reason::DeadlinePassed { .. } => RPCError::Network(NetworkError::new(error)),

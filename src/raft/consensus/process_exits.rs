@@ -27,7 +27,7 @@ struct Inner {
     has_suspects: Notify,
     /// The members whose ports refuse connections, and since when.
     ended: watch::Sender<BTreeMap<u64, Instant>>,
-    /// The latest member to have no open connection to this one any more.
+    /// The member that has most recently lost its last connection to this member.
     left: watch::Sender<u64>,
 }
 
@@ -59,7 +59,8 @@ impl ProcessExits {
             None => true,
         };
         if is_last {
-            // The connection was a sign of life until now, even if the port has refused others for long.
+            // The open connection was a sign of life until now. So the member counts as ended only from now on, even if
+            // its port began to refuse new connections earlier.
             self.0.ended.send_if_modified(|ended| match ended.get_mut(&member) {
                 Some(since) => {
                     *since = Instant::now();
@@ -97,7 +98,8 @@ impl ProcessExits {
         }
     }
 
-    /// Sessions were renewed. Their process lives, even if its port refuses connections.
+    /// Records a renewal of `leases` as a sign of life of each member whose sessions use them, even if the port of that
+    /// member refuses connections.
     pub(crate) fn renewed(&self, group: u128, leases: &[LeaseId]) {
         let ended: Vec<u64> = self.0.ended.borrow().keys().copied().collect();
         for member in ended {
@@ -131,15 +133,15 @@ impl ProcessExits {
         self.0.ended.subscribe()
     }
 
-    /// Whether the port of a member has refused connections since that time, without a sign of life, and the member has no
-    /// open connection to this one.
+    /// Whether the port of a member has refused connections from `since` until now, without a sign of life, and the
+    /// member has no open connection to this one.
     pub(crate) fn has_ended(&self, member: u64, since: Instant) -> bool {
         let is_connected = self.links().open.get(&member).is_some_and(|open| *open > 0);
         let is_connected = is_connected && !bug(Bug::ExitWithoutProof);
         !is_connected && self.0.ended.borrow().get(&member) == Some(&since)
     }
 
-    /// The latest member to have no open connection to this one any more.
+    /// The member that has most recently lost its last connection to this member.
     pub(crate) fn left(&self) -> watch::Receiver<u64> {
         self.0.left.subscribe()
     }
@@ -178,7 +180,7 @@ mod tests {
         assert!(!has_ended(&exits, 2));
     }
 
-    /// For example, if something on the network refuses connections for a process that lives.
+    /// A firewall or a proxy can refuse new connections to a process that is still running.
     #[tokio::test(start_paused = true)]
     async fn a_member_with_an_open_connection_has_not_ended() {
         let exits = ProcessExits::default();

@@ -44,7 +44,7 @@ impl ReadIndexQueue {
     }
 
     /// Returns the log position that a read which begins now has to wait for. If this member leads, the term of the
-    /// position is one in which a quorum has confirmed it.
+    /// position is one in which a quorum has confirmed its leadership.
     ///
     /// # Cancel safety
     /// If the future is dropped, the round continues for the other reads.

@@ -207,7 +207,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         // Request the view here, so that it is in order with the entries. It is created and read while later entries
-        // are applied. openraft purges the log up to the view, so it must show only what is on the disk.
+        // are applied. openraft purges the log up to the view, so the view must show only what is on the disk.
         let view = self.state.durable_view().boxed();
         Builder { state: Arc::clone(&self.state), view: Mutex::new(Some(view)) }
     }
@@ -222,8 +222,8 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf>> {
         point(Point::SnapshotAsked);
-        // openraft may purge the log up to the reported position, so that must be on the disk first. It need not be the
-        // newest position: all further entries wait for this call.
+        // openraft may purge the log up to the reported position, so the state must be on the disk up to there. Do not
+        // flush to get the newest position, because no further entry is applied until this call returns.
         let view = self.state.durable_now().await.map_err(|fault| self.stop(fault))?;
         if view.applied().is_none() {
             return Ok(None);

@@ -1,7 +1,7 @@
 //! Ends the sessions of remote clients whose processes have ended.
 //!
-//! Two clients must not hold the same lock. So the group waits until a client that lives, but whose connection was closed,
-//! has renewed its sessions over another one, or counts them as lost:
+//! Two clients must not hold the same lock. A client may still be running after its connection has closed. So this
+//! member waits until such a client has either renewed its sessions over another connection, or treats them as lost:
 //!
 //! ```text
 //! closed here          the client notices it       its sessions are lost      EndSessions
@@ -19,10 +19,12 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tower::Service;
 
-/// For the way of a reset to the client, and for clocks that run at different rates.
+/// Extra time before sessions are ended. It allows for a TCP reset to reach the client, and for clocks that run at
+/// different rates.
 const MARGIN: Duration = Duration::from_millis(150);
 
-/// The leader looks at all leases each time, so several connections share a request.
+/// The pause between two `EndSessions` requests. The leader scans all leases for each request, so the pause collects
+/// several closed connections into one request.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Tells the leader which connections have closed.
@@ -34,8 +36,8 @@ pub(crate) async fn end_client_sessions(context: Arc<MemberContext>) {
         let connections = context.client_exits.closed_for(grace, BATCH_MAX).await;
         point(Point::SessionsEnd);
         let request = Request::EndSessions { connections, forwarded: false };
-        // If this fails, there is no leader. The next one does not know the connections of the sessions, so these last for their
-        // time to live.
+        // If this fails, there is no leader. The next leader does not know which sessions were bound to these
+        // connections, so the sessions last until their time to live has passed.
         let _ = gateway.call(Call { request, timeout: context.timing.patience() }).await;
         sleep(PAUSE).await;
     }

@@ -1,14 +1,16 @@
 //! Finds out when earlier leaders can have renewed leases for the last time.
 //!
-//! A leader acknowledges a renewal only after a quorum has confirmed it. Any quorum that has voted for the next leader shares
-//! a member with that one, and confirms the earlier leader no more:
+//! A leader acknowledges a renewal only after a quorum has confirmed its leadership. The new leader asks a quorum when
+//! each member last heard from an earlier leader. The two quorums share a member, and a member that has voted in the
+//! new term no longer confirms an earlier leader. So the most recent of these times is a bound for the last renewal:
 //!
 //! ```text
 //! host of the old leader cut off         this member leads              a session of 5 s ends
 //!  ├── the last member to hear from it ──── asks a quorum: 1.1 s ago ──── 3.9 s later ─┤
 //! ```
 //!
-//! So a session of a host that was cut off together with the leader ends after its time to live, and not after twice that.
+//! So a session of a host that was cut off together with the leader ends after its time to live, and not after twice
+//! that.
 
 use crate::api::level::Level;
 use crate::api::member_leases::MemberLeases;
@@ -24,7 +26,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// What the leader of `term` has to know before it measures the time of leases. A quorum must have confirmed it.
+/// Collects what the new leader of `term` needs to set the deadlines of leases: for how long no earlier leader has
+/// renewed a lease, and which leases belong to sessions. Call this only after a quorum has confirmed the new leader.
 pub(super) async fn earlier_renewals(
     context: &Arc<MemberContext>,
     term: u64,
@@ -38,7 +41,8 @@ pub(super) async fn earlier_renewals(
     EarlierRenewals { none_for: none_for(context, term).await, is_session }
 }
 
-/// Asks other voters until they form a quorum with this one. Returns zero if that takes longer than two heartbeats.
+/// Returns for how long no leader before `term` can have renewed a lease. Asks the other voters, and waits until those
+/// that have answered form a quorum with this member. Returns zero if that takes longer than two heartbeats.
 async fn none_for(context: &Arc<MemberContext>, term: u64) -> Duration {
     let members = context.membership();
     // While the voters change, a leader may need two quorums.

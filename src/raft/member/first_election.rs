@@ -1,8 +1,9 @@
 //! Elects a leader soon after all members have started.
 //!
-//! A member that has just started may only have missed the messages of the leader, so openraft waits for a whole election
-//! timeout. But a pre-vote finds out at once: voters that hear from a leader refuse it, and nothing changes. So this member asks
-//! for votes whenever there is no leader in its first election timeout.
+//! A member that has just started may only have missed the messages of the leader, so openraft waits for a whole
+//! election timeout. But a pre-vote shows at once whether there is a leader: voters that hear from a leader refuse the
+//! pre-vote, and nothing changes. So this member asks for votes whenever there is no leader in its first election
+//! timeout.
 
 use crate::logging::{Library, quietly};
 use crate::raft::consensus::context::MemberContext;
@@ -12,8 +13,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
-/// The time between two attempts, and how much later each voter begins than the one before, as parts of a heartbeat. If two of
-/// them began at the same time, they could split the votes.
+/// A voter pauses for `heartbeat / PAUSE_PART` between two attempts. Voters begin in the order of their ids,
+/// `heartbeat / TURN_PART` apart. If two voters began at the same time, they could split the votes.
 const PAUSE_PART: u32 = 8;
 const TURN_PART: u32 = 32;
 
@@ -29,19 +30,22 @@ pub(super) async fn elect_after_start(context: Arc<MemberContext>) {
     sleep(timing.heartbeat / TURN_PART * before.min(TURN_PART)).await;
     let mut campaigns = None;
     while Instant::now() < until {
-        // The answer comes after everything that openraft has to do before, such as writing its vote to the disk.
+        // Wait with an empty request until openraft has finished its earlier work, such as writing its vote to the
+        // disk.
         let asked = context.raft.with_raft_state(|_| ());
         if quietly(Library::Openraft, asked).await.is_err() {
             return;
         }
-        // An election takes as long as the disks of the voters need. Another one would begin anew.
+        // An election lasts until the voters have written their votes to disk. A new attempt would restart the
+        // election, so give a running one a heartbeat to finish.
         let is_candidate = {
             let metrics = context.raft.server_metrics();
             metrics.borrow_watched().state == ServerState::Candidate
         };
         let since = is_candidate.then(|| *campaigns.get_or_insert_with(Instant::now));
         let can_campaign = since.is_none_or(|since| since.elapsed() > timing.heartbeat);
-        // The first leader may be replaced at once, by a candidate that had asked for votes before.
+        // Stay in the loop even if there is a leader: a candidate that has asked for votes earlier may depose the first
+        // leader at once.
         if can_campaign && context.leader.current().leader.is_none() {
             campaigns = None;
             let _ = quietly(Library::Openraft, context.raft.trigger().elect(true)).await;

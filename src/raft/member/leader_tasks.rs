@@ -27,14 +27,15 @@ use tokio::time::{Instant, timeout};
 
 /// How often the number of revisions in the history is checked.
 const CHECK_HISTORY_EVERY: Duration = Duration::from_secs(1);
-/// An interval is measured in pieces of at most this length. A change of the leader loses at most one piece.
+/// `wait_interval` measures the time between two ticks in pieces of at most this length. A change of the leader loses
+/// at most one piece.
 const PIECE_MAX: Duration = Duration::from_secs(60);
 /// The time without writes after which a client is forgotten. It is short in the simulation, where hours take too long.
 const CLIENT_IDLE: Duration =
     if cfg!(feature = "sim") { Duration::from_secs(30) } else { limits::CLIENT_IDLE };
 
-/// Begins a lease term when this member leads and a quorum has confirmed it, and ends it when this member stops
-/// leading.
+/// Starts tracking the deadlines of leases when a quorum has confirmed this member as the leader. Drops the deadlines
+/// when this member stops leading.
 pub(crate) async fn manage_leases(context: Arc<MemberContext>) {
     let mut leadership = context.leader.changes();
     let mut leads_in: Option<u64> = None;
@@ -123,8 +124,8 @@ pub(crate) async fn forget(context: Arc<MemberContext>, history: History) {
     }
 }
 
-/// Proposes a tick for each tenth of the time that history is kept. Each tick compacts the history of the oldest
-/// interval.
+/// Proposes a `HistoryTick` each time a tenth of `time`, the retention period of history, has passed. Each tick
+/// compacts the history of the oldest of these intervals.
 async fn compact_by_age(context: &MemberContext, time: Duration) {
     while let Some(deciding_term) =
         wait_interval(context, time / HISTORY_TICKS as u32, StateVersion::history_ticks).await

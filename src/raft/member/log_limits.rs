@@ -1,8 +1,8 @@
 //! Limits the size of the log, and reports a slow disk.
 //!
-//! A follower answers after a flush of its log, and the leader counts itself after its own. So a disk that takes as
-//! long as an election timeout slows down all writes, or costs the leader its leadership. Nothing else would report the
-//! cause.
+//! A follower answers after a flush of its log, and the leader counts towards the quorum only after a flush of its own
+//! log. So a disk that takes as long as an election timeout slows down all writes, or costs the leader its leadership.
+//! Nothing else would report the cause.
 
 use crate::logging::{Due, Library, LoggedCondition, quietly};
 use crate::raft::Types;
@@ -29,8 +29,9 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(if cfg!(test) { 1 } else {
 /// Purges the log when it has too many bytes. openraft limits only the number of entries, and thirty thousand large
 /// ones can take many gigabytes.
 ///
-/// The log may take an eighth of a small disk, so that it does not fill the disk. While the disk is nearly full, it may
-/// take a sixteenth of that: then writes are refused, and the log would not be purged by further writes.
+/// The log may take an eighth of a small disk, so that it does not fill the disk. While the disk is nearly full, the
+/// log may take only a sixteenth of its usual limit: client writes are refused, so no new entries would trigger a
+/// purge.
 ///
 /// openraft does not purge entries that a slow follower is still reading. A follower that stays slow would keep the log
 /// forever. So it is reported to openraft as unreachable, and gets a snapshot
@@ -62,8 +63,8 @@ pub(crate) async fn bound_log(context: Arc<MemberContext>, log: LogStore, retent
             // that takes half of `patience()`.
             let patience = PURGE_LIMIT.max(context.timing.patience());
             let _ = timeout(patience, is_purged).await;
-            // The log writes a purge, and then removes files, only together with a later job for which a caller waits.
-            // On a full disk client writes are refused, so there may be no such job. This flush is one.
+            // The log defers writing a purge, and removing its files, until the next write for which a caller waits. On
+            // a full disk client writes are refused, so that write may never come. Flush to force the purge.
             let _ = log.flush().await;
         }
         tokio::time::sleep(LOG_CHECK_EVERY).await;
@@ -90,7 +91,8 @@ pub(crate) async fn cut_log(context: &MemberContext) -> Option<u64> {
     };
     // The state machine postpones snapshots while a follower receives one. Then the caller tries again later.
     let (snapshot, purged) = timeout(SNAPSHOT_LIMIT, created).await.ok()??;
-    // After a snapshot openraft purges the log itself and keeps this number of entries. It ignores a request for less.
+    // After a snapshot openraft purges the log itself and keeps this number of entries. It ignores a request that would
+    // purge fewer entries.
     let kept = context.raft.config().max_in_snapshot_log_to_keep;
     let upto = (applied - applied.saturating_sub(purged) / 4).max(snapshot.saturating_sub(kept));
     // This fails only if openraft has ended.

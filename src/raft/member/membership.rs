@@ -135,7 +135,7 @@ fn check(founding: &BootstrapRecord, timing: Timing, join: &Join) -> Result<(), 
     Ok(())
 }
 
-/// The id of a node that was added before. It may not have received the answer.
+/// The id of a node that was added before. A node repeats its request to join if the answer was lost.
 fn known(members: &Membership, join: &Join) -> Result<Option<u64>, Error> {
     let Some((node, peer)) = members.nodes().find(|(_, it)| it.incarnation == join.incarnation)
     else {
@@ -241,7 +241,8 @@ pub(crate) async fn change(
     Ok(Response::ChangeMembers)
 }
 
-/// Decides which steps a change needs with the current membership. `was_assigned` tells whether an id was ever assigned.
+/// Decides which steps a change needs with the current membership. `was_assigned` tells whether an id was ever
+/// assigned.
 fn plan(
     members: &Membership,
     change: MembershipChange,
@@ -317,7 +318,7 @@ fn is_alive(context: &MemberContext, silent_for: Option<Duration>) -> bool {
 }
 
 /// Whether a member receives entries from the log, and lags behind by at most [`LAG_MAX`]. A member without entries, or
-/// with fewer than the log's first one, is waiting for a snapshot, even if the log is short.
+/// whose log ends before the leader's log begins, is waiting for a snapshot, even if the log is short.
 fn follows(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> bool {
     if node == own {
         return true;
@@ -480,8 +481,8 @@ async fn purge_restored_log(context: &MemberContext) {
     }
 }
 
-/// Asks the other members, after a long silence, whether this member was removed. A voter learns it when it starts an
-/// election, but a learner never does.
+/// Asks the other members, after a long silence, whether this member was removed. A voter learns of its removal when it
+/// asks for votes, but a learner never asks for votes.
 async fn check_removal(context: &MemberContext) {
     if context.leader.silent_for() < 2 * context.timing.patience() {
         return;

@@ -231,7 +231,7 @@ impl RaftMember {
         }
     }
 
-    /// Completes with the cause when the member has failed.
+    /// A channel that holds the cause once the member has failed.
     pub(crate) fn failed(&self) -> watch::Receiver<Option<Error>> {
         self.context.failed.clone()
     }
@@ -240,7 +240,7 @@ impl RaftMember {
     /// answers.
     ///
     /// New writes are refused, and admitted ones are finished first. A transfer cannot be cancelled, and an entry that
-    /// is not committed before it would have an unknown outcome.
+    /// is not committed before the transfer would have an unknown outcome.
     pub(crate) async fn hand_over(&self) {
         let limit = self.context.timing.patience();
         self.context.admission.end(limit).await;

@@ -5,13 +5,14 @@
 //!                               └─ this member leads ─▶ two heartbeats without a sign of life ─▶ its sessions end
 //! ```
 //!
-//! The election needs the votes of members that have noticed the end themselves: the others still trust the lease of the
-//! leader, and refuse. So a member that alone cannot reach a leader does not replace it. An election is safe at any time: if
-//! the leader lives, the group has another one, and no data is at risk.
+//! The election needs the votes of members that have noticed the leader's exit themselves: the other members still
+//! respect the leader's Raft lease, and refuse to vote. So if only one member cannot reach the leader, the leader
+//! stays. An election is safe at any time: at worst it replaces a running leader, and no data is at risk.
 //!
-//! A process that has ended holds no locks. Sessions of a process that lives must not end early, so the leader waits. If
-//! something on the network refuses connections for a process that lives, that process still connects to the leader
-//! in this time, because it connects to all members when the leader is silent or changes.
+//! The leader ends the sessions of a process that has ended, which releases their locks. Sessions of a running process
+//! must not end early, so the leader first waits two heartbeats for a sign of life. A running process gives that sign
+//! even if a firewall or a proxy refuses connections to its port, because the process connects to all members when the
+//! leader is silent or changes.
 //!
 //! Invariant: a new leader counts the two heartbeats from the start of its own term at the earliest.
 
@@ -32,15 +33,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// How much later each voter starts its election than the one before, as a part of a heartbeat. If two of them started
-/// at the same time, they could split the votes.
+/// Voters start their elections in the order of their ids, `heartbeat / TURN_PART` apart. If two voters started at the
+/// same time, they could split the votes.
 const TURN_PART: u32 = 10;
 /// How often a voter asks for the votes of the others.
 const ATTEMPTS: usize = 10;
 /// The number of heartbeats without a sign of life after which the sessions of a process end.
 const GRACE_HEARTBEATS: u32 = 2;
 
-/// Finds out which members have ended, and replaces a leader that has.
+/// Checks whether the processes of suspected members have ended. Starts an election if the leader's process has ended.
 pub(crate) async fn watch_exits(context: Arc<MemberContext>) {
     let mut checks = FuturesUnordered::new();
     // The members that are being checked, and whether there was another suspicion meanwhile.
@@ -80,7 +81,8 @@ pub(crate) async fn watch_exits(context: Arc<MemberContext>) {
 async fn check(context: &MemberContext, member: u64) -> u64 {
     let heartbeat = context.timing.heartbeat;
     if !refuses(context, member).await {
-        // The next suspicion of a member that lives, or of a host that is down, need not be checked at once.
+        // The member is running, or its host is down. Pause, so that repeated suspicions do not cause one check after
+        // another.
         sleep(heartbeat / 4).await;
         return member;
     }
@@ -89,7 +91,8 @@ async fn check(context: &MemberContext, member: u64) -> u64 {
     else {
         return member;
     };
-    // Disables the Raft lease of the old leader on this member only: a hand-over to another node does nothing else.
+    // Disables the Raft lease of the old leader on this member only, so that this member can grant votes. A leadership
+    // transfer whose target is not this member has no other effect.
     let nowhere = TransferLeaderRequest::new(vote, member, None);
     let disabled = quietly(Library::Openraft, context.raft.handle_transfer_leader(nowhere));
     let _ = timeout(context.timing.patience(), disabled).await;
@@ -101,7 +104,7 @@ async fn check(context: &MemberContext, member: u64) -> u64 {
         "the process of the leader has ended: this node starts an election"
     );
     sleep(heartbeat / TURN_PART * before).await;
-    // The others may notice the end a moment later, and refuse until then.
+    // The other voters refuse their votes until they have noticed the leader's exit too, so ask several times.
     for _ in 0..ATTEMPTS {
         if followed(context).is_none_or(|(now, _)| now != vote) {
             break;
@@ -144,7 +147,7 @@ pub(crate) async fn end_sessions(context: Arc<MemberContext>) {
     let heartbeat = context.timing.heartbeat;
     let grace = if bug(Bug::ExitWithoutGrace) { 0 } else { GRACE_HEARTBEATS } * heartbeat;
     let mut led_since = (0, Instant::now());
-    // The members whose sessions were ended in this term, and since when they have ended.
+    // The members whose sessions were ended in this term, each with the time since which its process counts as ended.
     let mut done = BTreeMap::new();
     loop {
         let (leader, all) =
@@ -178,7 +181,8 @@ pub(crate) async fn end_sessions(context: Arc<MemberContext>) {
     }
 }
 
-/// Ends the sessions of a member. Returns `false` if it gives a sign of life, or if the leases are not known yet.
+/// Ends the sessions of a member. Returns `false` if that member gives a sign of life, or if this leader has not loaded
+/// the leases for `term` yet.
 async fn end_sessions_of(context: &MemberContext, term: u64, member: u64, since: Instant) -> bool {
     if !refuses(context, member).await {
         context.exits.lives(member);

@@ -1,4 +1,4 @@
-//! Raises the space alarm when the quota or the disk is exhausted, and frees space while it lasts.
+//! Raises the space alarm when the quota or the disk is exhausted, and frees space while the alarm lasts.
 //!
 //! ```text
 //! the rows have reached the quota ───────────────────────┐            ┌─▶ writes that need space are refused
@@ -30,7 +30,8 @@ use std::time::Duration;
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// The reserve of free space, in bytes. Running writes, the log, and all commands that are allowed during an alarm need
-/// it. It is a sixteenth of a small disk, but at least a few files of the log, and at most a quarter of a tiny disk.
+/// it. The actual reserve is a sixteenth of the disk, clamped between `RESERVE_MIN` (a few files of the log) and
+/// `RESERVE`, and never more than a quarter of the disk.
 const RESERVE: u64 = 256 << 20;
 pub(crate) const RESERVE_MIN: u64 = 96 << 20;
 
@@ -46,8 +47,8 @@ struct Shortage {
 }
 
 impl Shortage {
-    /// Checks this member. If it was short of space before, it needs somewhat more than the limit, so that the alarm
-    /// does not flicker.
+    /// Measures the space of this member. If `was_short`, the shortage ends only with a margin of free space beyond the
+    /// threshold at which it began, so that the alarm does not flap.
     fn of(context: &MemberContext, was_short: bool) -> Self {
         let rows = context.quota.is_short(context.state.used(), was_short);
         // The entries that are applied but not flushed will need space too.
@@ -98,7 +99,7 @@ pub(crate) async fn watch_space(context: Arc<MemberContext>) {
 }
 
 /// Compacts the older half of the history while the alarm lasts and this frees space, and then half of the rest.
-/// History is worth less than the writes that are refused.
+/// Accepting writes again is more important than keeping history.
 pub(crate) async fn compact_for_space(context: Arc<MemberContext>, history: History) {
     if matches!(history, History::All) {
         return;

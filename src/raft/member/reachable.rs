@@ -36,8 +36,8 @@ enum Found {
     Busy(PreambleStatus),
 }
 
-/// Fails if the leader, whose identity is `own`, does not reach the joining node at its address, or if the node supports
-/// none of the `levels` of the group.
+/// Fails if the leader, whose identity is `own`, does not reach the joining node at its address, or if the node
+/// supports none of the `levels` of the group.
 pub(crate) async fn check(
     own: Identity,
     security: &Security,

@@ -53,7 +53,8 @@ pub(crate) struct Gateway {
     watch_streams: Arc<WatchStreams>,
     /// Limits the long reads of this caller.
     pub(super) own_reads: Arc<Semaphore>,
-    /// The connection, if the caller is remote. Its requests run on the node's runtime, and not on that of the application.
+    /// The connection, if the caller is remote. Its requests run on the node's runtime, and not on that of the
+    /// application.
     pub(super) connection: Option<Arc<ClientConnection>>,
 }
 
@@ -426,7 +427,7 @@ fn refused(context: &MemberContext, error: &ClientWriteError<crate::raft::Types>
     }
 }
 
-/// Waits for a membership request until the deadline. A change that was begun continues after it.
+/// Waits for a membership request until the deadline. A change that was begun continues after the deadline.
 async fn within<T>(
     deadline: Instant,
     change: impl Future<Output = Result<T, Error>>,
@@ -439,7 +440,8 @@ pub(super) fn late(started: Instant) -> Error {
     Reason::DeadlinePassed { waited: started.elapsed() }.into()
 }
 
-/// The error after the last attempt. It names the cause if that says more than the passed deadline.
+/// The error after the last attempt. It keeps the cause of that attempt's failure, such as a missing leader, which
+/// tells the client more than a timeout does.
 pub(super) fn out_of_time(error: &Error, started: Instant) -> Error {
     match error.reason() {
         Reason::NotLeader { .. } => Reason::NoLeader.into(),

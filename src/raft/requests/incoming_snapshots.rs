@@ -1,4 +1,5 @@
-//! The snapshots that other members are sending to this one.
+//! The snapshots that other members are sending to this one. Each is written to a *draft*: a new state on the disk that
+//! is not installed yet.
 //!
 //! ```text
 //! begin 7 ─▶ chunk 0 ─▶ chunk 1 ─▶ ✕ the connection breaks          one snapshot at a time for each sender

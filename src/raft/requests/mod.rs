@@ -1,4 +1,5 @@
-//! Answers what comes in: requests of clients ([`gateway`], [`reads`]), and messages of other members ([`peer_server`]).
+//! Answers what comes in: requests of clients ([`gateway`], [`reads`]), and messages of other members
+//! ([`peer_server`]).
 
 pub(crate) mod gateway;
 mod incoming_snapshots;

@@ -4,11 +4,11 @@
 //! do not name their target, so a wrong address could otherwise count as a vote of another member.
 //!
 //! A leader that has lost contact with this member may send a snapshot although the log here already has later entries.
-//! openraft treats that as a step back in what it writes, and fails an assertion. So `install` first asks the log, with
-//! an empty append, whether it has the last entry that the snapshot covers. If it has, the leader's goal is reached,
-//! and nothing is installed. From this question to the end of the installation, the `gate` blocks all other appends.
-//! Heartbeats wait no longer than they would for openraft, which does not answer them during an installation, nor
-//! before the accepted entries are written.
+//! If that snapshot were installed, openraft would see its write position move backwards, and fail an assertion. So
+//! `install` first asks the log, with an empty append, whether it has the last entry that the snapshot covers. If it
+//! has, the leader's goal is reached, and nothing is installed. From this question to the end of the installation, the
+//! `gate` blocks all other appends. Heartbeats wait no longer than they would for openraft, which does not answer them
+//! during an installation, nor before the accepted entries are written.
 
 use super::incoming_snapshots::{self, IncomingSnapshot, IncomingSnapshots};
 use crate::api::Command;
@@ -202,7 +202,8 @@ impl PeerServer {
         Ok(self.context.report().to_bytes())
     }
 
-    /// How long no leader before a term can have renewed leases with the help of this member.
+    /// Tells a new leader the time since this member can last have confirmed a leader of an earlier term. No such
+    /// leader has renewed a lease with this member in its quorum since.
     async fn last_leader(&self, body: Bytes) -> Result<Bytes, Error> {
         let term: u64 = read(body)?;
         let mut metrics = self.context.raft.server_metrics();
@@ -223,8 +224,8 @@ impl PeerServer {
     async fn begin_repair_source(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {
         let transfer: u64 = read(body)?;
         point(Point::SeedBegin);
-        // A member that repaired its state from this one would form a majority with it, although its state may be the
-        // wrong one.
+        // No state has a majority, so this member's state may be the wrong one. A repair would copy it, and the two
+        // members could then form a majority for the wrong state.
         if matches!(*self.context.compared.borrow(), Verdict::Undecided { .. }) {
             return Err(malformed("repair: no majority has the state of this member"));
         }
@@ -407,7 +408,7 @@ fn nothing_after(vote: Vote, entry: LogId) -> AppendEntriesRequest<Types> {
     }
 }
 
-/// Parses the id of a transfer and its approximate size in bytes. Older versions send only the first, or neither.
+/// Parses the id of a transfer and its approximate size in bytes. Older versions send only the id, or an empty message.
 pub(crate) fn read_begin(body: Bytes) -> Result<(Option<u64>, Option<u64>), Error> {
     let mut input = Input::new(body);
     let mut next = || match input.remaining() {

@@ -1,8 +1,8 @@
 //! Answers reads: a query of the state here, or of the leases that the leader keeps in memory.
 //!
 //! A linearizable read first asks for the index up to which this member must have applied the log
-//! ([`read_index`](crate::raft::consensus::read_index)). A serializable read skips that. Long reads of remote clients run
-//! on threads of their own, because the node's own thread sends the heartbeats.
+//! ([`read_index`](crate::raft::consensus::read_index)). A serializable read skips that. Long reads of remote clients
+//! run on threads of their own, because the node's own thread sends the heartbeats.
 
 use super::gateway::{Gateway, late, out_of_time};
 use crate::api::{Query, Response};

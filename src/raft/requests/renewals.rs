@@ -1,7 +1,7 @@
 //! How the gateway renews leases, and ends the sessions of remote clients.
 //!
-//! The leader keeps all deadlines, so every other member forwards these requests. A session is *bound* to the connection over
-//! which its client has renewed it last, and ends soon after that connection has closed.
+//! The leader keeps all deadlines, so every other member forwards these requests. A session is *bound* to the
+//! connection over which its client has renewed it last, and ends soon after that connection has closed.
 
 use super::gateway::Gateway;
 use crate::api::level::Level;
@@ -42,8 +42,9 @@ impl Gateway {
                 return self.bind(renewal, deadline).await;
             }
             SessionRenewal { leases, .. } if leases.is_empty() => Response::KeepAlive(Vec::new()),
-            // A client learns a term only once the group has risen above the first level. Before that, the leader may have a
-            // version that does not know this request.
+            // The client knows no term, so renew its sessions without binding them. A client learns a term only once
+            // the group is above the first format level: at the first level, the leader may run a version without
+            // `RenewSessions`.
             SessionRenewal { leases, term: 0, .. } => {
                 self.keep_alive(leases, false, deadline).await?
             }
@@ -55,7 +56,7 @@ impl Gateway {
         Ok(Response::RenewSessions { renewed, term: self.term_for_bindings() })
     }
 
-    /// Has the leader renew sessions, and bind them to the client's connection.
+    /// Asks the leader to renew sessions, and to bind them to the client's connection.
     async fn bind(
         &self,
         mut renewal: SessionRenewal,
@@ -71,8 +72,8 @@ impl Gateway {
         self.on_leader(own, Request::RenewSessions(renewal.clone()), forwarded, deadline).await
     }
 
-    /// The term of the elected leader, or 0 if clients should not ask for bindings. The term of a candidate would not do: the
-    /// leader of an earlier term could still acknowledge renewals.
+    /// The term of the elected leader, or 0 if clients should not ask for bindings. The term of a candidate would not
+    /// do: the leader of an earlier term could still acknowledge renewals.
     fn term_for_bindings(&self) -> u64 {
         let leadership = self.context.leader.current();
         let binds =

@@ -185,7 +185,7 @@ fn filled(folder: &std::path::Path) -> Arc<State> {
     state
 }
 
-/// Such a state as a snapshot, and as the bytes that are sent.
+/// A snapshot of the state from `filled`, and the bytes that its transfer sends.
 fn snapshot(folder: &std::path::Path) -> (SnapshotOf, Vec<u8>) {
     let state = filled(folder);
     let view = || futures::executor::block_on(state.durable_view()).unwrap();
@@ -296,7 +296,7 @@ async fn a_snapshot_is_sent_at_the_configured_rate() {
     const RATE: u64 = 2_000_000;
     let mut kit = kit(&[], RATE).await;
     let begun = Instant::now();
-    // A new pace has no unused time that would let the first chunk go early.
+    // A new rate limiter has no unused time that would let the first chunk go early.
     kit.connection.source.rate_limiter = RateLimiter::new(NonZeroU64::new(RATE).unwrap());
     let sending = kit.connection.source.state.sending.clone();
     assert!(!sending.is_any());

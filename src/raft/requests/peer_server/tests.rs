@@ -298,8 +298,8 @@ async fn a_repair_source_sends_at_the_rate_of_snapshots() {
     assert!(begun.elapsed() >= Duration::from_millis(500), "{:?}", begun.elapsed());
 }
 
-/// A member that repaired its state from this one would form a majority with it, although its state may be the wrong
-/// one.
+/// This member's state may be the wrong one. A repair would copy it, and the two members could then form a majority for
+/// the wrong state.
 #[tokio::test]
 async fn a_state_is_not_sent_for_a_repair_while_no_hash_has_a_majority() {
     let folder = tempfile::tempdir().unwrap();

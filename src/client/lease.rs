@@ -291,7 +291,7 @@ pub struct LeaseList<'a> {
 request!(LeaseList -> Vec<LeaseStatus>);
 
 impl LeaseList<'_> {
-    /// Leaves out the keys. An answer then has room for a quarter of a million leases.
+    /// Leaves out the keys. Without keys, a quarter of a million leases fit into one answer.
     pub fn without_keys(mut self) -> Self {
         self.keys = false;
         self

@@ -67,8 +67,8 @@ impl Client {
     ///
     /// Use this if the data of a member is lost or damaged, or if its host is gone. Start a node with an empty data
     /// folder, let it [`join`](crate::NodeBuilder::join) the group, and then call this method. The new node can use the
-    /// address of the old one if the old one does not run any more. The id of the old member is never used again. If it
-    /// still runs, it stops with [`Reason::MemberRemoved`].
+    /// address of the old one if the old one does not run any more. The id of the old member is never used again. If
+    /// the old member still runs, it stops with [`Reason::MemberRemoved`].
     ///
     /// # Errors
     ///
@@ -76,8 +76,8 @@ impl Client {
     /// there are several and [`with`](ReplaceMember::with) was not called.
     ///
     /// If the outcome is unknown, call again with [`with`](ReplaceMember::with), which succeeds if the change has
-    /// already happened. Without it, the error is [`Reason::MemberNotFound`] if the old member was replaced or
-    /// [removed](Self::remove_member). Use [`members`](Self::members) to find out which.
+    /// already happened. Without `with`, the repeated call fails with [`Reason::MemberNotFound`] if the old member was
+    /// replaced or [removed](Self::remove_member). Use [`members`](Self::members) to find out which.
     ///
     /// ```
     /// # #[tokio::main]

@@ -131,7 +131,8 @@ impl Client {
         Self::on(RequestSender::new(service, runtime, timeout, request_ids))
     }
 
-    /// Creates a client that sends its requests to remote members. A failed request can succeed when it is sent again.
+    /// Creates a client that sends its requests to remote members. It retries a request after a transient failure,
+    /// because the next attempt may go to another member.
     fn remote(service: Service, runtime: RuntimeHandle, timeout: Duration) -> Self {
         Self::on(RequestSender::new(service, runtime, timeout, Arc::default()).remote())
     }
@@ -211,9 +212,9 @@ impl Client {
     /// Waits until the group has processed everything that was dropped: sessions are closed, and locks, leaderships and
     /// registrations are released.
     ///
-    /// Call it before a process ends that is not a member. Destructors notify the group in the background, and these
-    /// tasks end with the runtime. Without this call, other clients may have to wait for a lock until its session
-    /// expires. [`Node::shutdown`](crate::Node::shutdown) does this itself.
+    /// Call it before the end of a process that is not a member. Destructors notify the group through a background
+    /// task, which ends with the runtime. Without this call, other clients may have to wait for a lock until its
+    /// session expires. [`Node::shutdown`](crate::Node::shutdown) does this itself.
     ///
     /// # Errors
     ///
@@ -243,8 +244,8 @@ impl Client {
     pub async fn clear_up(&self) -> Result<()> {
         let (sender, waited) = (self.sender(), self.sender().timeout());
         match select(pin!(sender.runtime().cleanups_done()), pin!(sender.sleep(waited))).await {
-            // The number of cleanups also falls to zero if the background task has given them up, because the service
-            // is closed. The status request then returns the error.
+            // The wait also ends if the service is closed, because the background task discards its pending revocations
+            // and deletions. The status request returns the error in that case.
             Either::Left(_) => self.status().await.map(drop),
             Either::Right(_) if sender.has_ended() => Err(sender.closed()),
             Either::Right(_) => Err(Error::new(Reason::DeadlinePassed { waited })),

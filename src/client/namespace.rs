@@ -9,7 +9,7 @@
 //!
 //! Invariants
 //! - No request reaches a key outside of the prefix, and no answer contains one.
-//! - Keys are checked without the prefix. So the same keys are valid in every namespace.
+//! - Keys are validated before the prefix is added. So an empty or reserved key is invalid in every namespace.
 
 use crate::api;
 use crate::error::{Reason, Result};
@@ -54,7 +54,7 @@ impl Namespace {
     /// Adds the prefix to all keys of a transaction.
     ///
     /// # Errors
-    /// If the transaction breaks a rule. Without a prefix, that is checked later.
+    /// If the transaction is invalid. With an empty prefix this never fails: the sender validates every request later.
     pub(super) fn txn(&self, mut txn: TxnOp) -> Result<TxnOp, Reason> {
         if !self.is_root() {
             api::check_txn(&txn)?;

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 /// The most entries of one page.
 const PAGE_ENTRIES_MAX: u32 = 1000;
 
-/// How often a range is read again from the beginning because its revision was compacted meanwhile.
+/// The most times that a read of a range starts over because its revision was compacted between two pages.
 const BEGUN_ANEW_MAX: usize = 4;
 
 /// The part of a range that has not been read yet.
@@ -169,7 +169,7 @@ impl Pages {
 }
 
 impl Order {
-    /// Sorts the entries like a page: equal ones by their keys, and in descending order everything is reversed.
+    /// Sorts the entries as a member sorts a page: ties are ordered by key, and descending order reverses ties as well.
     fn arrange(&self, entries: &mut Vec<KeyValue>) {
         match self.by {
             SortBy::Key => {}

@@ -146,8 +146,8 @@ impl Get<'_> {
 
 /// Reads a range of keys. Returned by [`Client::range`].
 ///
-/// Returns one [`Page`] with entries of at most [`limits::PAGE_BYTES_MAX`](crate::limits::PAGE_BYTES_MAX). The field
-/// [`more`](Page::more) tells whether there are further entries.
+/// Returns one [`Page`], whose entries together take at most [`limits::PAGE_BYTES_MAX`](crate::limits::PAGE_BYTES_MAX).
+/// The field [`more`](Page::more) tells whether there are further entries.
 ///
 /// ```
 /// # #[tokio::main]
@@ -249,10 +249,11 @@ impl RangeRead<'_> {
 
     /// Returns a stream of all entries as they were at one revision.
     ///
-    /// The stream reads one page after the other, and holds one page in memory. Only if the entries are not sorted by
-    /// key does it hold all of them. The timeout of the request applies to each page, and the limit to the whole
-    /// stream. The stream ends after its first error, which is [`Compacted`](crate::ErrorKind::Compacted) if the
-    /// revision was compacted before the stream has read everything.
+    /// The stream reads one page after the other, and holds one page in memory. The timeout of the request applies to
+    /// each page, and the limit to the whole stream. If the entries are not sorted by key, the stream first reads all
+    /// of them into memory, and a timeout that was set on the request applies to that whole read. The stream ends after
+    /// its first error, which is [`Compacted`](crate::ErrorKind::Compacted) if the revision was compacted before the
+    /// stream has read everything.
     ///
     /// ```
     /// # #[tokio::main]

@@ -22,9 +22,9 @@ impl Client {
     /// Connects to a remote group.
     ///
     /// Each endpoint has the form `host:port`. One text may contain several, separated by commas or spaces. The client
-    /// uses the endpoint that answers first, and learns the other members from it. If it fails, the client continues
-    /// with another member. It uses the addresses that the members advertise: if these cannot be reached from here,
-    /// pass an endpoint for each member, or that of a load balancer.
+    /// uses the endpoint that answers first, and learns the other members from it. If that endpoint fails, the client
+    /// continues with another member, at the address that the member advertises. If this process cannot reach the
+    /// advertised addresses, pass an endpoint for each member, or the address of a load balancer.
     ///
     /// Must be called within a tokio runtime that has timers and I/O enabled. The background tasks of the client run
     /// there.
@@ -108,8 +108,8 @@ impl ClientBuilder {
     /// Connects only to the group with this id, see [`Status::group`]. By default the client uses the group of the
     /// endpoint that answers first.
     ///
-    /// Endpoints of other groups are ignored. If there are no others, [`connect`](Self::connect) fails with
-    /// [`Reason::GroupMismatch`].
+    /// Endpoints of other groups are ignored. If all endpoints belong to other groups, [`connect`](Self::connect) fails
+    /// with [`Reason::GroupMismatch`].
     ///
     /// ```
     /// # #[tokio::main]
@@ -161,17 +161,19 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets whether the group ends the [sessions](Client::session) of this client as soon as its process has ended. It does
-    /// if not set.
+    /// Sets whether the group ends the [sessions](Client::session) of this client as soon as the client's process has
+    /// ended. The default is `true`.
     ///
-    /// When a process ends, its system closes its connections. So the group ends the sessions of a client 850 ms after the
-    /// connection has closed over which they were renewed last. A client that lives notices that, and renews them over
-    /// another connection. If it does not succeed within about half a second, its sessions are lost.
+    /// When a process ends, the operating system closes its connections. So when the connection that carried the latest
+    /// renewal of a session closes, the group ends the session 850 ms later. A client that is still running notices the
+    /// closed connection, and renews its sessions over another one. If the renewal does not succeed within about half a
+    /// second, the sessions are lost.
     ///
-    /// Turn this off if a round trip takes more than 50 ms, or if something between the client and the group can close
-    /// connections and then accept none for so long, as a proxy does that is restarted. The sessions of a process that has
-    /// ended then last for their time to live. Also turn it off if a connection can be closed while this process is paused: it
-    /// would notice that too late, and could go on working after another process has taken its lock.
+    /// Turn this off if a round trip takes more than 50 ms, or if something between the client and the group, such as a
+    /// restarting proxy, can close connections and accept no new ones for half a second. Also turn it off if a
+    /// connection can be closed while this process is paused: the process would notice that too late, and could go on
+    /// working after another process has taken its lock. With this turned off, the sessions of a process that has ended
+    /// last for their time to live.
     ///
     /// ```
     /// let builder = quorate::Client::builder().endpoints(["10.0.0.1:7401"]).detect_exits(false);
@@ -258,7 +260,7 @@ impl ClientBuilder {
     }
 }
 
-/// Parses the endpoints, and removes duplicates. Fails if no member can listen at one of them.
+/// Parses the endpoints, and removes duplicates. Fails if an endpoint is not a valid address, or has port 0.
 fn checked(typed: &[String]) -> Result<Vec<String>> {
     let mut endpoints = address::parse_list(typed)?;
     let mut known = BTreeSet::new();
@@ -301,7 +303,8 @@ async fn ask(
         };
         let pause = backoff.next();
         if !error.is_retryable() || deadline.saturating_duration_since(Instant::now()) <= pause {
-            // The last attempt may time out only because little time was left. The error before it says more then.
+            // The last attempt may time out only because little time was left. So report the error of the previous
+            // attempt instead of a timeout.
             let is_late = error.kind() == ErrorKind::Timeout;
             let error = before.filter(|_| is_late).unwrap_or(error);
             return (address, stub, Err(error));

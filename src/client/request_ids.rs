@@ -64,7 +64,7 @@ enum ClientId {
     Unknown,
     Requested,
     Known(u64),
-    /// At this time the group remembered too many other clients.
+    /// The group refused the registration at this time, because it remembered too many other clients.
     Refused(Instant),
     Failed(Error),
 }
@@ -110,8 +110,8 @@ impl Sequences {
         self.outstanding.keys().next().copied().unwrap_or(self.last + 1)
     }
 
-    /// If the lowest outstanding number is so far back that the next one has to wait for it, returns since when it
-    /// blocks others, and the deadline of its write.
+    /// Checks whether the next number would be too far above the lowest outstanding one. If so, returns since when the
+    /// write with the lowest number has blocked other writes, and the deadline of that write.
     fn blocked_by(&mut self) -> Option<(Instant, Instant)> {
         let now = Instant::now();
         while let Some(lowest) = self.outstanding.first_entry() {
@@ -148,7 +148,7 @@ pub(super) struct RequestId {
 enum Unavailable {
     /// A slow write blocks all others.
     Blocked { since: Instant, deadline: Instant },
-    /// The client id is older than the one whose numbers are given now.
+    /// The write asked with an old client id: sequence numbers are already being given out for a newer id.
     Outdated,
 }
 
@@ -305,8 +305,8 @@ impl RequestIds {
                     tracing::warn!(%error, "writes of this client are not sent again when their answers are lost");
                     ClientId::Refused(Instant::now())
                 }
-                // This copy of the error leaves out that the registration may have been applied. That does not matter,
-                // because a client id that is never used harms nothing.
+                // This copy of the error drops the flag `may_have_applied`. If the group has applied the registration,
+                // the only effect is a client id that is never used.
                 Err(error) => ClientId::Failed(Error::new(error.reason().clone())),
             });
         };
@@ -318,7 +318,7 @@ impl RequestIds {
 
 /// Publishes the result of a registration, also if the runtime drops the task before the answer comes.
 struct RegistrationGuard {
-    /// `None` once the result is published. Another task may be registering by the time when this is dropped.
+    /// `None` once the result is published, so that `drop` does not overwrite the result or a later registration.
     client_id: Option<Arc<watch::Sender<ClientId>>>,
     runtime: RuntimeHandle,
 }

@@ -17,8 +17,9 @@
 //! Invariants
 //! - The router sends each request once, to one endpoint. The sender decides whether to retry.
 //! - The client leaves an endpoint that hangs or is cut off, even if no caller waits long enough to see the failure.
-//! - Watches move to another endpoint later than other requests, and only after that endpoint has proved to have a
-//!   quorum. A hundred thousand watches may have to be registered there.
+//! - Watches move to another endpoint later than other requests: when that endpoint has proved to have a quorum, or
+//!   when their own call fails. A move is expensive, because a hundred thousand watches may have to be registered
+//!   again.
 //! - All endpoints belong to the group of the first endpoint that answered. Endpoints of other groups are avoided.
 //! - Endpoints that the application has configured are never removed, even if no member advertises such an address. A
 //!   host name can lead to any member.
@@ -55,7 +56,7 @@ const REPORTED_FOR: Duration = Duration::from_secs(60);
 const REFRESH_EVERY: Duration = Duration::from_secs(10);
 /// How long the background task waits if no endpoint has a quorum.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
-/// The shortest pause of the background task between two requests for the members, on average.
+/// The background task waits at least a random 50 to 100% of this time between two checks, even if requests fail.
 const REFRESH_PAUSE: Duration = Duration::from_secs(1);
 
 /// A service that sends each request to the current endpoint. Clones share the endpoints.
@@ -83,8 +84,8 @@ struct Endpoints {
     current: usize,
     /// The addresses of the members. Other endpoints may be proxies.
     advertised: Vec<String>,
-    /// Whether the client has tried these addresses and reached none, so that a failure makes it switch among the configured
-    /// endpoints only.
+    /// Whether the client has tried the `advertised` addresses and reached none. If so, the router switches only to a
+    /// configured endpoint after a failure.
     is_behind_proxy: bool,
 }
 
@@ -139,8 +140,8 @@ impl Router {
     }
 
     async fn send(self, call: Call) -> Result<Response, Error> {
-        // The timeout of a lease renewal is always short. Its failure counts all the same: if the client stayed with an
-        // endpoint that hangs, it would lose its sessions.
+        // A lease renewal always has a short timeout, but an unanswered renewal still counts as a failure of the
+        // endpoint: if the client stayed with an endpoint that hangs, it would lose its sessions.
         let is_long = call.timeout >= FAIR_TIMEOUT
             || matches!(call.request, Request::KeepAlive { .. } | Request::RenewSessions(_));
         let is_watch = matches!(call.request, Request::Watch(_));
@@ -316,7 +317,7 @@ impl Inner {
         }
     }
 
-    /// Moves watches away from an endpoint that has failed them, to the current one.
+    /// After a `Watch` call to `address` has failed, moves the watches from there to the current endpoint.
     fn move_watches_from(&self, address: &str) {
         let (current, _) = self.current();
         self.watch_endpoint.send_if_modified(|watch_endpoint| {
@@ -486,8 +487,8 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
     }
 }
 
-/// Tries the advertised addresses until one of them answers. A client that reaches none of them must not try them after a
-/// failure: it would lose its sessions while it waits for each.
+/// Tries the advertised addresses of the members until one answers, and sets `is_behind_proxy` as long as none does. A
+/// client that switched to unreachable addresses after a failure would lose its sessions while it waits for them.
 async fn notice_proxy(router: Weak<Inner>) {
     while let Some(inner) = router.upgrade() {
         let advertised = inner.endpoints().advertised.clone();
@@ -530,7 +531,7 @@ async fn check_quorum(stub: &RpcClient) -> Result<(), Error> {
     stub.call(Call { request, timeout: REFRESH_TIMEOUT }).await.map(drop)
 }
 
-/// Whether the error is that of an endpoint, so that another endpoint may succeed.
+/// Whether the error may be specific to the endpoint that was asked, so that another endpoint may succeed.
 fn is_endpoint_failure(error: &Error) -> bool {
     match error.reason() {
         Reason::NoLeader

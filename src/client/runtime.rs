@@ -56,7 +56,8 @@ pub(crate) struct RuntimeHandle {
     ended: EndFlag,
     /// Set when a node ends its runtime. If the runtime has ended without this, the application has ended it.
     was_shut_down: Arc<AtomicBool>,
-    /// How many cleanups of its clients are not done yet.
+    /// The number of pending cleanups of all clients that share this handle. A cleanup is the revocation of a lease or
+    /// the deletion of a key that a destructor has left to a background task.
     cleanups: Arc<watch::Sender<usize>>,
     sessions: Arc<SharedSessions>,
     /// Owns the task that drops the `EndSignal` when the runtime ends.
@@ -66,7 +67,8 @@ pub(crate) struct RuntimeHandle {
 /// What the sessions of all clients on a runtime share.
 #[derive(Debug, Default)]
 struct SharedSessions {
-    /// The ids of their leases, if the group can end these with the process.
+    /// Generates lease ids by which the group recognizes sessions, so that it can end them when this process ends.
+    /// `None` if exit detection is off.
     leases: Option<ProcessLeases>,
     /// Set if this is a remote client whose sessions end with its connections.
     renewals: Option<RenewalConnections>,
@@ -141,8 +143,8 @@ impl RuntimeHandle {
         Self::of_member(tokio, None)
     }
 
-    /// For the clients of a member. The leases of their sessions are among `leases`, so that the group can end them with
-    /// the process.
+    /// Creates the handle for the clients of a member. Their sessions take lease ids from `leases`, so that the group
+    /// can find and revoke these leases when the process ends.
     pub(crate) fn of_member(tokio: Handle, leases: Option<MemberLeases>) -> Self {
         Self::with_leases(tokio, leases, None)
     }
@@ -186,7 +188,7 @@ impl RuntimeHandle {
         &self.cleanups
     }
 
-    /// The id for the lease of another session, or `None` if the group chooses it.
+    /// The id for the lease of a new session, or `None` if the group chooses the id.
     pub(super) fn next_lease(&self) -> Option<LeaseId> {
         self.sessions.leases.as_ref().map(ProcessLeases::next)
     }
@@ -196,19 +198,20 @@ impl RuntimeHandle {
         self.sessions.leases.as_ref().is_some_and(|leases| leases.is_of_earlier_process(lease))
     }
 
-    /// Whether the group could end a session with this process.
+    /// Whether there is a live session that the group would end if this process ended.
     pub(crate) fn has_sessions(&self) -> bool {
         self.sessions.leases.is_some() && self.sessions.alive.load(Ordering::Relaxed) > 0
     }
 
-    /// Replaces the number of live sessions of one client.
+    /// Updates the total of live sessions after the number of one client has changed from `before` to `now`.
     pub(super) fn count_sessions(&self, before: usize, now: usize) {
         let alive = self.sessions.alive.fetch_add(now, Ordering::Relaxed) + now - before;
         self.sessions.alive.fetch_sub(before, Ordering::Relaxed);
         self.sessions.renewals.iter().for_each(|renewals| renewals.set_sessions(alive));
     }
 
-    /// The connections over which the sessions are renewed, if they end with these.
+    /// The connections over which the sessions are renewed. `None` unless this is a remote client whose sessions the
+    /// group ends when their connection closes.
     pub(super) fn renewals(&self) -> Option<&RenewalConnections> {
         self.sessions.renewals.as_ref()
     }
@@ -324,7 +327,8 @@ pub(super) async fn yield_now() {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProcessId(u32);
 
-/// Returns the id without a system call, which would take as long as a whole read from a member in this process.
+/// A function that returns the process id without a system call. A system call would take as long as a whole read from
+/// a member in this process.
 static READ_ID: OnceLock<fn() -> u32> = OnceLock::new();
 
 impl ProcessId {
@@ -337,7 +341,7 @@ impl ProcessId {
         READ_ID.get_or_init(|| id);
     }
 
-    /// Whether the current process is another one, and so a fork of this one.
+    /// Whether the current process has another id than `self`, which means that it is a forked child.
     pub(crate) fn is_forked(self) -> bool {
         self != Self::current()
     }
@@ -411,7 +415,7 @@ mod tests {
         assert_eq!(begun.elapsed(), 2 * step + patience, "there is nothing to wait for");
     }
 
-    /// The poll in progress may read from the disk for long.
+    /// `end` waits for a poll in progress, which may be a long read from the disk. New polls must not wait with it.
     #[test]
     fn a_poll_that_begins_while_the_runtime_ends_does_not_block() {
         let owner = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -51,7 +51,7 @@ pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 const ATTEMPT_PART: u32 = 3;
 const ATTEMPT_MIN: Duration = Duration::from_secs(2);
 
-/// Retries are within the budget up to a fifth of the requests of the last ten seconds, plus ten a second.
+/// The retry budget allows one retry for every five requests of the last ten seconds, plus ten retries a second.
 const BUDGET_TIME: Duration = Duration::from_secs(10);
 const BUDGET_PER_SECOND: u32 = 10;
 const BUDGET_PART: f32 = 0.2;
@@ -71,8 +71,8 @@ pub(crate) struct RequestSender {
     /// The newest revision that this client has seen.
     revision_seen: Arc<AtomicU64>,
     request_ids: Arc<RequestIds>,
-    /// The service is the stub of a remote member. Its failures can pass, because the next call may go to another
-    /// member.
+    /// Whether the service calls remote members. If so, a failed request is worth retrying, because the next attempt
+    /// may go to another member.
     is_remote: bool,
     namespace: Namespace,
     /// Limits how many reads and writes are in flight, if the application has asked for that.
@@ -246,8 +246,8 @@ impl RequestSender {
                 false => Err(with_total_wait(error, total)),
             };
             if *error.reason() == Reason::AlreadyAnswered {
-                // A later write has told the group that this one is not outstanding any more, so its deadline has
-                // passed.
+                // A later write has told the group that the client no longer waits for this write. That happens only
+                // after the deadline of this write, so report a timeout.
                 return failure(Error::new(Reason::DeadlinePassed { waited: total }));
             }
             if *error.reason() == Reason::ClientForgotten {
@@ -309,8 +309,8 @@ impl RequestSender {
 
     /// Proposes a command that may be applied more than once, and sends it again until it is answered.
     ///
-    /// Also returns when the answered attempt was sent. Time that the group measures for the command begins later than
-    /// that.
+    /// Also returns when the answered attempt was sent. If the command grants a lease, the group starts to count the
+    /// time to live after that instant.
     pub(super) async fn propose_idempotent(
         &self,
         proposal: Proposal,
@@ -362,7 +362,7 @@ impl RequestSender {
         request: Request,
         timeout: Option<Duration>,
     ) -> Result<Response> {
-        // Zero, because the client does not know the group's shortest time to live. The leader checks that.
+        // The minimum time to live of a lease is passed as zero: the client does not know it, and the leader checks it.
         api::check(&request, Duration::ZERO)?;
         let timeout = self.timeout_or_default(timeout);
         let is_write = request.is_write();
@@ -377,7 +377,8 @@ impl RequestSender {
                 // The stub ends the call at the deadline, and knows whether the request had left this process.
                 return answer.await;
             }
-            // The timer is created at its first poll. Most reads of a member in this process are answered before.
+            // The `async` block creates the timer only when it is polled. A member in this process answers most reads
+            // at the first poll, so they need no timer.
             let timer = async { tokio::time::sleep(timeout).await };
             match select(pin!(answer), pin!(timer)).await {
                 Either::Left((answer, _)) => answer,

@@ -41,15 +41,15 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How many ids a member's client tries for the lease of a session before the group chooses one. Then the session does
-/// not end with the process, but after its time to live.
+/// How many lease ids of its own a client tries for a session. If all are taken, the group chooses the id, and cannot
+/// tell from it that the lease belongs to a member's process. If that process ends, the lease lasts its time to live.
 const LEASE_IDS_TRIED: usize = 8;
 
 /// A lease that is renewed in the background until the session is closed or its last clone is dropped.
 ///
-/// A session counts as lost shortly before the group can let the lease expire: a tenth of the time to live before, and
-/// at least 100 ms. If a remote client loses the session because its connection has closed, the margin is 150 ms, whatever the
-/// time to live: see [`ClientBuilder::detect_exits`](crate::client::ClientBuilder::detect_exits).
+/// A session counts as lost shortly before the group can let the lease expire. This margin is a tenth of the time to
+/// live, and at least 100 ms. If a remote client loses the session because its connection has closed, the margin is 150
+/// ms, whatever the time to live: see [`ClientBuilder::detect_exits`](crate::client::ClientBuilder::detect_exits).
 ///
 /// All clones see the loss at the same time. If two tasks share a session, each of them holds all
 /// locks of the session.
@@ -88,7 +88,8 @@ struct Inner {
     closed: watch::Sender<bool>,
     /// Whether the lease is known to have ended, or the background task has been told to revoke it.
     revoked: AtomicBool,
-    /// Sessions that have taken over registrations of this one after its loss. They end when this one is closed.
+    /// The sessions that service registrations have opened to replace this session after its loss. Closing this session
+    /// ends them as well.
     successors: Mutex<Vec<Session>>,
 }
 
@@ -114,8 +115,8 @@ impl Drop for Inner {
     }
 }
 
-/// Revokes the lease in the background if a `close` fails or is dropped. Other clones may keep the session from being
-/// dropped.
+/// Revokes the lease in the background if a `close` fails or is dropped. The destructor of `Inner` is not enough,
+/// because it does not run while other clones of the session exist.
 struct Closing<'a>(&'a Inner);
 
 impl Drop for Closing<'_> {
@@ -132,18 +133,19 @@ impl fmt::Debug for Session {
 }
 
 impl Client {
-    /// Opens a session whose lease has the time to live `ttl`. If this process cannot reach the group any more, the group
-    /// deletes the keys of the session after that time.
+    /// Opens a session whose lease has the time to live `ttl`. If this process cannot reach the group any more, the
+    /// group deletes the keys of the session after that time.
     ///
-    /// If only the process ends, and not the host, the group deletes the keys much sooner: after two heartbeats if the client
-    /// belongs to a [`Node`](crate::Node), and after 850 ms if it is remote. Both can be turned off, with
+    /// If only the process ends, and not the host, the group deletes the keys much sooner: after two heartbeats if the
+    /// client belongs to a [`Node`](crate::Node), and after 850 ms if it is remote. Both can be turned off, with
     /// [`NodeBuilder::detect_exits`](crate::NodeBuilder::detect_exits) and
     /// [`ClientBuilder::detect_exits`](crate::client::ClientBuilder::detect_exits).
     ///
     /// A short `ttl` has a price: a pause of this process of about that length ends the session, and the group refuses
-    /// a `ttl` that is shorter than a change of its leader. To survive every change of the leader, a session needs 20
-    /// heartbeat intervals, which is 4 s with the default of 200 ms. The reason is that a third of the time may have
-    /// passed when the leader fails, and that the session counts as lost a tenth before the end.
+    /// a `ttl` that is shorter than a change of its leader takes. To survive every change of the leader, a session
+    /// needs a `ttl` of 20 heartbeat intervals, which is 4 s with the default of 200 ms. The reason is that a third of
+    /// `ttl` may have passed since the last renewal when the leader fails, and that the session counts as lost a tenth
+    /// of `ttl` before the lease expires.
     ///
     /// # Errors
     ///
@@ -191,11 +193,11 @@ impl Client {
             let id = ids.next();
             let command = Command::Grant { id, ttl };
             api::check_command(&command, Duration::ZERO)?;
-            // Each attempt may grant another lease. That is better than to wait for the first one, which could have
-            // expired when its answer comes.
+            // The grant has no request id, so each attempt may grant another lease. With a request id, a retry would
+            // return the lease of the first attempt, which could have expired when the answer comes.
             let left = until.saturating_duration_since(Instant::now());
             match self.sender().propose_idempotent(command.into(), left).await {
-                // An earlier attempt that was not answered may have granted it.
+                // The id is taken, perhaps by an earlier attempt that was not answered. Try the next id.
                 Err(error)
                     if id.is_some() && matches!(error.reason(), Reason::LeaseExists { .. }) => {}
                 granted => return granted,
@@ -401,8 +403,9 @@ impl Session {
         self.inner.state.lose();
     }
 
-    /// Revokes the lease of a lost session in the background, because the group may keep it for long. Before that, work
-    /// that needs the session gets time to stop. Does not wait, spawn or panic.
+    /// Revokes the lease of a lost session in the background, because the group may keep the lease for long. The
+    /// revocation is delayed by the margin, so that work that needs the session can stop. Does not wait, spawn or
+    /// panic.
     pub(crate) fn revoke_after_margin(&self) {
         self.inner.revoke_after(self.inner.state.margin());
     }
@@ -413,8 +416,8 @@ impl Session {
     }
 
     /// Deletes a key in the background. If `created` is set, the key is deleted only if it was created at that
-    /// revision. Without it the key may not have been written yet, so its name must not be used twice. Does not wait,
-    /// spawn or panic.
+    /// revision. If `created` is `None`, the write of the key may still be in flight, so the deletion is repeated for a
+    /// while, and the caller must not reuse the key. Does not wait, spawn or panic.
     pub(crate) fn delete_in_background(&self, key: Bytes, created: Option<Revision>) {
         if self.client().sender().is_forked() {
             return;

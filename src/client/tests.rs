@@ -90,7 +90,7 @@ async fn a_write_whose_answer_is_lost_is_retried_and_applied_once() {
     assert_eq!(fake.count(Kind::Register), 1);
 }
 
-/// An attempt without an answer may have been applied, and a group that has forgotten the client cannot tell.
+/// An attempt without an answer may have been applied. A group that has forgotten the client cannot recognize a retry.
 #[tokio::test(start_paused = true)]
 async fn a_forgotten_client_registers_again() {
     let fake = Fake::new();
@@ -135,7 +135,7 @@ async fn a_write_that_is_not_polled_blocks_others_only_for_a_short_time() {
     assert_eq!(client.get("begun").await.unwrap().unwrap().version, 1);
 }
 
-/// Its number is not outstanding any more, so it cannot be sent again safely.
+/// After its deadline the sequence number of a write is not outstanding any more, so a retry would not be safe.
 #[tokio::test(start_paused = true)]
 async fn a_write_is_not_sent_again_after_its_deadline() {
     let fake = Fake::new();
@@ -429,7 +429,7 @@ async fn connecting_without_endpoints_fails() {
     assert_eq!(error.kind(), ErrorKind::InvalidInput);
 }
 
-/// The other requests wait. A request whose timeout ends before that is not sent.
+/// A request that times out while it waits for a permit is not sent.
 #[tokio::test(start_paused = true)]
 async fn requests_beyond_the_concurrency_limit_wait() {
     let fake = Fake::new();

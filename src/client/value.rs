@@ -59,13 +59,13 @@ const READ_AS_ANOTHER_VALUE: &str = "it would come back as another value: bincod
 
 /// The most stack that reading a value may use. Threads have 2 MiB by default.
 const READ_STACK_MAX: usize = 1536 * 1024;
-/// The limit while a bincode value is written and read back as a check. It is lower, because another build of the
-/// program may need more stack to read the value. JSON limits the depth of values itself.
+/// The most stack that writing a bincode value, and reading it back as a check, may use. It is below `READ_STACK_MAX`,
+/// because another build of the program may need more stack to read the value. JSON limits the depth of values itself.
 const WRITE_STACK_MAX: usize = 512 * 1024;
 
 impl Codec {
-    /// Encodes a value without reading it back, because its type may not implement `Deserialize`. So it refuses only
-    /// what no type could read as the same value.
+    /// Encodes a value without reading it back, because its type may not implement `Deserialize`. So the only losses
+    /// that this detects are NaN and infinite numbers in JSON.
     pub(crate) fn encode<T: Serialize>(self, value: &T) -> Result<Bytes> {
         let (bytes, scan) = self.write(value)?;
         match scan.findings.iter().find(|finding| finding.loss.is_certain()) {
@@ -209,10 +209,11 @@ impl Codec {
     }
 }
 
-/// Decodes a value again after a failure, with all numbers as plain numbers instead of text.
+/// Decodes a value again after a failure, with all numbers converted to `u64`, `i64` or `f64`. With its feature
+/// `arbitrary_precision` serde_json keeps numbers as text, which not every type can read.
 fn from_plain_numbers<T: DeserializeOwned>(json: &[u8], error: &serde_json::Error) -> Option<T> {
-    // Numbers do not cause these errors. And a duplicate field would not be noticed here, because a `Value` keeps the
-    // last one.
+    // The form of numbers causes neither syntax errors nor duplicate fields. And the second attempt would hide a
+    // duplicate field, because a `Value` keeps only the last occurrence.
     if !error.is_data() || error.to_string().starts_with("duplicate field") {
         return None;
     }

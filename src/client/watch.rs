@@ -239,8 +239,8 @@ impl Watch {
     /// All errors are final: further calls return the same error. During an outage the watch waits, and returns no
     /// error.
     ///
-    /// - [`Compacted`](crate::ErrorKind::Compacted) if history before the position of the watch was compacted. Read the
-    ///   range again, and watch from the revision of that read.
+    /// - [`Compacted`](crate::ErrorKind::Compacted) if history was compacted beyond the position of the watch. Read the
+    ///   range again, and watch from the revision after that read.
     /// - [`Closed`](crate::ErrorKind::Closed) if the node or client was shut down.
     /// - The cause, if the member that the client uses has failed or was removed from the group
     ///   ([`MemberRemoved`](crate::Reason::MemberRemoved)), or if the only endpoint of the client refuses it, for

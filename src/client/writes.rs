@@ -393,8 +393,8 @@ request!(DeleteIf -> bool);
 impl DeleteIf<'_> {
     async fn send(self) -> Result<bool> {
         let txn = TxnOp {
-            // A missing key has revision 0. Without the first condition its deletion at that revision would be reported
-            // as a success.
+            // A missing key has the mod revision 0. Without `exists`, `delete_if` with revision 0 would report that it
+            // has deleted a missing key.
             when: vec![
                 Compare::exists(&self.key),
                 Compare::mod_revision(&self.key).equals(self.revision),

@@ -171,13 +171,13 @@ impl<T> Config<T> {
         self.state.borrow().revision
     }
 
-    /// Why the stored value has no effect; `None` if it has.
+    /// Why the stored value could not be decoded, or the default could not be stored; `None` if there is no such error.
     #[must_use]
     pub fn last_error(&self) -> Option<Error> {
         self.state.borrow().last_error.clone()
     }
 
-    /// Why the value does not change any more; `None` as long as it does. This is the error that
+    /// Why this copy of the value gets no more updates; `None` while it is kept current. This is the error that
     /// [`changed`](Self::changed) returns. To get the current value again, open it with a new client.
     ///
     /// ```
@@ -209,7 +209,7 @@ impl<T> Config<T> {
     /// - the cause, if the node in this process has failed or was removed from the group;
     /// - [`GroupMismatch`](crate::Reason::GroupMismatch) if another group now answers at the endpoints.
     ///
-    /// Other failures can pass, and are not returned.
+    /// Other failures may be transient, so the client retries and does not return them.
     ///
     /// # Cancel safety
     ///

@@ -137,7 +137,7 @@ impl Election {
     /// - [`SessionLost`](crate::Reason::SessionLost) if the session was closed.
     /// - [`SessionLost`](crate::Reason::SessionLost) if `work` succeeded after the leadership was lost. That happens
     ///   only if it blocks its thread, so that it cannot be stopped. Another candidate may have led meanwhile.
-    /// - The error of the group if it refuses the candidate for a reason that cannot pass.
+    /// - The error of the group if it refuses the candidate permanently.
     ///
     /// # Cancel safety
     ///
@@ -165,7 +165,7 @@ impl Election {
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = Result<()>>,
     {
-        // The session that the caller knows. The current leadership may belong to a later one.
+        // Closing the caller's session ends `lead`, even if a newer session has replaced it after a loss.
         let closed = pin!(self.session.closed());
         match select(closed, pin!(self.campaign_and_work(name.into(), work))).await {
             Either::Left(_) => Err(Reason::SessionLost.into()),
@@ -230,8 +230,8 @@ impl Election {
     /// leads.
     ///
     /// During an outage the stream yields nothing, so the last leader is still the last known one. The stream ends
-    /// after an error, which is [`Closed`](crate::ErrorKind::Closed) or a refusal that cannot pass. It goes on if the
-    /// session of this election is lost.
+    /// after an error, which is [`Closed`](crate::ErrorKind::Closed) or a permanent refusal by the group. The stream
+    /// goes on if the session of this election is lost.
     ///
     /// # Cancel safety
     ///
@@ -273,8 +273,8 @@ impl Election {
         if self.session.is_alive() {
             return Ok(self.clone());
         }
-        // The old entry of this candidate is attached to the old lease. The new entry would have to wait until it
-        // expires.
+        // The old entry of this candidate is attached to the old lease. Without a revocation, the new entry would have
+        // to wait behind it until that lease expires.
         self.session.revoke_after_margin();
         Ok(self.session.successor().await?.election(&self.name))
     }
@@ -324,7 +324,7 @@ fn may_succeed_later(error: &Error) -> bool {
 #[must_use = "leadership is resigned when this is dropped"]
 pub struct Leadership {
     entry: QueueEntry,
-    /// Whether the [`Election::lead`] that has made it has ended.
+    /// Whether the call of [`Election::lead`] that created this leadership has ended it.
     is_over: watch::Sender<bool>,
 }
 
@@ -368,8 +368,8 @@ impl Leadership {
         self.entry.set_value(Bytes::from(name.into())).await
     }
 
-    /// Completes when the leadership is lost because its session is lost, or because the [`lead`](Election::lead) that
-    /// has made it has ended.
+    /// Completes when the leadership is lost: its session is lost, or the call of [`lead`](Election::lead) that created
+    /// the leadership has ended.
     ///
     /// It does not notice if an operator deletes the key of the leader. [`held`](Self::held) does.
     ///

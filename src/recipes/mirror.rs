@@ -10,7 +10,7 @@
 //! Invariants
 //! - The copy always has the state of one revision, and never goes back to an older one.
 //! - During an outage the copy stays as it is. An old set of entries serves an application better than an empty one.
-//! - The copy goes on after every failure that can pass.
+//! - After a transient failure the mirror resumes its watch.
 //! - An entry that cannot be decoded keeps its last valid value, and the error is reported.
 //!
 //! A copy may be old. A decision that needs current data has to compare revisions in a transaction.
@@ -33,15 +33,15 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// The task applies waiting changes together. It collects no more of them when it has this many.
+/// The task that updates the copy applies pending changes in batches. A batch ends when it has this many changes.
 const EDITS_MAX: usize = 10_000;
-/// It also collects no more changes when their values have this many bytes.
+/// A batch also ends when its values have this many bytes.
 const BYTES_MAX: usize = 4 << 20;
 /// If applying changes has taken longer than this, the task sleeps afterwards.
 const WORK_MAX: Duration = Duration::from_millis(1);
-/// The sleep is this many times as long as the work.
+/// The task sleeps this many times as long as it took to apply the changes.
 const REST: u32 = 4;
-/// The longest sleep. The work seems to have taken long if the process was paused meanwhile.
+/// The longest sleep. Without a limit, a pause of the process during a batch would cause a very long sleep.
 const REST_MAX: Duration = Duration::from_secs(1);
 
 /// A local copy of all keys with a prefix, whose values have one type. Made by [`Client::mirror`] and [`Map::mirror`].
@@ -102,8 +102,8 @@ enum Edit<T> {
     Remove(String),
 }
 
-// Applications may read a copy within `catch_unwind`. Readers only clone an `Arc`, so a panic cannot leave a change half
-// done. Without these lines, the traits would depend on the features of tokio that the application enables.
+// Applications may read a copy within `catch_unwind`. Readers only clone an `Arc`, so a panic cannot leave a change
+// half done. Without these lines, the traits would depend on the features of tokio that the application enables.
 impl<T> UnwindSafe for Mirror<T> {}
 impl<T> RefUnwindSafe for Mirror<T> {}
 
@@ -201,9 +201,9 @@ impl<T> Mirror<T> {
         self.state.borrow().entries.clone()
     }
 
-    /// All values by key, with their revision. A [watch](Client::watch) from the next revision yields all later
-    /// changes. Separate calls of [`snapshot`](Self::snapshot) and [`revision`](Self::revision) could return different
-    /// states.
+    /// All values by key, and the revision of the copy. A [watch](Client::watch) from the next revision yields all
+    /// later changes. Separate calls of [`snapshot`](Self::snapshot) and [`revision`](Self::revision) could return
+    /// different states.
     ///
     /// ```
     /// # #[tokio::main]
@@ -257,7 +257,7 @@ impl<T> Mirror<T> {
         self.state.borrow().resyncs
     }
 
-    /// Why the copy does not change any more; `None` as long as it does. This is the error that
+    /// Why the copy gets no more updates; `None` while it is kept current. This is the error that
     /// [`changed`](Self::changed) returns. To get current data again, make a mirror with a new client.
     ///
     /// ```
@@ -289,7 +289,7 @@ impl<T> Mirror<T> {
     /// - the cause, if the node in this process has failed or was removed from the group;
     /// - [`GroupMismatch`](crate::Reason::GroupMismatch) if another group now answers at the endpoints.
     ///
-    /// Other failures can pass, and are not returned.
+    /// Other failures may be transient, so the client retries and does not return them.
     ///
     /// # Cancel safety
     ///

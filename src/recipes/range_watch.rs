@@ -39,8 +39,8 @@ impl RangeWatch {
         Ok((Self { client: client.clone(), range, watch }, entries, revision))
     }
 
-    /// Waits for the next update. Waits through outages and refusals that may pass; after an error no update comes any
-    /// more.
+    /// Waits for the next update, and retries during outages and transient refusals. An error that this returns is
+    /// final.
     ///
     /// Cancel safe: no update is lost if the future is dropped.
     pub(super) async fn next(&mut self) -> Result<RangeUpdate> {
@@ -71,8 +71,8 @@ impl RangeWatch {
         Ok(RangeUpdate::Reread(entries, revision))
     }
 
-    /// Whether a later attempt cannot succeed. For a remote client a refusal may pass: its certificate is renewed, or
-    /// the member that it asks is replaced. A failed member in this process does not come back.
+    /// Whether a later attempt cannot succeed. For a remote client a refusal may be transient: its certificate may be
+    /// renewed, or the member that it asks may be replaced. A failed member in this process does not come back.
     fn is_final(&self, error: &Error) -> bool {
         match error.kind() {
             ErrorKind::Closed | ErrorKind::InvalidInput => true,

@@ -89,7 +89,7 @@ struct State {
     holder: Session,
     /// The revision at which the key was created under the lease of the caller's session; `None` until that is known.
     created: Option<Revision>,
-    /// Why the instance is not registered again any more.
+    /// Why the registration has ended. Once this is set, the task does not register the instance again.
     end: Option<Error>,
     /// Whether the key is known not to exist.
     is_gone: bool,
@@ -201,8 +201,8 @@ impl Registration {
     }
 
     /// Why the instance is not registered any more, and will not be registered again: its session was closed, its
-    /// client was shut down, or the group has refused it for a reason that cannot pass. `None` as long as the instance
-    /// is registered or the task tries to register it again.
+    /// client was shut down, or the group has refused it permanently. `None` as long as the instance is registered or a
+    /// background task tries to register it again.
     ///
     /// ```
     /// # #[tokio::main]
@@ -234,7 +234,8 @@ impl Registration {
     /// # Errors
     ///
     /// [`SessionLost`](Reason::SessionLost) if the instance is not registered at the moment, because its session is
-    /// lost or another client has deleted its key. It will then be registered again with the new description.
+    /// lost or another client has deleted its key. The new description is kept, and is used when the instance is
+    /// registered again after a loss of its session.
     ///
     /// After any other error the old description stays, unless the write [may have been
     /// applied](Error::may_have_applied).
@@ -333,7 +334,7 @@ impl Entry {
     /// Registers the instance again after each loss of its session.
     async fn keep(self: Arc<Self>) {
         let error = match select(pin!(self.session.closed()), pin!(self.renew())).await {
-            // Closing it has also closed the session under which the instance was registered last.
+            // Closing the caller's session has also closed the session under which the instance was registered last.
             Either::Left(_) => self.session.loss(),
             Either::Right((error, _)) => error,
         };
@@ -368,8 +369,8 @@ impl Entry {
         }
     }
 
-    /// Whether a later attempt cannot succeed. For a remote client a refusal may pass, for example when its certificate
-    /// is renewed.
+    /// Whether a later attempt cannot succeed. For a remote client a refusal may be transient: for example, its
+    /// certificate may be renewed.
     fn is_final(&self, error: &Error) -> bool {
         match error.kind() {
             ErrorKind::Closed | ErrorKind::InvalidInput | ErrorKind::LeaseExpired => true,

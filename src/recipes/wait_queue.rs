@@ -17,11 +17,11 @@
 //! - when the entry before it is gone, a contender reads the queue again before it counts as the head. Its own key may
 //!   have expired while it waited, and the entry that its predecessor waited for may still be there;
 //! - an entry that is dropped has its key deleted in the background. If an attempt to write the key was not answered,
-//!   the client looks for the key for a while, so that no entry without a contender stays in the queue.
+//!   the client repeats the deletion for a while, so that a late write leaves no entry without a contender.
 //!
 //! If an operator deletes the key of a holder, the holder is not told. If the key of a contender is deleted just before
-//! it reaches the head, a member that lags behind may still report the key. The contender then counts as the holder. The
-//! condition [`QueueEntry::held`] is false in both cases.
+//! it reaches the head, a member that lags behind may still report the key. The contender then counts as the holder.
+//! The condition [`QueueEntry::held`] is false in both cases.
 
 use crate::client::Session;
 use crate::client::backoff::Backoff;
@@ -127,7 +127,7 @@ impl WaitQueue {
     ///
     /// A serializable read is enough, from any member that has applied what this client has seen. Entries before
     /// `entry` can only be deleted, so an old answer names a predecessor that may be gone, and never misses one.
-    /// Whether the lease of `entry` still lives is decided by the session's clock afterwards.
+    /// Afterwards `if_alive` checks the session's deadline, in case the lease of `entry` has expired.
     async fn predecessor(&self, entry: &QueueEntry) -> Result<Option<(Bytes, Revision)>> {
         let created = entry.created();
         let before = range(RangeOp {
@@ -213,7 +213,8 @@ impl QueueEntry {
     /// Removes the entry in the background. Does not wait, spawn or panic.
     pub(super) fn remove_later(&self) {
         if !self.removed.swap(true, Ordering::Relaxed) {
-            // In doubt the key is deleted whatever its create revision is. No other entry ever has this key.
+            // If an unanswered write may still create the key again, delete the key whatever its create revision is.
+            // That is safe, because no other entry ever has this key.
             let created = self.created.filter(|_| !self.in_doubt);
             self.session.delete_in_background(self.key.clone(), created);
         }
@@ -264,8 +265,8 @@ impl QueueEntry {
         }
     }
 
-    /// Waits until a key that existed at `revision` is deleted. May return early, so that the caller has to read the
-    /// queue again.
+    /// Waits until a key that existed at `revision` is deleted. After a compaction this may return while the key still
+    /// exists, so the caller has to read the queue again.
     async fn wait_until_deleted(&self, key: &Bytes, revision: Revision) -> Result<()> {
         let client = self.session.client();
         let watch = client.watch(key).from(revision.next()).deletes_only();

@@ -13,8 +13,9 @@
 //! - Each lease is renewed after about a third of its time to live, in one call with all leases that are due at about
 //!   that time.
 //! - A failed renewal is retried quickly, and does not delay other leases.
-//! - When a connection of renewals closes, all leases are renewed at once. If the member at the other end lives, the sessions
-//!   are lost unless that succeeds in time.
+//! - The leader *binds* a remote client's session to the connection of its latest renewal, and ends the session soon
+//!   after that connection closes. So when the connection closes, this task renews all leases at once. If the member at
+//!   the other end still runs, the sessions are lost unless the renewal succeeds in time.
 //! - A cleanup is a revocation or deletion that a destructor has asked for. It is repeated until it has succeeded, or
 //!   until it is not needed any more because the lease has expired and its keys are gone. The number of cleanups is
 //!   limited.
@@ -48,21 +49,22 @@ const ATTEMPT_PART: u32 = 5;
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 /// The timeout of a renewal just after a connection has closed. It leaves time to try one more endpoint.
 const URGENT_ATTEMPT: Duration = Duration::from_millis(300);
-/// The longest pause between two such renewals.
+/// The longest pause before a failed renewal is retried, just after a connection has closed.
 const URGENT_PAUSE: Duration = Duration::from_millis(20);
-/// How long to find out whether the member at the other end of a closed connection has ended.
+/// The timeout of the check whether the member at the other end of a closed connection has ended.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(250);
-/// A lease is renewed early, together with one that is due, by at most a twelfth of the shorter time to live, and at most
-/// [`EARLY_MAX`].
+/// A lease may be renewed early, to share a call with a lease that is due. It is early by at most a twelfth of the
+/// shorter of their two times to live, and by at most [`EARLY_MAX`].
 const EARLY_PART: u32 = 12;
 const EARLY_MAX: Duration = Duration::from_secs(1);
-/// The most cleanups of a client. If a session adds more, its lease is given up instead: all its keys are gone when it
-/// expires.
+/// The most pending cleanups of a client. A session that asks for a deletion beyond this limit is marked as lost
+/// instead: its lease expires, which deletes all its keys.
 const CLEANUPS_MAX: usize = 65_536;
 const CLEANUPS_PER_CALL: usize = 256;
 /// A cleanup can safely be sent twice, so a call is given up and repeated after a short time.
 const CLEANUPS_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long to look for a key whose write was not answered. No call takes this long, so the key cannot appear later.
+/// How long a key is deleted again and again if its write was not answered. No call takes this long, so the write
+/// cannot create the key later.
 const SEARCH_TIME: Duration = Duration::from_secs(limits::CALL_TIMEOUT_MAX.as_secs() + 30);
 
 /// A revocation or deletion that a destructor has asked for.
@@ -170,8 +172,8 @@ impl KeepAliveTask {
         self.clean_up(from, Cleanup::new(Action::Revoke { until }, session, None, counted));
     }
 
-    /// Deletes a key of a session in the background. If `created` is not known, the key may not have been written yet,
-    /// and is looked for until it cannot appear any more.
+    /// Deletes a key of a session in the background. If `created` is not known, the write of the key may still be in
+    /// flight, so the deletion is repeated for `SEARCH_TIME`.
     pub(super) fn delete(
         &self,
         session: &Arc<SessionState>,
@@ -208,15 +210,15 @@ impl Drop for KeepAliveTask {
 struct KeepAliveLoop {
     sender: RequestSender,
     messages: mpsc::UnboundedReceiver<Message>,
-    /// Set if the group ends the sessions soon after these connections have closed.
+    /// The connections that carry renewals. Set only if the group ends a session soon after its connection closes.
     renewals: Option<RenewalConnections>,
     /// When the latest [`ConnectionChange`] came. A renewal that was sent before has to be repeated.
     changed: Option<Instant>,
-    /// When a connection of renewals has last closed without a goodbye.
+    /// When a connection that carried renewals last closed, unless the member had announced its shutdown.
     closed: Option<Instant>,
     /// Becomes true when the node is being shut down.
     are_over: watch::Receiver<bool>,
-    /// The number of leases that the runtime has counted.
+    /// The number of leases that this task last reported to `RuntimeHandle::count_sessions`.
     counted: usize,
     /// No client and no session is left that could send a message.
     is_closed: bool,
@@ -368,7 +370,8 @@ impl KeepAliveLoop {
                 session.lose_because(self.sender.closed());
             }
             Message::Keep(session, sent) => {
-                // Only a renewal binds a session to the connection of a remote client, so the first one follows at once.
+                // Only a renewal binds a session to the connection of a remote client, so the first one follows at
+                // once.
                 let at = if self.renewals.is_some() {
                     sent
                 } else {
@@ -430,10 +433,12 @@ impl KeepAliveLoop {
         }));
     }
 
-    /// Shortens the deadlines of the sessions that were not renewed since the client has noticed the end of a connection.
+    /// Shortens the deadlines of the sessions that were not renewed since the client has noticed the end of a
+    /// connection.
     fn shorten_deadlines(&self, was_open: Instant, noticed: Instant) {
         for kept in self.leases.values().filter(|kept| kept.renewed < noticed) {
-            // If the session is bound to the closed connection, that was still open when the last acknowledged renewal was sent.
+            // The latest time at which the connection is known to have been open. If the session is bound to it, it has
+            // carried the last acknowledged renewal.
             let open = kept.renewed.max(was_open);
             kept.session.renew_again(noticed, open + PING_EVERY + RENEW_WITHIN);
         }
@@ -454,7 +459,7 @@ impl KeepAliveLoop {
         let early = |lease| {
             self.leases.get(lease).map_or(Duration::ZERO, |kept| kept.session.ttl() / EARLY_PART)
         };
-        // Looking further ahead would pass over the same leases again each time that one is due.
+        // Without this bound, each call would scan many leases that are not due yet, only to skip them.
         let until = now + early(first).min(EARLY_MAX);
         let soon = self.due.iter().take_while(|(at, _)| *at <= until);
         let due: Vec<_> = soon.filter(|(at, lease)| *at <= now + early(lease)).copied().collect();
@@ -672,9 +677,9 @@ impl Cleanup {
             // the key, which was not answered, may still be applied and create it again.
             Ok(Applied::Txn(_)) => self.search_until.is_none_or(|until| now >= until),
             Ok(_) => true,
-            // If applying it failed, another attempt would fail in the same way: the lease is revoked or expired
-            // already. Other errors pass, even the end of a member: if this client's own member had ended, the whole
-            // call would have failed.
+            // If the error comes from applying the cleanup, a retry would fail as well: the lease is revoked or expired
+            // already. All other errors are transient, even `Closed`: that comes from another member, because the whole
+            // call would have failed if this client's own member had ended.
             Err(error) => is_result_of_apply(error),
         }
     }

@@ -16,8 +16,8 @@
 //! - If work ends after the deadline, it has not ended in time, even if it blocked its thread and no timer could fire.
 //! - In a forked child every session is lost.
 //! - A late answer of the group never revives a lost session.
-//! - When the connection has closed over which the lease was renewed, the group may end the session early. Then the deadline is
-//!   earlier, until a renewal succeeds that was sent after the client had noticed it.
+//! - If the connection that carried the latest renewal closes, the group may end the session early, so the client
+//!   shortens the deadline. Only a renewal sent after the client noticed the closed connection extends it again.
 //!
 //! The clock is tokio's, which on most platforms stops while the machine is suspended. After a suspension a session can
 //! seem alive until its next renewal fails. Fencing tokens protect against that.
@@ -54,7 +54,8 @@ pub(crate) struct SessionState {
 enum Liveness {
     Alive {
         deadline: Instant,
-        /// When a connection of renewals has closed. Only a renewal that was sent later extends the deadline.
+        /// When the client noticed that a connection that carried renewals had closed. Only a renewal that was sent
+        /// later extends the deadline.
         closed: Option<Instant>,
     },
     Lost,
@@ -80,8 +81,8 @@ impl SessionState {
         self.deadline().is_some()
     }
 
-    /// The time between the usual deadline and the earliest expiry of the lease. Work that needs the session has this long
-    /// to stop.
+    /// The time between the usual deadline and the earliest expiry of the lease. Work that needs the session has this
+    /// long to stop.
     pub(super) fn margin(&self) -> Duration {
         margin(self.ttl)
     }
@@ -174,8 +175,8 @@ impl SessionState {
         }
     }
 
-    /// Ends the session at `until`, unless it is renewed after `closed`: the connection has closed over which its lease was
-    /// renewed, and the group may end the session.
+    /// Shortens the deadline to `until`, because the connection that carried the renewals has closed, and the group may
+    /// end the session. The client noticed that at `closed`; only a renewal sent since extends the deadline again.
     pub(super) fn renew_again(&self, closed: Instant, until: Instant) {
         self.liveness.send_if_modified(|liveness| match liveness {
             Liveness::Alive { deadline, closed: before } => {

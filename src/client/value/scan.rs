@@ -23,8 +23,8 @@ const JSON_DEPTH_MAX: usize = 127;
 /// Only the first findings have a path. One is enough for an error message.
 const PATHS_MAX: usize = 8;
 
-/// Whether the program has enabled the feature `arbitrary_precision` of serde_json. Numbers are text then, and a type
-/// that looks at the data to decide what it is sees a map instead of a float.
+/// Whether the program has enabled the feature `arbitrary_precision` of serde_json. With it serde_json keeps numbers as
+/// text, and a type that inspects the data, such as an untagged enum, sees a map instead of a float.
 pub(super) const NUMBERS_ARE_TEXT: bool = std::mem::needs_drop::<serde_json::Number>();
 
 /// The result of a scan.
@@ -65,8 +65,8 @@ pub(super) enum Loss {
     SameKey,
     /// JSON can write the integer, but a type that tries several variants may read it as a float.
     LongInteger,
-    /// With serde_json's feature `arbitrary_precision`, a type that looks at the data to decide what it is may read the
-    /// float as a map.
+    /// With serde_json's feature `arbitrary_precision`, a type that inspects the data, such as an untagged enum, may
+    /// read the float as a map.
     Float,
     /// `skip_serializing_if` leaves out the field, but bincode finds fields by their order.
     LeftOut,
@@ -259,7 +259,7 @@ impl<'a> Scanner<'a> {
     }
 
     fn float(self, value: f64, bytes: usize) -> Result<u64, ScanError> {
-        // JSON itself refuses such a float as a key.
+        // Keys need no finding: serde_json itself refuses a key that is NaN or infinite.
         if self.is_json() && self.role != Role::Key && (NUMBERS_ARE_TEXT || !value.is_finite()) {
             let loss = match value {
                 _ if value.is_finite() => Loss::Float,

@@ -314,7 +314,7 @@ fn bincode_refuses_types_that_it_cannot_read() {
     assert_round_trip(Codec::Bincode, &Vec::<Tagged>::new());
 }
 
-/// Earlier versions could store and read all of these.
+/// These types can be stored and read, so the check of a write must not refuse them.
 #[test]
 fn types_that_normalize_their_values_are_accepted() {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -66,7 +66,7 @@ pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> Str
 /// Removes the value from an error text of serde or of the application's type. `has` tells whether the value contains a
 /// part of the text.
 pub(super) fn redact(text: &str, has: impl FnOnce(&ErrorText) -> bool) -> String {
-    // The value may contain the same words, so the last occurrence is that of serde.
+    // The error text quotes the value, which may itself contain ", expected ". serde's own words come last.
     let expected = text.rsplit_once(", expected ").map(|(_, expected)| expected);
     let expected = expected.map_or(String::new(), |expected| format!(", expected {expected}"));
     for kind in ["invalid type: ", "invalid value: "] {
@@ -111,8 +111,8 @@ impl ErrorText {
         Self { words, numbers: numbers.collect() }
     }
 
-    /// Whether a value that is stored with bincode contains a part of the text. Numbers cannot be recognized in it, so
-    /// any number counts.
+    /// Whether a value that is stored with bincode may contain a part of the error text. Numbers cannot be recognized
+    /// in bincode, so this is true for every error text that contains a number.
     pub(super) fn is_in_bytes(&self, stored: &[u8]) -> bool {
         !self.numbers.is_empty() || self.is_in_text(&String::from_utf8_lossy(stored), |_| true)
     }
@@ -170,7 +170,7 @@ pub(super) fn describe_write_error(text: &str) -> &str {
     "its `Serialize` refuses it, with a text that is left out here because it may repeat the value"
 }
 
-/// How those texts of serde begin that contain names of types, fields and variants, but no data.
+/// The prefixes of serde's error texts that are safe to show: they name types, fields and variants, but no data.
 const SERDE_TEXTS: &[&str] = &[
     "missing field `",
     "duplicate field `",

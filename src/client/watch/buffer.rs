@@ -11,8 +11,10 @@
 //!   answer at most.
 //! - Positions never decrease.
 //!
-//! While the cursor of a watch is on the stream, its position advances with the stream even if nothing matches. That is
-//! not written to each buffer, but once for all of them, as the [`Progress`] of the stream.
+//! A *cursor* is the range and position from which the member sends changes to a watch. The member serves all cursors
+//! of a client on one *stream*, and each answer is a *step*. While the cursor of a watch is on the stream, each step
+//! advances the position of the watch, even if nothing matches. The multiplexer records that advance once for all
+//! buffers, as the [`Progress`] of the stream.
 
 use crate::api::Position;
 use crate::error::{Error, Result};

@@ -28,9 +28,9 @@
 //!   position of the watch, joins fragments of a revision, and restarts the stream if it does not know what the member
 //!   has done. All cursors then begin at the positions of their watches.
 //! - A slow watch costs a full buffer, and does not delay others: it leaves its cursor until its buffer is empty.
-//! - Positions advance with the stream even if nothing matches. That is written in one place for all watches.
-//! - The number of messages to the task is limited, although the channel is unbounded: the number of watches is, and
-//!   each has at most three messages in the channel. Destructors can send without waiting.
+//! - Positions advance with the stream even if nothing matches. The task records that once for all, in `Progress`.
+//! - The channel to the task is unbounded, so that destructors can send without waiting. Its length is still limited:
+//!   the number of watches has a maximum, and each watch has at most three messages in the channel.
 //! - When the task ends, for whatever reason, every watch ends with [`Reason::Closed`].
 
 use super::buffer::{Progress, QueuedChanges, WatchBuffer, lock};
@@ -65,8 +65,8 @@ const RANGES_BYTES_MAX: usize = RANGE_BYTES_MAX / 2;
 /// minimum.
 const ANSWER_BYTES_MAX: u32 = 1024 * 1024;
 const ANSWER_BYTES_MIN: u32 = 16 * 1024;
-/// A watch does not share a cursor that is more revisions behind, because it would have to wait for the cursor to catch
-/// up.
+/// A watch does not share a cursor that is more than this many revisions behind it, because the watch would have to
+/// wait for the cursor to catch up.
 const BEHIND_MAX: u64 = 1000;
 /// The most bytes of ranges that one call adds.
 const ADDED_BYTES_MAX: usize = 256 * 1024;
@@ -401,7 +401,7 @@ impl MultiplexerLoop {
         self.call += 1;
         let Self { stream, call, after, .. } = *self;
         let is_waiting = after > 0 && added.is_empty() && removed.is_empty();
-        // A random part, so that the clients of a group do not all return at the same time.
+        // The wait is random, so that the clients of a group do not all send their next call at the same time.
         let wait = if is_waiting { jitter(WAIT) } else { Duration::ZERO };
         let bytes_max = self.bytes_max;
         let request = WatchRequest { stream, call, after, added, removed, wait, bytes_max };
@@ -575,7 +575,8 @@ impl MultiplexerLoop {
         if !fragment {
             complete.extend(shared.partial.take());
         }
-        // The progress of the stream may be lower, because other cursors have not caught up yet.
+        // Later reads must not be older than these changes. `apply_step` notes only the progress of the stream, which
+        // is lower if other cursors have not caught up yet.
         if let Some(last) = complete.last() {
             self.sender.observe_revision(last.revision);
         }

@@ -101,7 +101,7 @@ async fn a_read_after_an_event_is_not_older_while_another_watch_catches_up() {
     fake.world().fragment = 1;
     let late = client.watch("long").from(Revision::from(1)).await.unwrap();
     let shown = fake.put("live", "now");
-    // The first step contains the change, and the first changes for the other watch. The next step comes much later.
+    // The first step contains the change for `live`, and the first changes for `late`. The next step comes much later.
     fake.next(Kind::Watch, Fault::DelayAnswer(Duration::ZERO));
     fake.next(Kind::Watch, Fault::Delay(Duration::from_secs(5)));
     assert_eq!(live.recv().await.unwrap().revision, shown);

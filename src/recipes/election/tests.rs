@@ -183,7 +183,7 @@ async fn lead_does_not_wait_for_its_own_old_entry() {
     assert_eq!(fake.keys().len(), 1);
 }
 
-/// A lack of space can pass, and must not end the campaign.
+/// A lack of space is transient, and must not end the campaign.
 #[tokio::test(start_paused = true)]
 async fn lead_waits_until_the_group_has_space_again() {
     let fake = Fake::new();
@@ -241,7 +241,7 @@ async fn a_leadership_counts_as_lost_after_lead_was_dropped_or_has_returned() {
     assert!(session.is_alive());
 }
 
-/// The session of the caller ends it, even if it leads with a newer session of its own.
+/// Closing the caller's session ends `lead`, even if the candidate leads with a newer session.
 #[tokio::test(start_paused = true)]
 async fn lead_with_a_new_session_returns_when_the_first_session_is_closed() {
     let fake = Fake::new();

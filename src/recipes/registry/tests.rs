@@ -235,7 +235,7 @@ fn a_registration_ends_with_the_runtime_of_its_client() {
     assert_eq!(registration.ended().expect("nothing registers it again").kind(), ErrorKind::Closed);
 }
 
-/// Each instance has a session of its own after that.
+/// After the shared session is lost, each instance has a session of its own.
 #[tokio::test(start_paused = true)]
 async fn a_thousand_instances_of_one_session_are_registered_again_and_removed_with_it() {
     const INSTANCES: usize = 1000;

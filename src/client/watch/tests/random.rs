@@ -126,7 +126,7 @@ async fn run(seed: u64) {
             }
             5 => disturb(&fake, &mut dice),
             _ => {
-                // Some take what there is, and others let it lie.
+                // About a third of the watches receive one revision. The others leave their changes in the buffer.
                 let wait = Duration::from_millis(dice.roll(30));
                 for watched in &mut watches {
                     if dice.roll(3) == 0

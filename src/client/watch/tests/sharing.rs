@@ -153,7 +153,7 @@ async fn watches_with_the_same_fragment_share_a_cursor_again() {
     assert_eq!(cursors, Some(1));
 }
 
-/// The other watch shows that nothing has matched up to its position.
+/// The cursor of the first watch has found no matching change so far, so the new watch can skip to its position.
 #[tokio::test(start_paused = true)]
 async fn a_watch_from_the_past_advances_to_the_position_of_its_shared_cursor() {
     let fake = Fake::new();

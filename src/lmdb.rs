@@ -86,10 +86,11 @@ pub(crate) struct Options {
 /// Which commits survive a loss of power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sync {
-    /// All but the last one, which may be lost as a whole. This saves one of two flushes in each commit.
+    /// All commits survive except the last one, which may be lost as a whole. This saves one of the two disk syncs of
+    /// each commit.
     LastCommitMayBeLost,
-    /// None, and the file may be damaged. For tests, which open thousands of environments and never lose power, and for
-    /// benchmarks that leave the disk out.
+    /// No commit is sure to survive, and the file may be damaged. For tests, which open thousands of environments and
+    /// never lose power, and for benchmarks that leave the disk out.
     #[cfg(any(test, feature = "bench"))]
     Never,
 }
@@ -133,7 +134,8 @@ pub(crate) fn open(folder: &Path, options: Options) -> Result<Env, Fault> {
 }
 
 /// Creates an empty environment in a draft folder, and moves its file to `folder` when it is complete. If LMDB created
-/// the file in place, a loss of power could leave a part of it, which looks like damage to a file with data.
+/// the file in place, a loss of power could leave an incomplete file, which the next start could not tell from a
+/// damaged file that held data.
 fn make_empty(folder: &Path, options: Options) -> Result<(), Fault> {
     let draft = folder.join("draft");
     let fault = cannot("make", &draft);
@@ -207,11 +209,11 @@ fn open_once(folder: &Path, options: Options) -> heed::Result<Env> {
     let mut open = EnvOpenOptions::new().read_txn_without_tls();
     open.map_size(options.map_bytes).max_dbs(options.tables).max_readers(options.readers);
     match options.sync {
-        // SAFETY: the flag costs the last commit at most, which the caller asked for.
+        // SAFETY: with this flag a loss of power undoes at most the last commit, which the caller has accepted.
         Sync::LastCommitMayBeLost => unsafe {
             open.flags(EnvFlags::NO_META_SYNC);
         },
-        // SAFETY: the flag risks the file only in a loss of power, and neither tests nor benchmarks have one.
+        // SAFETY: with this flag only a loss of power can damage the file, and tests and benchmarks never lose power.
         #[cfg(any(test, feature = "bench"))]
         Sync::Never => unsafe {
             open.flags(EnvFlags::NO_SYNC);

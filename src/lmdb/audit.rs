@@ -36,8 +36,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::path::Path;
 
-/// A larger file is checked only if one of its pages may be damaged, because a check at every start would take too
-/// long.
+/// A file larger than this is checked only if damage is suspected, because a check at every start would take too long.
 const AUDITED_BYTES: u64 = 256 << 20;
 
 const MAGIC: u32 = 0xbeef_c0de;
@@ -91,7 +90,7 @@ impl From<io::Error> for Finding {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::UnexpectedEof => Self::Wrong("a page is beyond its end".to_owned()),
-            // If a mapped page cannot be read, the process dies.
+            // An unreadable page counts as damage, because reading it through LMDB's map would kill the process.
             _ if Errno::from_io_error(&error) == Some(Errno::IO) => {
                 Self::Wrong("a page cannot be read".to_owned())
             }

@@ -15,7 +15,7 @@ use std::path::Path;
 pub(super) const DATA: &str = "data.mdb";
 /// The small file that is written to find the cause of an EIO, and removed at once.
 const PROBE: &str = "PROBE";
-/// The size of that file: the largest single write of LMDB.
+/// The size of the `PROBE` file: the largest single write of LMDB.
 const PROBE_BYTES: usize = 256 << 10;
 
 /// Returns a function that turns an I/O error into a fault with the text "cannot {action} {path}".
@@ -39,7 +39,7 @@ pub(crate) fn disk_fault(context: String, path: &Path, error: io::Error) -> Faul
 
 /// How much space is left on the file system of a path, as the end of a sentence.
 fn free_space(path: &Path) -> String {
-    // A repeated simulation has to send the same bytes, and the host has another amount of free space.
+    // A simulation must send the same bytes in every run, but the host's free space differs between runs.
     #[cfg(feature = "sim")]
     if crate::sim::world().is_some() {
         return String::new();
@@ -89,7 +89,7 @@ impl From<Fault> for Failure {
     }
 }
 
-/// Tells errors of the file system from damaged files and unknown formats.
+/// Turns an error of LMDB into a fault of the right kind: a disk error, a damaged file, or an unknown format.
 pub(super) fn lmdb_fault(action: &str, path: &Path, error: heed::Error) -> Fault {
     match error {
         heed::Error::Io(error) => cannot(action, path)(cause(path, error)),
@@ -120,7 +120,8 @@ fn by_kind(context: String, error: heed::Error) -> Fault {
     }
 }
 
-/// The cause of an I/O error of LMDB: the error of a full disk, if that is what an EIO stands for.
+/// If `error` is an EIO and a test write finds the disk full, returns the error of that write. Otherwise returns
+/// `error`.
 fn cause(path: &Path, error: io::Error) -> io::Error {
     if rustix::io::Errno::from_io_error(&error) != Some(rustix::io::Errno::IO) {
         return error;

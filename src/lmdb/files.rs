@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DiskSpace {
     pub(crate) all: u64,
-    /// What this process may still use.
+    /// The free bytes that are available to this process.
     pub(crate) left: u64,
 }
 

@@ -10,8 +10,8 @@
 //! ```
 //!
 //! Invariants
-//! - Each opening looks for holes in the file, and writes it if there are any. A loss of power or an earlier version
-//!   may have left some.
+//! - Before an environment is opened, the file is rewritten if it has holes. A loss of power or an earlier version of
+//!   quorate may have left holes.
 //! - A file without holes is not written again. One of LMDB's tools may have it open. If the tool took or released a
 //!   slot between our read and our write, that change would be lost.
 
@@ -58,7 +58,7 @@ pub(super) fn reserve(folder: &Path, readers: u32) -> Result<(), Fault> {
         let before = table.len();
         table.resize(before.max(needed), 0);
         file.write_all_at(&table, 0).inspect_err(|_| {
-            // Remove what was written: the error reports the free space, and this useless part would count as used.
+            // Undo the partial write. Otherwise the error message would report too little free space.
             let _ = file.set_len(before as u64);
         })
     };

@@ -1,10 +1,10 @@
-//! The marker file `WALK`: it makes a start check every page of LMDB's file if an earlier process may have died of a
-//! damaged one.
+//! The marker file `WALK`: it makes a start check every page of LMDB's file if an earlier process may have crashed on a
+//! damaged page.
 //!
 //! LMDB trusts the pages of its file, so reading a damaged page can kill the process. A start therefore checks the
-//! pages first, but a large file only if there is a reason, because that takes long. A full scan reads every page. It
-//! sets the marker before it begins, and removes it at its end. If the process dies in between, the next start finds
-//! the marker.
+//! pages first. For a large file the check takes long, so it runs only if the marker asks for it. A full scan reads
+//! every page. It sets the marker before it begins, and removes it at its end. If the process dies in between, the next
+//! start finds the marker.
 //!
 //! Sending a snapshot and writing a backup read all pages too, but they do not set the marker. Both take long. If a
 //! leader was killed during one of them, its next start would check the whole file, just when another member needs its
@@ -26,7 +26,7 @@ const WALK: &str = "WALK";
 const SCANNING: u64 = 0;
 /// A start is checking all pages, because a full scan did not end.
 const CHECKING: u64 = 1;
-/// That check has found a damaged page.
+/// The check of all pages at a start has found a damaged page.
 const DAMAGED: u64 = 2;
 
 /// Checks the pages of a file before LMDB maps it. If the marker says that a page may be damaged, the check covers

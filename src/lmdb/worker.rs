@@ -43,8 +43,8 @@ impl<M: Send + 'static> Worker<M> {
         })
     }
 
-    /// Starts a thread that receives its messages itself. This is for a thread that keeps something open between two
-    /// batches.
+    /// Starts a thread that receives its messages itself. `run` owns the loop, so it can decide when to take the next
+    /// batch, and keep local state between batches.
     pub(crate) fn spawn_with(
         name: &str,
         run: impl FnOnce(&Inbox<M>) + Send + 'static,

@@ -86,7 +86,8 @@ impl MemberContext {
     }
 }
 
-/// Updates which members have a different quota, and returns whether that has changed. A member that does not answer keeps its entry.
+/// Updates `different`, the members whose quota is not `own`. Returns true if the map has changed and is not empty. A
+/// member that does not answer keeps its entry.
 fn note_quotas(
     own: u64,
     reports: &BTreeMap<u64, HashReport>,
@@ -125,7 +126,8 @@ pub(crate) async fn mark_damaged(context: &MemberContext) -> bool {
 
 /// Marks the state as untrusted, and returns whether the mark is on the disk.
 async fn mark(context: &MemberContext, why: DistrustReason, membership: &Membership) -> bool {
-    // The mark of a state that differs replaces the mark of a damaged one, and not the other way round.
+    // `Differs` overwrites an existing mark, and `IsDamaged` does not: a damaged state may be trusted again, but a
+    // state that differs must never be.
     let replaces = why == DistrustReason::Differs;
     let marked = context.state.distrust(why.encode(Some(membership)), replaces);
     match timeout(context.timing.patience(), marked).await {
@@ -139,7 +141,8 @@ async fn mark(context: &MemberContext, why: DistrustReason, membership: &Members
     }
 }
 
-/// Logs a new verdict about other members. It is not logged again until all members were equal in between.
+/// Logs a new verdict about other members. A verdict that repeats the previous one, even at another index, is not
+/// logged again.
 fn tell(context: &MemberContext, verdict: Verdict) {
     if verdict == Verdict::Unknown {
         return;
@@ -175,7 +178,8 @@ impl Peers {
         let patience = context.timing.election_max();
         let asked = self.0.iter_mut().map(|(node, (peer, client))| async move {
             let answer = client.call(method::HASH_CHECKPOINTS, Bytes::new(), patience).await;
-            // A learner that was removed learns it only here, because it is never a candidate.
+            // Only the refusal of this call tells a learner that it was removed, because a learner never asks for
+            // votes.
             context.refusals.note(*node, &answer);
             context.connection_log.called(*node, peer, &answer);
             Some((*node, answer.and_then(read_answer::<HashReport>).ok()?))

@@ -7,12 +7,13 @@
 //! the receiver of a snapshot reports damaged rows ────┘                                       └─▶ fail ─▶ the next start repairs
 //! ```
 //!
-//! If a page changes on the disk, rows can become unreachable. Reads then find no key and no checksum to fail; only a scan of all rows
-//! finds this ([`FullScan`]). Small states are scanned at each start. This task is for large ones, and for members that run for long.
+//! If a page changes on the disk, rows can become unreachable. A read of such a row reports a missing key, and no
+//! checksum fails. Only a scan of all rows finds this damage ([`FullScan`]). Small states are scanned at each start.
+//! This task is for large ones, and for members that run for long.
 //!
 //! Invariants
-//! - A member with damaged rows stops only if it still uses this file, and if the other voters are a majority without it
-//!   ([`State::report_damage`]).
+//! - A member with damaged rows stops only if it still uses the scanned file, and if the other voters are a majority
+//!   without it ([`State::report_damage`]).
 //! - The scan's view keeps LMDB from reusing pages. If the file grows too much, the scan ends, and begins again later.
 //! - However many reports arrive, scans begin at least [`REST_MIN`] apart.
 //! - If LMDB ends the process because of a damaged page, this happens only once: the next start scans all pages first.
@@ -29,8 +30,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The time between two scans. The first scan begins within an hour after the start, because the disk may have changed while the
-/// node was stopped.
+/// The longest time between two scans; each pause is shortened at random by up to half. The first scan begins within an
+/// hour after the start, because the disk may have changed while the node was stopped.
 const EVERY: Duration = Duration::from_secs(24 * 3600);
 const FIRST: Duration = Duration::from_secs(3600);
 /// The shortest pause between two scans, however many reports of damage arrive.
@@ -40,8 +41,8 @@ const PIECE_BYTES: usize = 256 << 10;
 /// The rate of a scan. Eight gigabytes, the largest quota by default, take four minutes. If the values are large, they
 /// take eight minutes, because large values are read twice.
 const BYTES_PER_SECOND: NonZeroU64 = NonZeroU64::new(32 << 20).expect("it is more than nothing");
-/// By how many bytes the file may grow during a scan. A large file may grow by a quarter of its size instead. In no
-/// case may it take more than a quarter of the free space.
+/// By how many bytes the file may grow during a scan. If a quarter of the file's size is more, that is the limit
+/// instead. The growth may never exceed a quarter of the free space.
 const GROWTH: u64 = 1 << 30;
 
 /// The timing and the limits of scans.
@@ -87,7 +88,7 @@ pub(crate) async fn scan_periodically(context: Arc<MemberContext>) {
     let limits = ScanLimits::here();
     let mut rest = limits.first / 2 + random_part_of(limits.first / 2);
     loop {
-        // A request that arrives during a scan is remembered until here.
+        // If a scan was requested during the previous scan, this wait ends at once.
         let is_doubted = timeout(rest, context.state.scan_requested.notified()).await.is_ok();
         let rows = context.state.rows().await;
         let result = match rows {
@@ -99,7 +100,7 @@ pub(crate) async fn scan_periodically(context: Arc<MemberContext>) {
                 tracing::debug!(bytes, "all rows of the state are correct");
                 true
             }
-            // A defragmented copy or a snapshot: all of its rows were checked when it was written.
+            // The new file is a defragmented copy or a snapshot, whose rows were all checked when it was written.
             Ok(ScanResult::Replaced) => true,
             Ok(ScanResult::TooLong) => {
                 tracing::warn!(

@@ -9,13 +9,14 @@
 //!     the node starts ◀── remove UNTRUSTED ◀── CURRENT names the new state
 //! ```
 //!
-//! Only the state is replaced. The log and the vote have checksums of their own, so this member has kept every promise that
-//! it made to the group. It must not vote before the repair nevertheless, because openraft has to know the state's log index
-//! when it starts.
+//! Only the state is replaced. The log and the vote have checksums of their own, so this member has kept every promise
+//! that it made to the group. Even so, the member cannot vote before the repair, because openraft needs the state's log
+//! index in order to start.
 //!
-//! The members to ask come from `UNTRUSTED`, from the log, and from the founding record. All of them can be outdated: the log
-//! may be purged beyond the entries that name members, and a damaged state may not be readable. So if no member hands out
-//! its state, the node also asks the known addresses and its seeds for the current members.
+//! The node finds the members to ask in the marker file `UNTRUSTED`, in the log, and in the record of the founding
+//! members. All three sources can be outdated: the log may be purged beyond the entries that name members, and a
+//! damaged state may not be readable. So if no member hands out its state, the node also asks the known addresses and
+//! its seeds for the current members.
 //!
 //! The fetched state can be at any log index:
 //!
@@ -43,7 +44,7 @@
 //! - A damaged state is kept until there is another one, because the other members may have lost theirs. It is opened again
 //!   only if all of its rows are correct.
 //! - Only entries that were never committed are truncated from the log.
-//! - The vote is only raised, and is never lower than the term of the state when that becomes current.
+//! - The vote is only raised, and its term is at least that of the new state before that state becomes current.
 
 use crate::api::{Call, Request, Response};
 use crate::codec::layout::Layout;
@@ -358,7 +359,8 @@ impl StateRepair {
         from: (u64, &Peer),
     ) -> Result<LogId, Refused> {
         let RepairClient { identity, timing, ref security, .. } = *requester;
-        // The level of the group is unknown without a state, so this member accepts all that it supports.
+        // Without a state this member does not know the group's level (the formats in use), so it accepts every level
+        // that it supports.
         let own = (identity, move || Endpoint::new(identity.group, identity.node));
         let mut client = client(PeerKind::Snapshot, own, timing, security.clone(), from);
         let transfer = new_transfer_id().map_err(Refused::Now)?;
@@ -390,8 +392,8 @@ impl StateRepair {
 }
 
 impl RepairClient {
-    /// Asks all known addresses for the current members, and returns those that are not in `known`. Without a leader there are
-    /// none.
+    /// Asks all known addresses for the current members, and returns those that are not in `known`. The result is empty
+    /// if the group has no leader.
     async fn newcomers(&self, known: &[(u64, Peer)]) -> Vec<(u64, Peer)> {
         let Identity { group, node: own, .. } = self.identity;
         let places = known.iter().map(|(_, peer)| &peer.address).chain(&self.seeds);

@@ -35,7 +35,7 @@ use std::sync::Arc;
 const GROWTH_BLOCKS: u32 = 512;
 /// The most entries that one read takes in advance.
 const AHEAD_MAX: usize = 4096;
-/// The minimum size of a file, so that it holds more than the repeated values.
+/// The minimum size of a file in blocks, so that entries fit in after the values that each file repeats at its start.
 const SEGMENT_BLOCKS_MIN: u64 = 16;
 
 /// The values that are stored beside the entries.
@@ -53,7 +53,7 @@ pub(super) struct Disk {
     next: u64,
     /// Whether an old file is kept for reuse.
     has_spare: bool,
-    /// The highest level of the group in the log.
+    /// The highest level to which a log entry has raised the group. It decides the format number of new files.
     level: Level,
 }
 
@@ -74,7 +74,7 @@ pub(super) struct OpenedLog {
     pub(super) index: LogIndex,
     pub(super) last: Option<LogId>,
     pub(super) values: StoredValues,
-    /// The highest level of the group in the log.
+    /// The highest level to which a log entry has raised the group. It decides the format number of new files.
     pub(super) level: Level,
 }
 
@@ -148,8 +148,8 @@ impl Disk {
         if let Some(End { newest, last, .. }) = &end
             && !bug(Bug::TailNotRewritten)
         {
-            // The sync of the last batch may have failed, which leaves the batch in the page cache only. A second sync
-            // would not write it again, so the batch itself is written again.
+            // The sync of the last batch may have failed, which leaves the batch in the page cache only. After a failed
+            // sync the kernel does not write those pages again, so the batch must be rewritten before it is synced.
             newest.segment.rewrite(*last..newest.block)?;
         }
         let newest = match end {
@@ -181,7 +181,8 @@ impl Disk {
         let mut steps = Vec::with_capacity(relative.len() + 2);
         let blocks = block::count(content.len()) as u32;
         let is_full = self.newest.block + blocks > self.segment_blocks && self.newest.batch > 2;
-        // An older version must not read entries of a level that it does not support. It refuses the format of the file.
+        // A higher level begins a new file with a higher format number. An older version of quorate refuses that file,
+        // and so never reads entries of a level that it does not support.
         let rises = level > Some(self.level);
         self.level = self.level.max(level.unwrap_or(self.level));
         if is_full || rises {

@@ -80,7 +80,8 @@ struct Inner {
     writer: Worker<LogJob>,
     flushed: watch::Receiver<Flushed>,
     ended: Arc<Mutex<mpsc::Receiver<Infallible>>>,
-    /// The highest level of the group in the log when it was opened.
+    /// The highest level to which an entry had raised the group when the log was opened. The level says which formats
+    /// the members may use.
     level: Level,
 }
 
@@ -91,7 +92,7 @@ struct Flushed {
     failed: Option<Fault>,
 }
 
-/// A callback for entries: called with `Ok` when they are on the disk, or with the fault that keeps them from it.
+/// A callback for entries: called with `Ok` when they are on the disk, or with the fault if a write has failed.
 type Waiter = Box<dyn FnOnce(Result<(), Fault>) + Send>;
 
 impl Debug for SharedLog {
@@ -182,7 +183,8 @@ impl LogStore {
         ended.recv_timeout(limit) == Err(mpsc::RecvTimeoutError::Disconnected)
     }
 
-    /// The highest level of the group in the log when it was opened.
+    /// The highest level to which an entry had raised the group when the log was opened. The level says which formats
+    /// the members may use.
     pub(crate) fn level(&self) -> Level {
         self.inner.level
     }
@@ -347,7 +349,8 @@ impl LogStore {
             // tail, and each location keeps its file open. So a concurrent truncation or purge cannot leave a gap
             // between the two parts.
             let on_disk = shared.index.find(start, memory, bytes_max)?;
-            // If the entries on the disk already reach `bytes_max`, the tail does not follow them without a gap.
+            // If `bytes_max` has cut the entries from the disk short, leave the tail out, or the result would have a
+            // gap.
             let follows = on_disk.len() as u64 == memory.saturating_sub(start);
             (on_disk, in_memory.filter(|_| follows).collect::<Vec<_>>())
         };
@@ -434,8 +437,8 @@ impl SharedLog {
             self.tail_bytes -= self.tail.pop_back().as_ref().map_or(0, memory_bytes);
         }
         for append in &mut self.pending {
-            // Entries from `end` on will be appended again, and are not on the disk then. If `start` stayed above
-            // `end`, `settle` could drop them from memory too early.
+            // New entries will be appended from `end` on, and must stay in memory until they are on the disk. `settle`
+            // may drop entries below the `start` of the first pending append, so `start` must not stay above `end`.
             append.indexes.start = append.indexes.start.min(end);
             append.indexes.end = append.indexes.end.min(end);
         }

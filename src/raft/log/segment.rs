@@ -32,8 +32,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 4] = b"QLOG";
-/// The format of a log at the first level of the group. Each level has one more, so that a version that does not support
-/// the level refuses the log. The layout of the header is the same in all formats.
+/// The format number of a log while the group is at its first level. The level says which formats the members may use.
+/// Each further level adds 1 to the number, so that a version of quorate that does not support the level refuses the
+/// log. The layout of the header is the same in all formats.
 const FIRST_FORMAT: u16 = 2;
 const HEAD_BYTES: usize = 4 + 2 + 4 + 4;
 
@@ -202,7 +203,8 @@ pub(super) struct Window {
 
 impl Window {
     /// Returns the content at `range`, which counts only the contents of the blocks, without their headers. If the
-    /// buffer does not hold it, reads the blocks of the range, and up to `ahead` more blocks in advance.
+    /// buffer does not hold the range, reads its blocks, and reads ahead at most to the content offset that `ahead`
+    /// returns.
     pub(super) fn read(
         &mut self,
         segment: &Segment,
@@ -283,7 +285,7 @@ pub(super) struct LogBatch {
 /// Reads the batches of a file in order.
 pub(super) struct LogBatches<'a> {
     segment: u32,
-    /// The highest level of the group in the log up to here.
+    /// The level in this file's header: the highest level that the group has reached in this file or an earlier one.
     pub(super) level: Level,
     blocks: &'a [[u8; BLOCK_BYTES]],
     /// Whether the length of the file is not a multiple of the block size.

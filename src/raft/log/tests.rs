@@ -39,7 +39,7 @@ pub(crate) mod seam {
 
     static SEAMS: LazyLock<Mutex<BTreeMap<PathBuf, Arc<Seam>>>> = LazyLock::new(Mutex::default);
 
-    /// The seam of the environment in `folder`.
+    /// The test controls for the disk of the log in `folder`.
     pub(crate) fn of(folder: &Path) -> Arc<Seam> {
         let folder = folder.canonicalize().unwrap();
         SEAMS.lock().unwrap().entry(folder).or_default().clone()

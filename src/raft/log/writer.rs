@@ -5,8 +5,8 @@
 //!         └────── one batch, one sync ───────┘   then all their callers are answered, in order
 //! ```
 //!
-//! No caller waits for the commit index, purges and truncations, so these jobs do not cause a sync. They are written,
-//! in order, together with the next job that has a waiting caller.
+//! No caller waits until a commit index, a purge or a truncation is written, so these jobs do not cause a sync. They
+//! are written, in order, together with the next job that has a waiting caller.
 
 use super::disk::{Disk, Writing};
 use super::record::Meta;

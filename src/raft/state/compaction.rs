@@ -4,9 +4,10 @@
 //! step ─ pause ──────── step ─ pause ──────── …       one transaction each; flushes run in between
 //! ```
 //!
-//! Each step syncs the disk, and all members compact the same history at the same time. Without pauses the slowest writes of the
-//! group take three times as long (`quorate-bench calm`). The space is not urgent before the quota is reached. But compaction must keep
-//! up with the writes: if more history is compacted before the last is removed, the pauses get shorter, down to zero.
+//! Each step syncs the disk, and all members compact the same history at the same time. Without pauses the slowest
+//! writes of the group take three times as long (`quorate-bench calm`). Freeing the space is not urgent before the
+//! quota is reached. But the removal must keep up with the writes: if a new compaction arrives before the rows of the
+//! previous one are removed, the pauses get shorter, down to zero.
 //!
 //! No progress is stored. Compacted history is at the front of the tables, and each start looks for it there.
 //!
@@ -58,7 +59,7 @@ impl StepSize {
         took * self.rests
     }
 
-    /// Called when more history was compacted before the last was removed.
+    /// Halves the pauses. Called when a new compaction arrives before the rows of the previous one are removed.
     fn hurry(&mut self) {
         self.rests /= 2;
     }

@@ -1,9 +1,10 @@
 //! Defragmentation: replaces the file of the tables with a smaller copy, while reads and writes go on.
 //!
-//! LMDB reuses free pages, and never returns them to the file system. So when most of a large file is free, or when the quota is used
-//! up by half-empty pages, the member copies all rows into a new file, in the format of a snapshot. Meanwhile it records what is
-//! flushed into the tables, and then writes it into the copy too, until hardly anything is left. Only then flushes pause, for the
-//! moment that it takes to write the rest and to name the copy in `CURRENT`.
+//! LMDB reuses free pages, and never returns them to the file system. So when most of a large file is free, or when the
+//! quota is used up by half-empty pages, the member copies all rows into a new file, in the format of a snapshot.
+//! Meanwhile the member records the flushes into the tables, and afterwards replays them on the copy until the copy has
+//! almost caught up. Flushes pause only while the member replays the last ones and names the copy in the file
+//! `CURRENT`, which makes it the current state.
 //!
 //! ```text
 //! tables    T ──── flush 1 ── flush 2 ── … ── flush n │
@@ -68,11 +69,11 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The shortest time between two copies. It doubles, up to [`REST_MAX`], after each copy that was given up or that has
 /// saved little space.
 const REST: Duration = Duration::from_secs(300);
-/// The maximum of the shortest time between two copies. A group that writes too fast for a copy during the day is
-/// probably quieter at some hour.
+/// The pause between two copies stops doubling at this length. A group that writes too fast for a copy during the day
+/// is probably quieter at some hour.
 const REST_MAX: Duration = Duration::from_secs(2 * 3600);
-/// How many rounds of recorded flushes are written to the copy. Each round is shorter than the previous one, unless the flushes alone
-/// keep the disk busy.
+/// The copy is given up if it has not caught up after this many rounds of writing the recorded flushes to it. Each
+/// round is shorter than the previous one, unless the flushes alone keep the disk busy.
 const ROUNDS: usize = 16;
 
 /// When and how a file is defragmented.
@@ -203,7 +204,8 @@ struct Copying {
 impl Copying {
     /// Copies the next chunk and returns its size, which is 0 after the last one.
     fn step(mut self, state: &State, bytes_max: usize) -> Result<(Self, usize), DefragmentError> {
-        // A copy does not decide whether the member can go on with damaged rows. It requests a full scan, which does.
+        // Damaged rows do not stop the member here. The defragmentation task requests a full scan, which decides
+        // whether the member can go on.
         const DAMAGED: DefragmentError = DefragmentError::Differs("rows of the tables are damaged");
         let chunk =
             self.reader.next_chunk(bytes_max).map_err(|fault| match fault.is_of_tables() {
@@ -294,8 +296,8 @@ pub(crate) async fn defragment_when_needed(state: Arc<State>) {
     }
 }
 
-/// Decides when a copy begins. All members have the same free space at the same time, so each waits for a random time: they should not
-/// all be busy with a copy at once.
+/// Decides when a copy begins. The files of all members need a defragmentation at the same time, so each member adds a
+/// random delay. Otherwise all members would be busy with a copy at once.
 #[derive(Debug)]
 struct Schedule {
     limits: DefragmentLimits,
@@ -309,10 +311,11 @@ impl Schedule {
         Self { limits: *limits, rest: limits.rest, due: None }
     }
 
-    /// Whether a copy should begin now. `are_passed` tells whether there is enough free space for one.
+    /// Whether a copy should begin now. `are_passed` tells whether the file has enough unused space to be worth a copy.
     fn is_it(&mut self, now: Instant, are_passed: bool) -> bool {
         if !are_passed {
-            // The random time is drawn again for the next copy: an old one lies in the past on all members.
+            // Forget a due time that has passed, so that the next copy gets a new random delay. Otherwise all members
+            // would begin that copy at once.
             self.due = self.due.filter(|due| now < *due);
             return false;
         }
@@ -346,7 +349,7 @@ impl State {
         RecordingGuard::begin(self, self.store().unwrap(), TAIL_BYTES)
     }
 
-    /// Removes old files only, until this member ends.
+    /// Keeps removing replaced files, without defragmenting again, until this member ends.
     async fn remove_older_only(self: &Arc<Self>, limits: &DefragmentLimits) {
         while self.check().is_ok() {
             self.remove_older().await;
@@ -373,8 +376,8 @@ impl State {
         Ok(Defragmented { before, after: defragmented? })
     }
 
-    /// Writes the recorded flushes to the copy and replaces the tables with it. Returns its size. If this fails, `copy` still contains the
-    /// copy, for the caller to remove.
+    /// Writes the recorded flushes to the copy and replaces the tables with it. Returns the size of the copy. After an
+    /// error `copy` may still contain the copy, for the caller to remove.
     async fn switch(
         self: &Arc<Self>,
         copy: &mut Option<Loaded>,
@@ -428,8 +431,8 @@ impl State {
         let (bytes, free) = source.free().map_err(DefragmentError::Disk)?;
         self.check_disk_space(limits, bytes.saturating_sub(free))?;
         let folder = DraftFolder { path: self.generations.draft(), _receiving: None };
-        // Look for a snapshot in progress only after the folder of the copy has its number. A snapshot that begins
-        // later gets a higher number. With a lower one it could not replace this copy.
+        // Look for a snapshot in progress only after the folder of the copy has its number. A snapshot that this check
+        // misses therefore gets a higher folder number, which it needs in order to replace this copy.
         self.check_copy(source)?;
         let map_bytes = limits.map_bytes.unwrap_or(self.map_bytes);
         let store = source.clone();

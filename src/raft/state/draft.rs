@@ -14,7 +14,7 @@ use bytes::Bytes;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How much of a snapshot is written and synced at once. Other syncs on the same disk wait for that.
+/// How many bytes of a snapshot are written and synced at once. Each such sync delays other syncs on the same disk.
 const LOAD_BYTES: usize = 256 << 10;
 /// How long closing a state without readers may take.
 pub(super) const CLOSING: Duration = Duration::from_secs(10);

@@ -10,12 +10,12 @@
 //!               └ if the member's log does not continue from there, it asks another member
 //! ```
 //!
-//! Each copy keeps a read transaction open, so LMDB cannot reuse the pages of that version. So there are only a few,
-//! and one that is not pulled, or too slowly, is dropped. While a repair source is in use, the log is not purged,
-//! because the repaired member continues with the entries after its state.
+//! Each copy keeps a read transaction open, so LMDB cannot reuse the pages of that version. So a member keeps only a
+//! few repair sources, and drops a source that the repairing member pulls too slowly or not at all. While a repair
+//! source is in use, the log is not purged, because the repaired member continues with the entries after its state.
 //!
 //! Invariants
-//! - Each member has at most one repair source. When it begins a new one, the old one is dropped.
+//! - There is at most one repair source for each repairing member. A new transfer to that member drops the old source.
 //! - The repairing member gives each transfer a number. A request with another number, delayed or duplicated, has no effect.
 //! - Each chunk is sent once. If the response is lost, the member begins a new transfer.
 
@@ -158,7 +158,7 @@ impl RepairSources {
     }
 }
 
-/// The backups in progress. Each keeps LMDB from reusing pages, even if its caller no longer polls it.
+/// The backups in progress. Each backup keeps LMDB from reusing pages, even if its future is no longer polled.
 #[derive(Debug, Default)]
 pub(crate) struct Backups(Mutex<Vec<Weak<Reading>>>);
 
@@ -275,7 +275,8 @@ mod tests {
         assert!(!state.sending.is_any());
     }
 
-    /// The request of a cancelled call can arrive after the next transfer has begun, or still read the disk then.
+    /// When the next transfer begins, the request of a cancelled call can still be in the network, or be reading the
+    /// disk.
     #[tokio::test]
     async fn a_delayed_request_does_not_affect_the_next_transfer() {
         let folder = tempfile::tempdir().unwrap();

@@ -56,7 +56,7 @@ impl From<LoadError> for DefragmentError {
     }
 }
 
-/// Connects the defragmentation with flushes and snapshots.
+/// Tells a defragmentation what was flushed since its copy began, and whether a snapshot is being received.
 #[derive(Debug, Default)]
 pub(super) struct FlushRecorder {
     /// The flushes since the copy began. `None` if no copy is being made.

@@ -7,9 +7,9 @@
 //! ```
 //!
 //! Members that have applied the log up to the same index have applied the same entries, and must have the same hash.
-//! If two hashes at one index differ, one of the members has diverged. A majority of all voters decides which one,
-//! including voters that do not answer, so there can never be two majorities. A member whose hash differs from that of
-//! a majority has diverged. Without a majority for one hash, nothing is decided.
+//! If two hashes at one index differ, one of the members has diverged. A majority decides which member that is. The
+//! majority is counted out of all voters, including those that do not answer, so there can never be two majorities. A
+//! member whose hash differs from that of a majority has diverged. Without a majority for one hash, nothing is decided.
 //!
 //! Invariants
 //! - A hash checkpoint belongs to the current state: installing a snapshot clears all of them.
@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 const KEPT: usize = 64;
 /// The distance between coarse checkpoints, in log entries.
 const COARSE: u64 = 1024;
-/// The maximum size of a report: both kinds, and the current position.
+/// The most checkpoints in a report: the fine ones, the coarse ones, and one for the current position.
 const REPORT_MAX: usize = 2 * KEPT + 1;
 const _: () = assert!(COARSE.is_multiple_of(HASH_CHECKPOINT_INTERVAL));
 
@@ -104,9 +104,9 @@ pub(crate) enum Verdict {
     OwnFault { index: u64, own: u128, others: u128 },
 }
 
-/// Compares this member's report with those of the other voters. Returns the most severe result at any index, and the
-/// newest of several equal ones. An older index can decide what a newer one cannot, because not all members have
-/// applied the newer one.
+/// Compares this member's report with those of the other voters. Returns the most severe verdict at any index; among
+/// equally severe verdicts, that of the highest index. Older indexes are compared too, because too few members may have
+/// applied the newest index to form a majority.
 pub(crate) fn judge(
     own: u64,
     voters: &BTreeSet<u64>,

@@ -16,7 +16,7 @@
 //!   to live. For sessions, that time counts from the last moment at which an earlier leader can have renewed them.
 //! - A renewal is acknowledged only after a quorum has confirmed this leader, in a round that began after the renewal
 //!   arrived.
-//! - A lease that was due once cannot be renewed, whatever happens to the proposal.
+//! - Once a lease is due, it cannot be renewed, even if the proposal of its expiry fails.
 
 use crate::error::Reason;
 use crate::fault::{Bug, bug};
@@ -32,7 +32,8 @@ use tokio::time::Instant;
 #[derive(Debug, Default)]
 pub(crate) struct Lessor {
     term_leases: Mutex<Option<TermLeases>>,
-    /// The leases that were granted in the last [`SILENCE_MAX`], and when this member has applied that.
+    /// The leases that were granted in the last [`SILENCE_MAX`], each with the time at which this member applied the
+    /// grant.
     granted: Mutex<VecDeque<(Instant, LeaseId)>>,
     changed: Notify,
 }
@@ -40,9 +41,10 @@ pub(crate) struct Lessor {
 /// What a new leader knows of the renewals by earlier leaders.
 #[derive(Debug)]
 pub(crate) struct EarlierRenewals<F> {
-    /// No earlier leader has acknowledged a renewal in this time.
+    /// At least this much time has passed since an earlier leader last acknowledged a renewal.
     pub(crate) none_for: Duration,
-    /// Whether a lease belongs to a session. Its holder does not rely on more than the time to live.
+    /// Whether a lease belongs to a session. A session relies on its lease only for the time to live after the last
+    /// renewal, so the new leader may subtract `none_for`.
     pub(crate) is_session: F,
 }
 
@@ -63,7 +65,7 @@ pub(crate) struct Binding {
     pub(crate) term: u64,
 }
 
-/// Sessions get at most this much less than their time to live from a new leader.
+/// A new leader subtracts the time without renewals from the time to live of a session, but at most this much.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -78,7 +80,7 @@ struct TermLeases {
 struct Deadline {
     ttl: Duration,
     due: Instant,
-    /// The connection of a remote client with which the lease ends.
+    /// The lease ends when this connection of a remote client closes.
     connection: Option<u64>,
     /// The highest [`Binding::number`] so far.
     renewal: u64,
@@ -90,7 +92,7 @@ impl Lessor {
         self.term_leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins a leadership term. Called by the state's thread.
+    /// Begins a leadership term. Called by the apply thread.
     pub(crate) fn begin(
         &self,
         term: u64,
@@ -102,7 +104,7 @@ impl Lessor {
             self.granted().iter().map(|(at, id)| (*id, *at)).collect();
         let none_for = earlier.none_for.min(SILENCE_MAX);
         let used = |id| match granted.get(&id) {
-            // The lease may be younger than the last renewal by an earlier leader.
+            // The lease may have been granted less than `none_for` ago, so subtract at most its age.
             Some(at) => (now - *at).min(none_for),
             None => none_for,
         };
@@ -129,7 +131,7 @@ impl Lessor {
         self.granted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds granted leases and removes ended ones. Called by the state's thread after each batch.
+    /// Adds granted leases and removes ended ones. Called by the apply thread after each batch.
     pub(crate) fn note(&self, changes: &[LeaseChange]) {
         if changes.is_empty() {
             return;
@@ -262,8 +264,7 @@ impl Lessor {
         for id in ids {
             if let Some(lease) = term_leases.leases.get_mut(id).filter(|lease| lease.expiring) {
                 // The lease stays marked as expiring, so that it cannot be renewed; only the proposal is repeated.
-                // `lease.due` and `term_leases.due` must agree, because `take` uses the first to find the entry in the
-                // second.
+                // `take` looks the lease up in `term_leases.due` by `lease.due`, so both must hold the same time.
                 lease.due = lease.due.max(at);
                 term_leases.due.insert((lease.due, *id));
             }
@@ -281,11 +282,13 @@ impl Deadline {
     fn bind(&mut self, binding: Option<Binding>, term: u64) {
         match binding {
             _ if self.connection.is_some() && bug(Bug::OldConnectionCounts) => {}
-            // A later renewal has overtaken this one, and the client may have closed this one's connection since.
+            // This renewal has arrived after a newer one. Ignore its connection, which the client may have closed
+            // since.
             Some(late) if late.number < self.renewal => {}
             Some(binding) => {
                 self.renewal = binding.number;
-                // If the renewal names an earlier term, an earlier leader may have acknowledged the one that overtook it.
+                // A renewal that names an earlier term binds no connection: an earlier leader may have acknowledged a
+                // newer renewal, of which this leader does not know.
                 self.connection = (binding.term == term).then_some(binding.connection);
             }
             None => self.connection = None,

@@ -71,8 +71,9 @@ use watches::{WatchRegistry, WatchStreams, WatchedState};
 /// The size of the queue of entries that wait to be applied, in kilobytes.
 const QUEUE_UNITS: u32 = 32 << 10;
 
-/// The longest time between applying an entry and flushing it. A longer one writes fewer bytes, because entries share pages.
-/// The simulation flushes more often, so that more happens in its short runs.
+/// The longest time between applying an entry and flushing it. With a longer interval fewer bytes are written, because
+/// a page that several entries change is written only once. The simulation flushes more often, so that more happens in
+/// its short runs.
 pub(crate) const FLUSH_EVERY: Duration =
     Duration::from_millis(if cfg!(any(test, feature = "sim")) { 100 } else { 400 });
 
@@ -87,7 +88,8 @@ pub(crate) struct StateProgress {
 /// Tells the compaction task that the tables may contain history to remove.
 #[derive(Debug)]
 struct CompactionSignal {
-    /// How often history was compacted. It begins at 1, because a start has to check the tables once.
+    /// Counts the requests to remove compacted history. It begins at 1, so that the compaction task checks the tables
+    /// once after each start.
     requested: watch::Sender<u64>,
     /// The value of `requested` up to which all compacted history is removed.
     completed: AtomicU64,
@@ -120,7 +122,7 @@ pub(crate) struct State {
     generations: Generations,
     flush_recorder: FlushRecorder,
     compaction: CompactionSignal,
-    /// Starts a full scan, because another member has reported damaged rows.
+    /// Starts a full scan, because another member or a defragmentation has found signs of damaged rows.
     pub(super) scan_requested: Notify,
     map_bytes: usize,
     /// The apply thread and the flush thread.
@@ -140,7 +142,8 @@ pub(crate) struct State {
     /// The bytes of the tables' file that are in use, and those that are free.
     used: AtomicU64,
     free: AtomicU64,
-    /// The size at which the log is purged even while a snapshot is sent whose receiver will need the purged entries.
+    /// While a snapshot is sent, purges of the log are postponed, because the receiver will need the entries after the
+    /// snapshot. If the log has more bytes than this, it is purged anyway.
     pub(crate) log_bytes_max: AtomicU64,
     /// The log index up to which the log is purged because of its size, even if a follower still needs the entries.
     pub(crate) log_cut: AtomicU64,
@@ -179,8 +182,8 @@ impl State {
         let generations = Generations::open(folder)?;
         let store = open(&generations.current(), map_bytes)?;
         let starting = store.walk();
-        // After a crash of the process, the last flush can be in the page cache only. The log may be purged up to that flush
-        // from now on, so it has to be on the disk first.
+        // After a crash of the process, the last flush can be in the page cache only. From now on the log may be purged
+        // up to that flush, so the flush must be synced to the disk first.
         store.commit_again()?;
         store.force_sync()?;
         let is_verified = store.bytes()? <= VERIFIED_BYTES;
@@ -243,11 +246,12 @@ impl State {
         *self.held.lock().unwrap_or_else(PoisonError::into_inner) = Some(lock);
     }
 
-    /// Returns the folder's lock, which the caller keeps while it replaces the current state. Otherwise a thread of a node
-    /// that was dropped could do so after another node has opened the folder.
+    /// Returns the folder's lock, which the caller keeps while it replaces the current state. Without the lock, a
+    /// thread of a dropped node could replace the state after another node has opened the folder.
     fn lock_for_publish(&self) -> Result<Option<Arc<FolderLock>>, Fault> {
         let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        // First the lock, then the check that the state is still open: `take_apart` closes in the opposite order.
+        // Clone the lock before checking that the state is open. `take_apart` closes the state before it takes the lock
+        // away, so if the check passes, the lock had not been taken away yet.
         self.store().map(|_| held)
     }
 
@@ -331,16 +335,17 @@ impl State {
         self.hash_checkpoints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Marks the state as untrusted, so that the next start repairs it instead of opening it. `content` tells that start
-    /// the reason; it `replaces` the content of an earlier mark or leaves it. When this returns, the mark is on the disk.
+    /// Marks the state as untrusted, so that the next start repairs it instead of opening it. `content` tells that
+    /// start the reason. An existing mark is overwritten only if `replaces` is true. When this returns, the mark is on
+    /// the disk.
     pub(super) async fn distrust(
         self: &Arc<Self>,
         content: Bytes,
         replaces: bool,
     ) -> Result<(), Fault> {
         let (done, result) = oneshot::channel();
-        // If the flush thread was blocked for long, the node may have ended and another one may use the folder. A state that
-        // has failed is still marked.
+        // A closed state is not marked: the node may have ended while this job was queued, and another node may use the
+        // folder. A state that has failed but is not closed is still marked.
         let mark = move |state: &Arc<Self>| {
             let _mine = state.held.lock().unwrap_or_else(PoisonError::into_inner).clone();
             if state.version.load().is_none() {
@@ -410,7 +415,7 @@ impl State {
         error
     }
 
-    /// Why a job of one of the two threads was not answered.
+    /// The fault to report when the apply thread or the flush thread has dropped a job without an answer.
     fn cause(&self) -> Fault {
         if let Some(first) = self.first.get() {
             return first.clone();
@@ -509,7 +514,8 @@ impl State {
     /// Removes older states to free their space. A defragmentation in progress stops at its next step, and none begins, until
     /// the returned guard is dropped.
     pub(crate) fn begin_receiving(&self) -> CountGuard {
-        // The guard comes before the folder: a defragmentation that creates its folder later sees the guard and stops.
+        // Take the guard before the snapshot's folder is created: a defragmentation that creates its folder later sees
+        // the guard and stops.
         let receiving = self.flush_recorder.receiving();
         if let Err(fault) = self.generations.remove_older() {
             let error = Error::from(fault);
@@ -560,8 +566,8 @@ impl State {
         let _ = self
             .installed
             .fetch_max(core.state_version().applied().map_or(0, |at| at.index), Ordering::Relaxed);
-        // If `publish` fails, the folder can be the current state nevertheless, so it must stay. The next start removes it if
-        // it is not.
+        // Even if `publish` fails, the folder may have become the current state, so it must not be removed here. The
+        // next start removes the folder if it is not current.
         let folder = loaded.folder.keep();
         self.generations.publish(&folder)?;
         let version = core.state_version();
@@ -579,7 +585,8 @@ impl State {
     /// them open for longer.
     pub(crate) fn close(&self, limit: Duration) -> bool {
         let (applier, flusher, store) = self.take_apart();
-        // First the apply thread, because it sends jobs to the flush thread. The replies may find no receiver.
+        // Join the apply thread first, because it sends jobs to the flush thread. The flush thread's last replies may
+        // therefore find no receiver.
         applier.into_iter().for_each(Worker::join);
         flusher.into_iter().for_each(Worker::join);
         store.is_none_or(|store| store.close(limit))
@@ -593,8 +600,8 @@ impl State {
     fn take_apart(&self) -> (Option<Worker<ApplyJob>>, Option<Worker<FlushJob>>, Option<Store>) {
         let applier = self.applier.lock().unwrap_or_else(PoisonError::into_inner).take();
         let flusher = self.flusher.lock().unwrap_or_else(PoisonError::into_inner).take();
-        // Remove the log only after the senders of both threads are taken, as above. Otherwise a flush could be sent
-        // without waiting for the log.
+        // Detach the log only now that no job can be sent to either thread. Otherwise the apply thread could start a
+        // flush without waiting until the log has the entries on the disk.
         self.follow(None);
         self.repair_sources.close();
         self.backups.close();

@@ -4,12 +4,12 @@
 //! chunk ── due ──▶ chunk ── due ──▶ chunk …        after a chunk of n bytes the next one is due n / rate later
 //! ```
 //!
-//! Lost time is not made up for: if a slow disk delays a chunk, a burst afterwards would make it slower.
+//! Lost time is not made up for: if a slow disk delays a chunk, a burst afterwards would slow the disk down further.
 //!
-//! A transfer also has an end ([`TransferLimit`]). While a member sends its state, LMDB cannot reuse the pages of that version, and the
-//! log is not purged. So a transfer that stays far below its share of the rate is cancelled. It is also cancelled if the file of the
-//! state has grown too much, because the disk or the map could fill up. The next transfer finds the pages of the cancelled one free, so
-//! it can go on for longer.
+//! A transfer also has limits ([`TransferLimit`]). While a member sends its state, LMDB cannot reuse the pages of that
+//! version, and the log is not purged. So a transfer that stays far below its share of the rate is cancelled. It is
+//! also cancelled if the file of the state has grown too much, because the disk or the map could fill up. During the
+//! next transfer LMDB can reuse the pages that the cancelled transfer held, so the file reaches its limit later.
 
 use crate::error::Reason;
 use std::num::NonZeroU64;
@@ -25,8 +25,8 @@ pub(crate) const CHUNK_BYTES: usize = 512 << 10;
 pub(crate) const RATE_MIN: u64 = 1 << 20;
 /// No transfer is cancelled for being slow before this time has passed.
 const FLOOR: Duration = Duration::from_secs(600);
-/// In addition to [`FLOOR`], a transfer may take this many times as long as at its share of the rate, because the
-/// receiver can be busy.
+/// A transfer may take [`FLOOR`] plus this multiple of the time that its bytes need at its share of the rate. The
+/// margin allows for a busy receiver.
 const SLACK: u32 = 8;
 /// The longest wait after one chunk. It also keeps the due time within the range of the clock if the rate is very low.
 const LONGEST: Duration = Duration::from_secs(60);

@@ -21,7 +21,8 @@ fn entry(index: u64) -> mvcc::CommittedEntry {
 }
 
 impl State {
-    /// Flushes a blank entry so many times. If a reader keeps LMDB from reusing pages, the file grows each time.
+    /// Applies and flushes `times` blank entries, one by one. If a reader keeps LMDB from reusing pages, the file grows
+    /// each time.
     pub(crate) fn rewrite_for_test(self: &Arc<Self>, times: u64) {
         let next = self.progress().applied.map_or(0, |index| index + 1);
         for index in next..next + times {
@@ -129,8 +130,9 @@ async fn entries_are_applied_and_read_during_a_slow_flush() {
     view.verify().unwrap();
 }
 
-/// A damaged page can end the process, and the next start would apply the same entries and read the same page. So the marker exists
-/// until the log is applied. A small state does not need it, because its start reads all pages.
+/// A damaged page can end the process, and the next start would apply the same entries and read the same page. So the
+/// scan marker exists until the log is applied. A small state needs no marker, because all its pages are read when it
+/// is opened.
 #[tokio::test]
 async fn the_scan_marker_exists_until_the_log_of_the_start_is_applied() {
     let folder = tempfile::tempdir().unwrap();
@@ -353,7 +355,7 @@ async fn a_read_returns_the_newest_value_before_and_after_a_flush() {
     }
 }
 
-/// A cancelled start only drops its state.
+/// If the start of a node is cancelled, its state is dropped without a call to `close`.
 #[tokio::test]
 async fn a_state_that_is_dropped_closes_its_folder() {
     let folder = tempfile::tempdir().unwrap();
@@ -511,7 +513,7 @@ async fn a_replaced_state_clears_its_hash_checkpoints() {
     assert_eq!(indexes, [64, 64]);
 }
 
-/// After other faults the applied entries can still be read.
+/// `StateDiffers` makes reads fail. After a fault such as a disk error, the applied entries can still be read.
 #[tokio::test]
 async fn a_state_that_differs_from_the_group_is_not_readable() {
     let folder = tempfile::tempdir().unwrap();
@@ -531,8 +533,8 @@ async fn a_state_that_differs_from_the_group_is_not_readable() {
     assert!(state.close(Duration::from_secs(10)));
 }
 
-/// The mark tells the next start whether the state may be trusted again. That must not change because damage is found later, and a
-/// failed member must still be able to write it.
+/// The mark of an untrusted state tells the next start whether the state may be trusted again. Damage that is found
+/// later must not change that answer. A failed member must still be able to write the mark.
 #[tokio::test]
 async fn the_mark_of_a_differing_state_is_not_replaced_by_that_of_a_damaged_one() {
     let [differs, damaged] =

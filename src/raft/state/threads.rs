@@ -14,8 +14,8 @@
 //! - Defragmentation replaces the tables between two flushes, and no snapshot is installed meanwhile.
 //! - A callback that waits for a flush runs after it, on the flush thread. After a failure all callbacks run at once and
 //!   get the fault.
-//! - The threads own no reference to the [`State`]; each job brings one. Otherwise a state that its node has dropped
-//!   would live until its threads end, and they end when it is dropped.
+//! - The threads own no reference to the [`State`]; each job brings one. Otherwise the state would never be freed: the
+//!   threads would keep it alive, and they end only when the state is dropped.
 
 use super::draft::Loaded;
 use super::flush_recorder::DefragmentError;
@@ -45,7 +45,7 @@ pub(super) enum ApplyJob {
     Look(Arc<State>, StateCallback),
     /// Runs a callback on the flush thread, after all entries that were submitted before are flushed.
     Flush(Arc<State>, StateCallback),
-    /// The flush thread has flushed the memtable of the state with this number.
+    /// The flush thread has ended a flush. The number is the `Applier::generation` in which the memtable was frozen.
     Flushed(Arc<State>, u64, RecentFlushes),
     /// Replaces the state with a loaded snapshot.
     Swap(Arc<State>, Box<Loaded>, oneshot::Sender<Result<(), Fault>>),
@@ -88,7 +88,7 @@ pub(super) struct ApplyBatch {
     pub(super) responders: Vec<Option<ApplyResponder<Types>>>,
     /// The size of all entries. If a batch is split, its first part keeps the whole size.
     pub(super) bytes: usize,
-    /// Its space in the queue. If a batch is split, its last part keeps the permit.
+    /// Reserves the batch's space in the queue. If a batch is split, its last part keeps the permit.
     pub(super) permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -302,8 +302,8 @@ impl Applier {
                 ApplyJob::Apply(batch) => {
                     let state = Arc::clone(&batch.state);
                     self.queue.push_front(ApplyJob::Apply(batch));
-                    // The batches live outside of the closure: if it panics, the responders are dropped only after the cause
-                    // is stored, so that their callers get it.
+                    // The batches live outside of the closure: after a panic, their responders must be dropped only
+                    // when the fault is stored, so that the waiting callers get that fault.
                     let mut batches = self.take_batches();
                     unless_it_panics(&state, || self.apply(&state, &mut batches));
                 }
@@ -452,8 +452,8 @@ impl Applier {
         point(Point::FlushFrozen);
         let (to, generation) = (Arc::clone(state), self.generation);
         let send = move |durable: Result<(), Fault>| match durable {
-            // If the flush thread has ended, the state is closed, and the callers get that error because the senders
-            // are dropped.
+            // If the flush thread has ended, the jobs are dropped with their reply channels, and the waiting callers
+            // learn that the state is closed.
             Ok(()) => jobs.into_iter().for_each(|job| drop(to.send_to_disk(job))),
             Err(fault) => not_flushed(&to, generation, fault),
         };
@@ -499,8 +499,8 @@ impl Applier {
             self.generation += 1;
             self.freeze(state);
         });
-        // If a defragmented copy is waiting, it was made of the tables that the snapshot has just replaced. This call
-        // refuses it.
+        // If a defragmented copy is waiting, it was made of the tables that the snapshot has just replaced.
+        // `begin_switch` rejects such a copy.
         self.begin_switch(state);
         // The caller may no longer wait.
         let _ = done.send(swapped);
@@ -562,9 +562,9 @@ impl Applier {
     }
 }
 
-/// How many of `entries` are applied with the current group, which takes `left` more, and how many it takes after that. A wide
-/// entry is the last of its group: it can change as many rows as a whole group of others, and a hundred of them at once could
-/// exceed the memory.
+/// A group of entries that are applied at once has space for `left` more. Returns how many of `entries` join the group,
+/// and the space that remains. A wide entry, which deletes a range or the keys of leases, ends the group: it can change
+/// as many rows as a whole group of other entries, and a hundred wide entries at once could exhaust the memory.
 fn fill(entries: &[mvcc::CommittedEntry], left: usize) -> (usize, usize) {
     let count = entries.len().min(left);
     match entries[..count].iter().position(mvcc::CommittedEntry::is_wide) {

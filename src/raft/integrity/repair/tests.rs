@@ -68,7 +68,8 @@ async fn only_entries_that_contradict_the_state_are_truncated() {
     }
 }
 
-/// A leader has all committed entries of earlier terms, so a state that contradicts a later term has applied uncommitted ones.
+/// A leader has all committed entries of earlier terms, so a state that contradicts a log entry of a later term has
+/// applied uncommitted entries.
 #[tokio::test]
 async fn a_log_with_entries_of_later_terms_is_not_truncated() {
     let folder = tempfile::tempdir().unwrap();
@@ -100,8 +101,8 @@ async fn a_state_from_which_the_log_cannot_continue_is_refused() {
     );
 }
 
-/// openraft accepts entries from a leader whose vote is not lower than its own. After the repair that must exclude leaders of
-/// terms before the state.
+/// openraft accepts entries from a leader whose vote is not lower than its own. After the repair, the vote must be high
+/// enough to reject leaders whose term is lower than that of the state.
 #[tokio::test]
 async fn the_vote_is_raised_to_the_term_of_the_state_and_never_lowered() {
     let vote = |term: u64, node: u64, committed| Vote {
@@ -236,7 +237,7 @@ fn requester(seeds: Vec<String>) -> RepairClient {
     }
 }
 
-/// The founders have left, the membership entries of the log are purged, and the mark is damaged.
+/// The founders have left, the membership entries of the log are purged, and the file `UNTRUSTED` is damaged.
 #[tokio::test]
 async fn a_member_without_known_members_asks_for_the_current_ones() {
     let (seeder, _server) = seeder(1030, id(1, 2)).await;

@@ -381,7 +381,7 @@ async fn a_snapshot_takes_precedence_over_defragmentation() {
     assert!(state.store().unwrap().is(&state.view().unwrap().store()));
 
     // A snapshot was received before, but is not installed yet. Its folder has a smaller number than the copy would
-    // get, so it could not be installed later.
+    // get, so the snapshot could no longer be installed once the copy is current.
     let installed = copy(&state, state.durable_view().await.unwrap()).unwrap();
     assert!(matches!(state.defragment(&FAST).await, Err(DefragmentError::Snapshot)));
     state.swap(installed).await.unwrap();
@@ -470,8 +470,8 @@ fn only_large_and_mostly_free_files_are_defragmented() {
     assert!(!limits.are_passed((0, 0)) && limits.are_passed((u64::MAX, u64::MAX)));
 }
 
-/// Lets 100 members pass the limits at the same time. Returns how many have begun to defragment after a tenth of their
-/// waiting time, and how many after all of it.
+/// Simulates 100 members whose files need a defragmentation at the same time. Returns how many members have begun after
+/// a tenth of the longest random delay, and how many after the whole delay.
 fn begun(members: &mut [Schedule], now: Instant) -> (usize, usize) {
     let rest = DefragmentLimits::NORMAL.rest;
     let begun = |members: &mut [Schedule], now: Instant| {
@@ -509,7 +509,7 @@ fn the_pause_between_defragmentations_doubles_after_each_failure() {
     for _ in 0..20 {
         when.has_ended(now, false);
         rest = (rest * 2).min(limits.rest_max);
-        // This holds even if the file is below the limits for a moment.
+        // The pause is kept even if the file needs no defragmentation for a moment.
         assert!(!when.is_it(now + rest / 2, false));
         assert!(!when.is_it(now + rest - Duration::from_millis(1), true));
         now += rest * 2;
@@ -566,7 +566,8 @@ async fn defragmentation_frees_half_empty_pages_when_the_quota_is_used_up() {
     state.store().unwrap().view().unwrap().verify().unwrap();
 }
 
-/// The member must not stop because of damaged rows. Whether the group can do without it is decided elsewhere.
+/// A defragmentation must not stop the member because of damaged rows. The full scan decides whether the group can do
+/// without the member.
 #[tokio::test]
 async fn damaged_rows_end_the_defragmentation_but_not_the_member() {
     use std::os::unix::fs::FileExt;

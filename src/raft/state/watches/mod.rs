@@ -17,8 +17,8 @@
 //!   cursors are woken, and the view is opened after the woken cursors are taken.
 //! - A cursor that is not ready has seen all revisions up to `woken`.
 //! - A commit that touches no key in a cursor's range neither wakes that cursor nor costs it anything.
-//! - If a caller asks again after the answer before the last one, the last answer was lost: it is undone, and its
-//!   events are sent again.
+//! - Each call names the last answer that the caller has received. If it names the answer before the newest one, the
+//!   newest answer was lost: the member undoes that answer, and sends its events again.
 //! - If the member has failed or was removed, a caller gets that error after it has received all events that the member
 //!   can still read.
 
@@ -43,12 +43,12 @@ mod index;
 
 /// The maximum size of the events in one answer, in bytes, whatever the caller asks for.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
-/// How long cursors are read before the task yields. The thread belongs to the whole node.
+/// How long cursors are read before the task yields. The other tasks of the node share its thread.
 const READ_AT_ONCE: Duration = Duration::from_millis(5);
 /// The maximum number of cursors that are read before the task yields. One commit can wake a million cursors.
 const CURSORS_AT_ONCE: usize = 1024;
-/// The approximate size in an answer of a cursor's update without its changes, and of the end of a cursor with its
-/// text.
+/// About how many bytes an update adds to an answer: `UPDATE_BYTES` in addition to its changes, and `ENDED_BYTES` if it
+/// reports the end of a cursor, with the error text.
 const UPDATE_BYTES: usize = 32;
 const ENDED_BYTES: usize = 128;
 /// The maximum number of cursors of one stream.
@@ -75,7 +75,7 @@ pub(crate) struct WatchRegistry {
     /// The cursors of all commits up to this revision have been woken.
     woken: AtomicU64,
     next_stream: AtomicU64,
-    /// A permit for callers whose cursors need more than one read to catch up. There is one, so that they take turns.
+    /// Has a single permit, so that callers whose cursors need more than one read to catch up take turns.
     catching_up: Semaphore,
     /// The member is shutting down: no call may wait.
     closed: AtomicBool,
@@ -109,7 +109,7 @@ impl WatchRegistry {
         Revision::from(self.woken.load(Ordering::Acquire))
     }
 
-    /// Wakes the cursors whose ranges contain a touched key. The state's thread calls this after the commit is visible.
+    /// Wakes the cursors whose ranges contain a touched key. The apply thread calls this after the commit is visible.
     pub(crate) fn wake(&self, touched: &[(Revision, Bytes)], head: Revision) {
         if !touched.is_empty() {
             let ranges = self.ranges();
@@ -183,7 +183,7 @@ struct Cursors {
     /// The cursor to begin the next read with. It is the first one that the last read did not get to, so that no cursor
     /// is starved.
     resume_at: CursorId,
-    /// The number of the last answer, and the positions of its cursors before it.
+    /// The number of the last answer. `before` holds the cursors as they were before that answer, to undo it.
     answered: u64,
     before: BTreeMap<CursorId, Cursor>,
     /// The number of the caller's last call. The caller no longer waits for earlier calls, so those must not change
@@ -221,7 +221,7 @@ impl Stream {
 pub(crate) struct WatchStreams {
     watches: Arc<WatchRegistry>,
     state: Arc<dyn WatchedState>,
-    /// Streams by the caller's number, with this member's number of each.
+    /// The key is the number that the caller gave the stream. The value has the stream's number in the registry.
     streams: Mutex<HashMap<u64, (u64, Arc<Stream>)>>,
 }
 
@@ -230,7 +230,8 @@ impl WatchStreams {
         Self { watches, state, streams: Mutex::default() }
     }
 
-    /// Handles one call of a stream: applies its changes, then waits until there are events or the time is up.
+    /// Handles one call of a stream: adds and removes cursors as the call asks, then waits until there are events or
+    /// the time is up.
     ///
     /// # Cancel safety
     /// If this is dropped before it answers, the caller repeats the call with the number of the last answer that it has
@@ -276,8 +277,8 @@ impl WatchStreams {
     }
 
     /// Finds the stream of a call, or creates it if the caller begins a new one. Returns `None` if the stream is
-    /// unknown or the call is outdated. A stream that is begun again keeps its number, and its calls continue to count
-    /// up.
+    /// unknown or the call is outdated. If the caller begins a stream again, it uses the same stream number, and the
+    /// numbers of its calls continue to grow.
     fn stream(&self, follow: &WatchRequest) -> Option<(u64, Arc<Stream>)> {
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         if follow.after == 0 {
@@ -318,7 +319,7 @@ impl WatchStreams {
         stream: &Arc<Stream>,
         follow: WatchRequest,
     ) -> Result<Option<u64>, Error> {
-        // The state's thread takes these locks in the same order: first the index, then a stream.
+        // The apply thread takes these locks in the same order: first the index, then a stream.
         let mut ranges = self.watches.ranges();
         let mut cursors = stream.cursors();
         if follow.call <= cursors.last_call && !bug(Bug::LateFollowIsAnswered) {
@@ -347,7 +348,7 @@ impl WatchStreams {
             cursors.remove(number, id, &mut ranges);
             ranges.index.add((number, id), &cursor.range);
             cursors.keep(id, cursor);
-            // Its first events may already be in history.
+            // A new cursor is ready at once, because its first events may already be in history.
             cursors.ready.insert(id);
         }
         cursors.last_call = follow.call;

@@ -44,8 +44,8 @@ fn taken(followed: WatchResponse) -> (u64, u64, Vec<u64>) {
 const NOW: Duration = Duration::ZERO;
 const LONG: Duration = Duration::from_secs(60);
 
-/// Regression test: a commit between opening the view and taking the woken cursors was lost. Its wake-up found the
-/// cursor already ready, and the view was older. So the cursors are taken first.
+/// The woken cursors must be taken before the view is opened. In the opposite order a commit between the two steps
+/// would be lost: the view would not contain it, and its wake-up would find the cursor already ready.
 #[test]
 fn no_event_is_lost_or_repeated_under_concurrent_commits() {
     let commits = if std::env::var_os("THOROUGH").is_some() { 20_000 } else { 5000 };
@@ -150,8 +150,8 @@ async fn a_lost_answer_is_repeated() {
     );
 }
 
-/// Regression test: each call is a task of its own, so a call that the caller has given up may run after the call that
-/// replaced it, and even after that one was answered. It undid that answer, and gave another one under the same number.
+/// Each call is a task of its own, so a call that the caller has given up may run after the newer call was answered.
+/// The outdated call must not undo that answer and give a different answer under the same number.
 #[tokio::test]
 async fn an_outdated_call_does_not_undo_an_answer() {
     let folder = tempfile::tempdir().unwrap();
@@ -183,7 +183,7 @@ async fn an_outdated_call_does_not_begin_the_stream_again() {
     assert!(matches!(updates[..], [(CursorId(2), _)]), "{updates:?}");
 }
 
-/// The wake-up is for the stream. If an outdated call receives it, it must pass it on.
+/// A wake-up reaches only one waiting call of a stream. An outdated call must pass the wake-up on to the newer call.
 #[tokio::test]
 async fn an_outdated_call_passes_its_wake_up_on() {
     let folder = tempfile::tempdir().unwrap();
@@ -203,7 +203,8 @@ async fn an_outdated_call_passes_its_wake_up_on() {
     assert_eq!(taken(new.expect("woken at once").unwrap()), (2, 2, vec![2]));
 }
 
-/// A caller that is not sure of its stream begins a new one. The old streams must be removed.
+/// A caller begins a new stream if it cannot tell whether the member still knows the old one. The old streams must be
+/// removed.
 #[tokio::test]
 async fn old_streams_of_a_caller_are_removed() {
     let folder = tempfile::tempdir().unwrap();
@@ -383,7 +384,8 @@ async fn a_failed_member_ends_calls_after_their_last_event() {
     assert_eq!(*ended.reason(), cause, "the first cause is kept after a shutdown");
 }
 
-/// The ends of cursors can also exceed one answer, such as after a snapshot that leaves all cursors behind.
+/// The updates that report ended cursors can also be too large for one answer, for example if a snapshot lacks the
+/// history that the cursors need.
 #[tokio::test]
 async fn ends_of_cursors_count_towards_the_size_of_an_answer() {
     let folder = tempfile::tempdir().unwrap();

@@ -35,14 +35,14 @@ use std::time::Duration;
 
 /// The most reads in one [`Request::Queries`].
 pub(crate) const QUERIES_MAX: usize = 128;
-/// The most bytes that the ranges of one watch stream may have. A client stays below half of this, because the node may
-/// learn late that watches were closed. If a node refused the stream, the client would have to start it again with all
-/// its cursors.
+/// The most bytes that the ranges of one watch stream may have. A client uses at most half of this, because the node
+/// may learn late that watches were closed. If a node refused the stream, the client would have to start it again with
+/// all its cursors.
 pub(crate) const RANGE_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
-/// A larger write is sent in a call of its own, because batching saves little for it.
+/// The most bytes of a client's write that shares a call with others. Batching saves little for a larger write.
 const SMALL: usize = 16 * 1024;
 
-/// A renewal of more leases is sent in a call of its own.
+/// The most leases in a renewal that shares a call with others.
 const FEW_LEASES: usize = 16;
 
 /// A request, and how long the caller waits for the answer.
@@ -55,14 +55,14 @@ pub(crate) struct Call {
 /// A request of a client to a node, or of one node to another.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Request {
-    /// Replicate commands and apply them. A gateway may forward a batch of them to the leader. It sets `forwarded`
-    /// then, so that the receiver does not forward them again.
+    /// Replicate commands and apply them. A follower that forwards a batch of commands to the leader sets `forwarded`,
+    /// so that the receiver does not forward them again.
     Propose { proposals: Vec<Proposal>, forwarded: bool },
     /// Read without a log entry.
     Query(Query),
-    /// Several reads of one key each. All are as fresh as the strictest of them asks for. The answers have the order of
-    /// the reads. A result that does not fit into the response is replaced by `ResultTooLarge`, and can be asked for
-    /// alone.
+    /// Several reads of one key each. The node answers all of them with the strictest consistency that any of them asks
+    /// for, in the order of the reads. A result that does not fit into the response is replaced by `ResultTooLarge`,
+    /// and the client can repeat that read in a call of its own.
     Queries(Vec<Query>),
     /// Wait until a cursor of the caller's watch stream has events, then return them.
     Watch(WatchRequest),
@@ -70,7 +70,8 @@ pub(crate) enum Request {
     KeepAlive { leases: Vec<LeaseId>, forwarded: bool },
     /// Renew the leases of a remote client's sessions, and bind them to the connection that carries this request.
     RenewSessions(SessionRenewal),
-    /// End the sessions that are bound to these connections of clients, which have closed. The leader answers.
+    /// Report that these client connections have closed, and end the sessions that are bound to them. The leader
+    /// answers.
     EndSessions { connections: Vec<u64>, forwarded: bool },
     /// Read the status of leases; `None` asks for all leases. The leader answers.
     Leases { only: Option<Vec<LeaseId>>, keys: bool, forwarded: bool },
@@ -79,7 +80,7 @@ pub(crate) enum Request {
     ReadIndex,
     /// The status of the asked node.
     Status,
-    /// A message between founders, before the group exists. Only the bootstrap code decodes it.
+    /// A message between the founding members, before the group exists. Only the bootstrap code decodes it.
     Bootstrap(Bytes),
     /// Add the sender to the group. The leader answers when the group has agreed.
     Join { join: Join, forwarded: bool },
@@ -122,15 +123,16 @@ pub(crate) enum Response {
     },
 }
 
-/// A renewal by a client that promises to give up its sessions if the connection closes and no later renewal succeeds.
+/// A remote client's renewal of its sessions. The leader binds the sessions to the connection, and ends them soon after
+/// it closes. The client promises to count them as lost in that case, unless a later renewal succeeds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct SessionRenewal {
     /// If this is empty, the request is a ping, which the member answers without the leader.
     pub(crate) leases: Vec<LeaseId>,
     /// Grows with each renewal that the client sends, so that the leader recognizes a renewal that was overtaken.
     pub(crate) number: u64,
-    /// The latest term that the client knows, or 0. Only the leader of this term binds the sessions: a later leader may not
-    /// have seen the renewals that have overtaken this one.
+    /// The latest term that the client knows, or 0. Only the leader of this term binds the sessions: a later leader may
+    /// not have seen the renewals that have overtaken this one.
     pub(crate) term: u64,
     /// The number of the client's connection. A member sets it when it forwards the request to the leader.
     pub(crate) connection: Option<u64>,
@@ -233,13 +235,13 @@ impl Request {
         matches!(self, Self::Propose { .. } | Self::ChangeMembers { .. })
     }
 
-    /// Whether request and answer are so small that sharing a call with others pays off: a read of one key, a write that
-    /// returns no keys, or a renewal of a few leases.
+    /// Whether request and answer are so small that sharing a call with others pays off: a read of one key, a write
+    /// that returns no keys, or a renewal of a few leases.
     pub(crate) fn is_small(&self) -> bool {
         match self {
             Self::Query(query) => query.txn.as_get().is_some(),
             Self::KeepAlive { leases, .. } => leases.len() <= FEW_LEASES,
-            // The gateway of the follower has checked these.
+            // The follower has checked these proposals before it forwarded them.
             Self::Propose { proposals, forwarded: true } => {
                 proposals.iter().all(|proposal| proposal.command.is_small())
             }
@@ -348,12 +350,13 @@ pub(crate) struct RequestOrigin {
     pub(crate) sequence: u64,
     /// The client has received the answers to all writes with a smaller sequence, so the group can forget them.
     pub(crate) lowest_outstanding: u64,
-    /// Whether the write was sent before. The group may know its answer then, even if it would refuse the write now.
+    /// Whether this is a retry. An earlier attempt may have been applied, so a retry goes to the log even while the
+    /// group has no space: the state machine may have the stored answer.
     pub(crate) again: bool,
 }
 
 impl RequestOrigin {
-    /// No client sends this many writes.
+    /// The largest valid `sequence`. No correct client sends this many writes.
     const SEQUENCE_MAX: u64 = 1 << 62;
 
     /// Whether the numbers can come from a correct client.
@@ -368,7 +371,7 @@ impl RequestOrigin {
 pub(crate) enum Command {
     /// A write of keys. A single put is a transaction without conditions.
     Txn(TxnOp),
-    /// Create a lease. The group chooses the id if there is none.
+    /// Create a lease. If `id` is `None`, the group chooses the id.
     Grant { id: Option<LeaseId>, ttl: Duration },
     /// End a lease, and delete its keys.
     Revoke(LeaseId),
@@ -378,14 +381,15 @@ pub(crate) enum Command {
     Expire { deciding_term: u64, leases: Vec<LeaseId> },
     /// Remove the history before a revision.
     Compact(Revision),
-    /// One interval of the time for which history is kept has passed, by the clock of the leader of `deciding_term`.
-    /// The history from before the last [`HISTORY_TICKS`] intervals is removed. The command has no effect in another
-    /// term, whose leader measures the interval again. Never forwarded.
+    /// Marks that a tenth of the history's retention time has passed, by the clock of the leader of `deciding_term`.
+    /// Applying it removes the history that is older than [`HISTORY_TICKS`] such ticks. The command has no effect in
+    /// another term, whose leader measures the interval again. Never forwarded.
     HistoryTick { deciding_term: u64 },
     /// Give an id to a client, so that the group can recognize repeated writes of it.
     Register,
-    /// One interval of the time after which inactive clients are forgotten has passed, by the clock of the leader of
-    /// `deciding_term`. The command has no effect in another term. Never forwarded.
+    /// Marks that a tenth of `CLIENT_IDLE` has passed, by the clock of the leader of `deciding_term`. Applying it
+    /// removes the clients that have not written for more than `CLIENT_TICKS` such ticks. The command has no effect in
+    /// another term. Never forwarded.
     ClientTick { deciding_term: u64 },
     /// Raise or clear the alarm that the group has no space left. While it is raised, commands that need space are
     /// refused. The leader proposes it when its state reaches the quota, or its disk is nearly full. Never forwarded.
@@ -394,9 +398,9 @@ pub(crate) enum Command {
     RaiseLevel { level: Level },
 }
 
-/// The leader writes this many `HistoryTick` commands, at equal distances, in the time for which history is kept.
+/// The number of `HistoryTick` commands that the leader proposes, evenly spaced, during the history's retention time.
 pub(crate) const HISTORY_TICKS: usize = 10;
-/// The number of intervals after which an inactive client is forgotten.
+/// The group forgets a client that has not written during more than this number of `ClientTick` commands.
 pub(crate) const CLIENT_TICKS: u64 = 10;
 
 impl Command {
@@ -544,8 +548,8 @@ impl From<Command> for Proposal {
 pub(crate) struct Join {
     /// The address at which the other members reach the node.
     pub(crate) address: String,
-    /// The random number of the node's data folder. By it the group recognizes a repeated request, and answers with the
-    /// same member id.
+    /// A random number that identifies the node's data folder. If a request repeats this number, the group answers with
+    /// the same member id as before.
     pub(crate) incarnation: u64,
     /// The expected name of the group; empty if any name is accepted.
     pub(crate) name: String,
@@ -553,7 +557,7 @@ pub(crate) struct Join {
     pub(crate) heartbeat: Duration,
 }
 
-/// A change of the voters. It may be requested twice, and is made once.
+/// A change of the voters. If a client repeats the request, the group makes the change only once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MembershipChange {
     /// Make a learner a voter.

@@ -5,10 +5,10 @@
 //! - [`encode`] and [`decode`] use bincode. They encode structs that are rare and have a version number next to them,
 //!   and values of applications that choose this format. Only this file uses bincode, so that it can be replaced.
 //!
-//! Decoding a [`layout`] type never panics and uses no more memory than the input justifies. bincode trusts the length
-//! of a list or string up to a limit of bytes ([`COLD_BYTES_MAX`]). It does not limit the depth of recursive types. No
-//! internal struct is recursive. For values of applications a [`Stack`] limits the depth, because an overflow of the
-//! stack would end the process.
+//! Decoding a [`layout`] type never panics and allocates memory only in proportion to the length of the input. bincode
+//! trusts the length of a list or string up to a limit of bytes ([`COLD_BYTES_MAX`]). It does not limit the depth of
+//! recursive types. No internal struct is recursive. For values of applications a [`Stack`] limits the depth, because
+//! an overflow of the stack would end the process.
 
 pub(crate) mod layout;
 

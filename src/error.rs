@@ -120,7 +120,7 @@ pub enum ErrorKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reason {
-    /// A key has at least one byte.
+    /// The key is empty. A key must have at least one byte.
     EmptyKey,
     /// The key is too long.
     KeyTooLong {
@@ -265,10 +265,12 @@ pub enum Reason {
     /// restored from a backup. The client registers again with its next write. Its earlier writes without an answer may
     /// have been applied.
     ClientForgotten,
-    /// The client has sent a write again after it had received the answer. The client ignores this.
+    /// A write reached the group after the client had reported that it no longer waits for the answer. The group does
+    /// not apply this copy of the write. The client handles this error itself.
     AlreadyAnswered,
     /// The write was applied, but its result is lost: the answer did not arrive, and the group had not kept a copy,
-    /// because it was larger than 16 KiB or there were too many. Read the keys to see what the write did.
+    /// because the answer was larger than 16 KiB or the group already kept too many answers. Read the keys to see what
+    /// the write did.
     AnswerNotKept {
         /// The revision of the write.
         revision: Revision,
@@ -278,7 +280,8 @@ pub enum Reason {
         /// The most writes of one client.
         limit: u64,
     },
-    /// The group already remembers the most clients that it can. Writes of further clients are sent only once.
+    /// The group already remembers the most clients that it can. Further clients send each write only once, because the
+    /// group could not recognize their retries.
     TooManyClients {
         /// The most clients that the group remembers.
         limit: u64,
@@ -407,12 +410,12 @@ pub enum Reason {
         /// The hash of the majority.
         others: u128,
     },
-    /// The transfer of a snapshot, or of a state for repair, was given up because it was too slow. The file and the log
-    /// of the sender grow during a transfer. The transfer starts again.
+    /// The transfer of a snapshot, or of a state for repair, was given up because it was too slow. There is a limit,
+    /// because the sender's state file and log grow as long as a transfer lasts. The transfer starts again.
     ///
     /// A transfer has to reach an eighth of the sender's [`snapshot_rate`](crate::NodeBuilder::snapshot_rate). If the
-    /// connection is slower than that, lower the rate. If the transfer was given up because the file took a quarter of
-    /// the free space meanwhile, raise the rate, or give the file more space.
+    /// connection is slower than that, lower the rate. If the transfer was given up because the sender's state file
+    /// grew by a quarter of the free space meanwhile, raise the rate, or give the file more space.
     TransferTooSlow {
         /// How many bytes had arrived.
         bytes: u64,
@@ -439,8 +442,8 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Whether the detection of repeated writes has caused this error. The state machine finds that when it applies the
-    /// command, so the log contains the command.
+    /// Whether the detection of repeated writes has caused this error. The state machine returns these errors when it
+    /// applies a command, so they prove that the command is in the log.
     pub(crate) fn is_of_clients(&self) -> bool {
         matches!(
             self,
@@ -580,8 +583,8 @@ impl Error {
     ///
     /// - the deadline passed, or the client was shut down, before an answer came;
     /// - the member in the client's process failed or was removed during the write;
-    /// - an answer was lost, and then the client's only endpoint refused it for good, for example because its
-    ///   certificate has expired;
+    /// - an answer was lost, and then the client's only endpoint refused the client permanently, for example because
+    ///   its certificate has expired;
     /// - an answer was lost, and the group had [forgotten](Reason::ClientForgotten) the client or could not remember
     ///   it;
     /// - the answer was lost and [not kept](Reason::AnswerNotKept): then the write was applied;

@@ -1,12 +1,12 @@
-//! Named points in the code where a test can interfere, and known bugs that a test can restore.
+//! Named points in the code where a test can interfere, and known bugs that a test can switch on.
 //!
 //! Without the feature `sim`, the functions are empty, and the compiler removes them. With it they call the installed
 //! hook (`src/testing/sim.rs`).
 //!
 //! - The code passes a [`Point`]. The hook counts it, and can crash or suspend the member there. The behaviour of the
 //!   code must not depend on a point. A point is never passed while a lock is held that another thread needs.
-//! - A [`Bug`] is one that this library or a similar system has had. Restoring it proves that the checks of the
-//!   simulation find it. If no check does, a check is missing.
+//! - A [`Bug`] is a defect that this library or a similar system has had. A test switches it on to prove that the
+//!   checks of the simulation find it. If no check finds it, a check is missing.
 
 /// Declares an enum whose variants can be listed and looked up by name.
 macro_rules! named {
@@ -74,7 +74,7 @@ named! {
 }
 
 named! {
-    /// A bug that a test can restore.
+    /// A known bug that a test can switch on.
     Bug {
         // Consensus and durability.
         LeaderRestore, AcknowledgeBeforeSync, StateAheadOfLog, PurgePastDurableState, VoteNotSynced,
@@ -117,7 +117,7 @@ pub(crate) fn point(point: Point) {
 #[inline(always)]
 pub(crate) fn point(_: Point) {}
 
-/// Whether a test has restored this bug.
+/// Whether a test has switched this bug on.
 #[cfg(feature = "sim")]
 pub(crate) fn bug(bug: Bug) -> bool {
     crate::sim::hook().is_some_and(|hook| hook.bug(bug))

@@ -32,7 +32,7 @@ pub(crate) struct LoggedCondition {
     begun: [Option<Instant>; BURST],
 }
 
-/// A record that the caller has to write.
+/// The kind of message that the caller has to log now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Due {
     /// The condition has begun.

@@ -8,8 +8,9 @@
 //! ```
 //!
 //! Invariants
-//! - The text of an address stays as it was typed, without what surrounds it. Groups have stored such texts, and
-//!   applications search the list of members for their own address.
+//! - An address keeps the spelling in which it was typed; parsing removes only quotes, white space, a scheme and the
+//!   like. The spelling matters, because existing groups have stored it, and applications search the list of members
+//!   for their own address.
 //! - Addresses are compared in canonical form, never byte by byte.
 //! - No name is resolved here, so an invalid address is refused at once.
 //! - An error quotes the address, but no user name, password or path of a URL.
@@ -164,7 +165,7 @@ pub(crate) fn position_in<A: AsRef<str>>(list: &[A], address: &str) -> Option<us
     })
 }
 
-/// Replaces `localhost` in an address by `ip`. Returns `None` if the host is another.
+/// Replaces `localhost` in an address by `ip`. Returns `None` if the host is not `localhost`.
 fn on_loopback(meaning: &str, ip: &str) -> Option<String> {
     Some(format!("{ip}:{}", meaning.strip_prefix("localhost:")?))
 }

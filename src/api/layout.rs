@@ -1,7 +1,7 @@
 //! The encoding of requests and answers between processes, and of commands in the log.
 //!
-//! A number in this file is never used again or changed, because other versions and stored logs contain it. The tests
-//! at the end compare the bytes of each command with fixed ones.
+//! Never change or reuse the number of a variant, method or reason: other versions and stored logs depend on it. The
+//! tests at the end compare the bytes of each command with fixed ones.
 //!
 //! A log entry with an unknown command does not decode, and stops the node. If the node skipped it, its state would
 //! differ from that of the other members.
@@ -128,7 +128,7 @@ impl Layout for WatchRequest {
 layout!(enum WatchResponse { 1 => Step { number, progress, updates }, 2 => UnknownStream });
 layout!(enum CursorUpdate { 1 => Changes { changes, next, fragment }, 2 => Ended(reason) });
 
-/// If the level is the first one, the message does not contain it, because version 0.1.0 does not know the field.
+/// The encoding omits `format_level` if it is 1, because version 0.1.0 does not know the field.
 impl Layout for Status {
     fn write(&self, out: &mut Vec<u8>) {
         self.id.write(out);

@@ -11,8 +11,8 @@
 //!                  the leader writes `RaiseLevel { 2 }` into the log. From this entry on, the group is at level 2
 //! ```
 //!
-//! The two sides of each connection tell each other what they support, in the preamble. A member accepts a connection
-//! to another member only if that one supports the level of the group.
+//! The two sides of each connection tell each other what they support, in the preamble. A member refuses connections to
+//! members that do not support the level of the group.
 //!
 //! | level | first version | adds |
 //! |---|---|---|
@@ -21,8 +21,8 @@
 //!
 //! Invariants
 //! - A level never falls. A member that does not support the level of its data folder does not open it.
-//! - What a level adds reaches only members and clients that support it: into the log after the `RaiseLevel`, and on a
-//!   connection after the preambles.
+//! - Members and clients receive only formats that they support. The log contains a new format only after the
+//!   `RaiseLevel` entry for its level, and a connection carries it only if the preambles have agreed on that level.
 
 use crate::codec::layout::{Input, Layout, Malformed};
 use std::fmt;

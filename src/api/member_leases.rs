@@ -1,19 +1,20 @@
 //! The ids of the leases that belong to the sessions of a process.
 //!
-//! When a process ends, its sessions have ended with it. Any member has to find their leases then, also after a restart of
-//! the whole group, so the id of such a lease says to which member it belongs:
+//! When the process of a member ends, the sessions in that process end too. Every member must be able to find their
+//! leases, even after a restart of the whole group. So the id of such a lease encodes the member:
 //!
 //! ```text
 //! 0 1 | 31 bits: the group and the member | 31 bits: a number. Each process counts from a random one
 //! ```
 //!
-//! The sessions of remote clients have the member 0, which does not exist. So a new leader can tell them from plain leases.
+//! The session leases of remote clients encode the member id 0, which no member has. So a new leader can tell them from
+//! leases without a session.
 //!
-//! The group chooses the ids of other leases in ascending order, from 1. An application that draws ids at random hits
-//! those of a certain member once in 2^33 times.
+//! The group chooses the ids of other leases in ascending order, from 1. If an application chooses a lease id at
+//! random, it falls into the range of a given member with a probability of 1 in 2^33.
 //!
-//! No process uses an id twice, because a late request of an old session could change a new one. Two processes of a member
-//! share an id with a probability of 1 in 2^31 for each session.
+//! No process uses an id twice, because a late request of an old session could change a new one. Two processes of a
+//! member share an id with a probability of 1 in 2^31 for each session.
 
 use crate::types::LeaseId;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +22,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const MARK: u64 = 1 << 62;
 const NUMBERS: u64 = 1 << 31;
 
-/// The leases of all processes that a member ever had.
+/// The range of ids for the session leases of one member, across all its restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemberLeases(u64);
 
@@ -54,7 +55,7 @@ impl MemberLeases {
 }
 
 impl ProcessLeases {
-    /// `random` is a random number.
+    /// `random` chooses where in the member's range the ids of this process begin.
     pub(crate) fn new(member: MemberLeases, random: u64) -> Self {
         Self { member, first: random % NUMBERS, count: AtomicU64::new(0) }
     }

@@ -110,8 +110,8 @@ fn may_overlap(ops: &[Op]) -> bool {
     ops.len() > 1 || ops.iter().any(|op| matches!(op.0, OpKind::Txn(_)))
 }
 
-/// Checks one level of a transaction and all that is nested in it, and returns the size in bytes. `budget` is the
-/// number of operations that the levels above have left. Adds the number of comparisons and operations to `all`.
+/// Checks a transaction and those nested in it, and returns their size in bytes. `budget` is the part of the operation
+/// limit that the enclosing transactions have not used. Adds the number of comparisons and operations to `all`.
 fn check_level(txn: &TxnOp, budget: usize, depth: usize, all: &mut usize) -> Result<usize, Reason> {
     *all += txn.when.len() + txn.then.len() + txn.otherwise.len();
     let used = txn.when.len().max(txn.then.len()).max(txn.otherwise.len());
@@ -178,7 +178,8 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), Reason> {
     }
 }
 
-/// Checks a range. Its bounds need not be valid keys, because the range only has to match some.
+/// Checks a range. A range of a single key must name a valid key. The bounds of other ranges need not be valid keys:
+/// the range of all keys starts at the empty string, for example.
 pub(crate) fn check_range(range: &KeyRange) -> Result<(), Reason> {
     if let Some(key) = range.as_key() {
         return check_key(key);
@@ -310,7 +311,7 @@ fn check_join(join: &Join) -> Result<(), Reason> {
     address::check_reachable(&address::parse_one(&join.address)?)
 }
 
-/// More than the longest host name, which has 253 bytes, with a port.
+/// The longest address or group name in a request to join. The longest host name (253 bytes) fits, with a port.
 const ADDRESS_BYTES_MAX: usize = 300;
 
 #[cfg(test)]
@@ -371,7 +372,7 @@ mod tests {
         assert_eq!(check_ops([Op::delete("a".."m"), Op::delete("k".."z")]), Ok(()));
     }
 
-    /// A comparison of all pairs would take minutes, and block a thread that other requests need.
+    /// Comparing each operation with every other would take minutes, and block a thread that other requests need.
     #[test]
     fn a_transaction_with_thousands_of_nested_operations_is_checked_quickly() {
         let nested = |ops: Vec<Op>| -> Vec<Op> {

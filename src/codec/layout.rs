@@ -222,9 +222,9 @@ impl<T: Layout> Layout for Vec<T> {
     }
     fn read(input: &mut Input) -> Result<Self, Malformed> {
         let count = u32::read(input)? as usize;
-        // Each item has at least one byte, so a count above the number of remaining bytes is wrong. An item can take
-        // more memory than its bytes, so the capacity grows with the decoded items. This also holds for nested lists
-        // with a wrong count at each level.
+        // Each item has at least one byte, so a count above the number of remaining bytes is wrong. A decoded item can
+        // be larger than its encoding, so reserve memory as items are decoded, not for the whole count. This also
+        // bounds the memory for nested lists that each claim a wrong count.
         if count > input.remaining() {
             return Err(Malformed);
         }

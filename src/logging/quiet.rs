@@ -92,7 +92,7 @@ thread_local! {
     static APPLICATION: RefCell<Option<Dispatch>> = const { RefCell::new(None) };
 }
 
-/// Sets the subscriber of this thread until it is dropped.
+/// A guard that replaces the subscriber of this thread. Dropping the guard restores the previous subscriber.
 struct Scope {
     application: Option<Dispatch>,
     _default: DefaultGuard,

@@ -136,8 +136,8 @@ impl<S: Subscriber> Layer<S> for Counter {
     }
 }
 
-/// For example INFO for the terminal and DEBUG for a file. Such layers store the answer of their filter until the next
-/// record.
+/// The application logs INFO to the terminal and DEBUG to a file. A layer with its own filter stores the answer of that
+/// filter until the next record.
 #[test]
 fn an_application_with_a_level_per_layer_loses_no_record_after_a_call() {
     let (terminal, file) = (Counter::default(), Counter::default());

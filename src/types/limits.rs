@@ -11,20 +11,21 @@
 
 use std::time::Duration;
 
-/// Unit tests reach the limits with a quarter of the keys.
+/// The unit of the large limits below. It is 250 in unit tests, so that they reach the limits with fewer keys.
 const THOUSAND: usize = if cfg!(test) { 250 } else { 1000 };
 
 /// The longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1024;
-/// The longest key, in bytes, after each zero byte in it was doubled, as history stores it. This matters only for keys
-/// with many zero bytes.
+/// The longest key, in bytes, if each zero byte counts twice: the history stores a zero byte as two bytes. This matters
+/// only for keys with many zero bytes.
 pub const ESCAPED_KEY_BYTES_MAX: usize = 1900;
 /// The largest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 /// The largest write, in bytes: the keys, values and comparisons of one transaction together.
 pub const REQUEST_BYTES_MAX: usize = 1536 * 1024;
-/// The most comparisons of a transaction, and the most operations in each of its branches. A nested transaction may use
-/// only what the transactions around it have left of this.
+/// The most comparisons of a transaction, and the most operations in each of its branches. For a nested transaction,
+/// each enclosing transaction lowers the limit by the length of its longest list: its comparisons or one of its
+/// branches.
 pub const TXN_OPERATIONS_MAX: usize = 128;
 /// The most comparisons and operations of a transaction in total, in all branches and nested transactions.
 pub const TXN_OPERATIONS_ALL_MAX: usize = 4096;
@@ -50,9 +51,9 @@ pub const DELETED_KEYS_MAX: u64 = 100 * THOUSAND as u64;
 /// The most keys that the comparisons and ranges of one write may examine, because every member examines them before it
 /// applies the next entry. Reads outside of a write have no such limit.
 ///
-/// Keys that are only counted are examined too, beyond a limit or the end of a page. A read of a past revision examines
-/// the keys that exist now, and those that were deleted within the history that is kept. Each 4 KiB of a value that is
-/// compared or sorted by counts as one key.
+/// A range that counts its keys examines all of them, even those beyond its limit or the end of its page. A read of a
+/// past revision examines the keys that exist now, and those that were deleted within the history that is kept. If the
+/// write compares values or sorts by them, each 4 KiB of a value counts as one key.
 pub const READ_KEYS_MAX: u64 = 1000 * THOUSAND as u64;
 /// No key may begin with this byte: the group uses such keys itself.
 pub const RESERVED_FIRST_BYTE: u8 = 0;
@@ -60,6 +61,6 @@ pub const RESERVED_FIRST_BYTE: u8 = 0;
 pub const CLIENTS_MAX: usize = 100 * THOUSAND;
 /// The most writes of one client that are under way at the same time. Further ones wait.
 pub const OUTSTANDING_MAX: usize = 4096;
-/// How long the group remembers a client that does not write. The leader measures this time in tenths, and a new leader
-/// starts the current tenth again.
+/// How long the group remembers a client that does not write. The leader measures this time in ten equal intervals. A
+/// new leader restarts the current interval, so a change of leader extends the time.
 pub const CLIENT_IDLE: Duration = Duration::from_secs(3600);

@@ -12,8 +12,8 @@ use std::ops::{Range, RangeFrom, RangeFull};
 
 /// A half-open range of keys, in the order of their bytes.
 ///
-/// A string or byte slice converts into the range of that one key, and `"a".."b"` and `"a"..` convert into the same
-/// range of keys.
+/// A string or byte slice converts into the range of that one key. The Rust ranges `"a".."b"` and `"a"..` convert into
+/// key ranges with those bounds.
 ///
 /// ```
 /// # use quorate::KeyRange;

@@ -63,8 +63,8 @@ pub struct Status {
     pub state_hash: u128,
     /// How many bytes of the state's file are in use for keys, history and leases.
     pub bytes_in_use: u64,
-    /// The size of the state's file. If more than half of it, and more than 64 MiB, is free, the node makes it smaller
-    /// after some time.
+    /// The size of the state's file. If more than half of the file, and more than 64 MiB, is free, the node eventually
+    /// defragments the file.
     pub bytes_on_disk: u64,
     /// How many bytes of the state's file may be in use. If more are in use at the leader, or its disk is nearly full,
     /// the group refuses writes that need space.
@@ -79,8 +79,9 @@ pub struct Status {
     /// their answers and rebuilt the members that are wrong.
     pub states_differ_at: Option<u64>,
     /// The level of the formats that the group uses, as far as this node has applied the log. The leader raises it when
-    /// all members answer, all support a higher one, and none was told to hold it. After that, no member can go back to
-    /// a version that does not support the level. It is 1 if the status comes from a member of version 0.1.0.
+    /// all members answer, all support a higher level, and none was started with `hold_format_level`. After that, no
+    /// member can go back to a version that does not support the level. It is 1 if the status comes from a member of
+    /// version 0.1.0.
     #[serde(default = "first_level")]
     pub format_level: u16,
 }

@@ -13,7 +13,8 @@
 //!
 //! Invariants
 //! - [`Connection::poll_next`] returns each frame once, and whole. It must not be called again after an error.
-//! - [Pushed](Connection::push) frames are sent in order. They are sent only when [`Connection::poll_flush`] is ready.
+//! - [Pushed](Connection::push) frames are sent in order. A frame may stay in the buffer until
+//!   [`Connection::poll_flush`] is ready.
 //! - The buffers shrink again after a large frame.
 
 use super::frame::{Frame, FrameLimits, FrameType, InvalidFrame};
@@ -29,17 +30,17 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// The smallest free space for a read.
+/// The free space that is reserved in the incoming buffer before each read.
 const READ_BYTES: usize = 16 * 1024;
-/// With so many bytes in the outgoing buffer, [`Connection::poll_ready`] waits.
+/// [`Connection::poll_ready`] waits while the outgoing buffer holds at least this many bytes.
 const HIGH_WATER_BYTES: usize = 256 * 1024;
-/// A larger buffer is freed when it is empty.
+/// The largest capacity that an empty buffer keeps. A larger buffer is freed.
 const KEEP_BYTES: usize = 1024 * 1024;
 
 /// How long the peer may be silent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ConnectionTimeouts {
-    /// In the middle of a frame, or while it does not read what is written.
+    /// How long the peer may pause in the middle of a frame, or not read what this side writes.
     pub(super) stall: Duration,
     /// Between two frames.
     pub(super) idle: Duration,
@@ -231,8 +232,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.incoming.reserve(READ_BYTES);
         let read = pin!(self.stream.read_buf(&mut self.incoming));
         match ready!(read.poll(cx)) {
-            // Over TLS the stream ended without a `close_notify` alert. The frames themselves show whether one is
-            // incomplete.
+            // Over TLS the stream ended without a `close_notify` alert. Treat this as a normal end: `poll_next` detects
+            // a truncated frame by its length.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
             read => Poll::Ready(read.map_err(ConnectionError::Io)),
         }

@@ -22,8 +22,8 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    /// Opens a connection on which the server accepts `caller`. Also returns the ids of the server, and the level of the
-    /// connection. `expected` is the id of the node that should answer, or 0 for any node.
+    /// Opens a connection on which the server accepts `caller`. Also returns the ids of the server, and the level of
+    /// the connection. `expected` is the id of the node that should answer, or 0 for any node.
     ///
     /// # Cancel safety
     /// If this is dropped, the socket is closed.
@@ -59,8 +59,8 @@ impl Dialer {
     }
 }
 
-/// Connects to the member at `address` as the member `caller`, to show that its process lives. The connection stays open
-/// until the result is dropped.
+/// Connects to the member at `address` as the member `caller`, to show that the caller's process is running. The
+/// connection stays open until the result is dropped.
 pub(crate) async fn show_life(
     address: String,
     security: Security,

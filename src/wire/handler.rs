@@ -47,7 +47,8 @@ pub(crate) trait Handler: Send + Sync + 'static {
     fn disconnected(&self, _from: u64) {}
 }
 
-/// Whether this side has closed a connection because nothing came from the caller. Otherwise the caller has closed it.
+/// A flag that the server sets when it closes a connection because the caller was silent or unreachable. The flag stays
+/// unset if the caller closes the connection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SilentEnd(Arc<AtomicBool>);
 
@@ -61,7 +62,7 @@ impl SilentEnd {
     }
 }
 
-/// The answer of a [`Handler`] to a preamble: its decision, and the callee.
+/// The answer of a [`Handler`] to a preamble: whether it accepts the caller, and the identity of this node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Welcome {
     pub(crate) status: PreambleStatus,

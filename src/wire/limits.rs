@@ -23,8 +23,8 @@ pub(crate) const HELLO_BYTES_MAX: usize = 4096;
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// If a name has several addresses: how long each of them is tried.
 pub(super) const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// If a name has several addresses: when the next one is tried as well. This is short, because a Raft call has only one
-/// second in all.
+/// If a name has several addresses: how long an attempt runs before the next address is tried in parallel. This is
+/// short, because a Raft call has only one second in all.
 pub(super) const CANDIDATE_HEAD_START: Duration = Duration::from_millis(200);
 /// The back-off after the first failed attempt to connect. It doubles with each further failure, up to
 /// [`BACK_OFF_MAX`].
@@ -48,8 +48,8 @@ pub(crate) struct ServerLimits {
     /// than an idle one.
     pub(crate) rpc_idle: Duration,
     /// How long a Raft or Snapshot connection may be idle, and how long a call on it may take. This is longer than any
-    /// call waits. It is not much longer, because each network failure leaves a dead connection behind, which holds a
-    /// slot until then.
+    /// call waits. It is not much longer, because each network failure leaves a dead connection behind, which counts
+    /// against the limit of connections until this time has passed.
     pub(crate) peer_idle: Duration,
     /// The number of simultaneous handshakes. Further connections wait in the kernel's queue.
     pub(crate) handshakes: usize,
@@ -62,14 +62,14 @@ pub(crate) struct ServerLimits {
     pub(crate) raft_connections: usize,
     /// The number of Snapshot connections.
     pub(crate) snapshot_connections: usize,
-    /// The number of calls in flight on one Rpc connection, not counting waits for events.
+    /// The number of calls in flight on one Rpc connection, not counting watch calls.
     pub(crate) calls: usize,
-    /// The number of waits for events in flight on one Rpc connection. They take long, so they have a limit of their
-    /// own.
+    /// The number of watch calls in flight on one Rpc connection. They may wait a long time for events, so they have a
+    /// limit of their own.
     pub(crate) follows: usize,
-    /// The memory for the requests and responses of one Rpc connection that are being handled or written: a few of the
-    /// largest. Finished responses that wait for this memory may take as much again. Each connection has its own, so
-    /// that a client that reads slowly harms only itself.
+    /// The memory for the requests and responses of one Rpc connection that are being handled or written. It fits a few
+    /// of the largest messages. Finished responses that wait for this memory may take as much again. Each connection
+    /// has its own budget, so that a client that reads slowly harms only itself.
     pub(crate) bytes_in_flight: usize,
 }
 

@@ -16,8 +16,8 @@
 //! - [`Server`] owns the accepting task, which owns the tasks of the connections, and each of these owns its handlers.
 //!   Dropping the server ends all of them, and [`Server::shutdown`] returns only when they have ended.
 //! - No error of a connection ends the accepting task, and neither does an error of `accept`.
-//! - A caller has to finish the handshake within [`ServerLimits::handshake`]. Before its preamble is read it takes no
-//!   slot of a connection.
+//! - A caller has to finish the handshake within [`ServerLimits::handshake`]. The caller counts against the limits of
+//!   connections only after the server has read its preamble.
 
 use super::connection::{Connection, ConnectionError, ConnectionTimeouts};
 use super::frame::FrameLimits;

@@ -33,8 +33,9 @@
 //!
 //! Invariants
 //! - Whatever bytes arrive, they cannot make a task panic, end a server, or reserve more memory than they fill.
-//! - An error tells whether the request may have been handled. A request that was never sent was not. A write that was
-//!   sent and not answered may have been applied ([`Error::may_have_applied`](crate::error::Error::may_have_applied)).
+//! - An error tells whether the request may have been handled. A request that was never sent was not handled. A write
+//!   that was sent and not answered may have been applied
+//!   ([`Error::may_have_applied`](crate::error::Error::may_have_applied)).
 //! - Every request is answered as long as its caller waits, also if its handler panics.
 //! - Every task has an owner, and ends with it.
 //!

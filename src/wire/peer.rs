@@ -9,12 +9,12 @@
 //! ```
 //!
 //! These calls do not use tarpc, because it handles requests concurrently. Here the order matters: no heartbeat may
-//! overtake an append, and no chunk of a snapshot another one. The preamble and the hello name the group, both members
-//! and their incarnations, so no message can reach a wrong member.
+//! overtake an append, and the chunks of a snapshot must stay in order. The preamble and the hello name the group, both
+//! members and their incarnations (the ids of their data folders), so no message can reach a wrong member.
 //!
 //! Invariants
-//! - A response belongs to the request with the same id. If its caller has stopped waiting, it is skipped, and the
-//!   connection stays open. Otherwise a member that answers more slowly than its caller waits would need a new
+//! - A response belongs to the request with the same id. If the caller has dropped that call, the response is skipped,
+//!   and the connection stays open. Otherwise a member that answers more slowly than its caller waits would need a new
 //!   handshake for each call, and be slower still.
 //! - The caller closes the connection after an error, and if a request was sent only in part. It also closes it if too
 //!   many calls are [unanswered](Unanswered), or if nothing arrived for the whole timeout of a call.
@@ -94,8 +94,9 @@ pub(crate) struct PeerClient {
     level: Level,
     /// The highest level that both sides of the newest connection support.
     supported: Level,
-    /// The attempt to connect, with the time when it began. It goes on if the call that began it gives up: with a
-    /// distant member a handshake can take longer than a heartbeat waits, and would otherwise never finish.
+    /// The attempt to connect, with the time when it began. If the call that began the attempt gives up, the next call
+    /// continues it: with a distant member a handshake can take longer than a heartbeat waits, and would otherwise
+    /// never finish.
     connecting: Mutex<Option<(Instant, Connecting)>>,
     next_id: u64,
     unanswered: Unanswered,
@@ -108,9 +109,10 @@ type Connecting = BoxFuture<'static, Result<(Connection<Socket>, Endpoint), Erro
 /// Tracks the calls of a connection that were given up, and whose answers are still to come.
 #[derive(Debug, Default)]
 struct Unanswered {
-    /// The id of the last answered call. For a new connection, the last id before it.
+    /// The id of the last answered call. On a new connection, the id of the last call on earlier connections.
     last_answered: u64,
-    /// If nothing has arrived since the last request: when the connection counts as broken.
+    /// The deadline of the first request since the last answer. If no answer has arrived by this time, the connection
+    /// counts as broken.
     silent_until: Option<Instant>,
 }
 
@@ -209,8 +211,8 @@ impl PeerClient {
             tracing::debug!(address = self.dialer.address, %error, "peer connection lost");
             Error::from(Reason::ConnectionLost)
         };
-        // Keep the connection only if the whole request was sent. After a part of it the peer could read no other
-        // frame.
+        // Keep the connection only if the whole request was sent. After a partial frame, the peer could not decode any
+        // later frame.
         timeout_at(deadline, connection.send(&request)).await.map_err(|_| late())?.map_err(lost)?;
         self.unanswered.silent_until.get_or_insert(deadline);
         let connection = self.connection.insert(connection);
@@ -223,8 +225,8 @@ impl PeerClient {
         answer.map_err(|_| late())?.map_err(lost)?
     }
 
-    /// The open connection. Closes it first if the peer has closed it or said goodbye, or if too many calls are
-    /// unanswered.
+    /// Takes the open connection. Closes it and returns `None` if the peer has closed it or said goodbye, or if too
+    /// many calls are unanswered.
     fn take_open(&mut self) -> Option<Connection<Socket>> {
         let mut connection = self.connection.take()?;
         while let Some(received) = connection.next().now_or_never() {

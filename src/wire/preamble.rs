@@ -25,7 +25,7 @@
 //! [level](crate::api::level) of their connection.
 //!
 //! An *incarnation* is a random number that identifies a data folder. If the folder of a member was lost and made
-//! again, the number is another one, and the other members refuse the member.
+//! again, it has a new incarnation, and the other members refuse the member.
 //!
 //! Invariants
 //! - The callee keeps nothing for a caller before it has read the preamble and found a free slot for this kind of
@@ -53,9 +53,9 @@ pub(crate) struct Endpoint {
     pub(crate) group: u128,
     /// 0 = a client.
     pub(crate) node: u64,
-    /// The levels that it accepts. For the callee of an open connection, the level of the connection.
+    /// The format levels that this end accepts. For the callee of an open connection, the level of the connection.
     pub(crate) levels: Levels,
-    /// Bits of this side, such as [`HOLDS_LEVEL`]. Unknown ones are ignored.
+    /// The feature bits of this end, such as [`HOLDS_LEVEL`]. The receiver ignores unknown bits.
     pub(crate) features: u64,
 }
 
@@ -186,8 +186,8 @@ impl Preamble {
         Ok(Self { kind, caller })
     }
 
-    /// Whether a member of `group` accepts the caller's group. Only on connections of kind Rpc may the caller leave it
-    /// open.
+    /// Whether a member of `group` accepts the caller's group. The caller may send group 0, for any group, only on an
+    /// Rpc connection.
     pub(crate) fn check_group(&self, group: u128) -> PreambleStatus {
         let any = self.caller.group == 0 && self.kind == ConnectionKind::Rpc;
         if any || self.caller.group == group {
@@ -260,7 +260,7 @@ impl PreambleStatus {
                 actual: NodeId::from(callee.node),
                 expected: NodeId::from(expected),
             },
-            // Both are final for this id: the node has to join again, under a new one.
+            // The next two refusals are permanent for the caller's id: the node has to join again, with a new id.
             Self::CallerRemoved => Reason::MemberRemoved { node: caller_id },
             Self::IncarnationRefused => Reason::IncarnationRefused { node: caller_id },
             Self::TimingDiffers => Reason::TimingDiffers,

@@ -114,7 +114,7 @@ impl RpcClient {
         }
     }
 
-    /// Ends all waits for events, and closes their connection. The member then frees the cursors that it keeps for
+    /// Ends all pending watch calls, and closes their connection. The member then frees the cursors that it keeps for
     /// them.
     pub(crate) fn close_follows(&self) {
         self.0.sender.close_follows();

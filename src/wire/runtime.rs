@@ -2,7 +2,7 @@
 //!
 //! tokio has no function for this question. It panics when the first timer or socket is created, which would happen
 //! later, in a request of the application. So this check creates one of each, and turns a panic into an error. The
-//! panic hook still prints tokio's message: it belongs to the whole process, so it is not replaced.
+//! panic hook still prints tokio's message: the hook belongs to the whole process, so this check does not replace it.
 
 use crate::error::{Error, Reason, Result};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -34,8 +34,8 @@ impl Security {
         matches!(self, Self::Loopback)
     }
 
-    /// Fails if connections could not be opened like this, for example because a certificate is missing. Call it before
-    /// the first connection.
+    /// Fails if no connection could be opened with this setting, for example because a certificate is missing. Call it
+    /// before the first connection.
     pub(crate) fn check(&self) -> Result<(), Error> {
         match self {
             Self::Loopback | Self::Plaintext => Ok(()),

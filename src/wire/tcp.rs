@@ -91,8 +91,9 @@ async fn connect_first(candidates: impl IntoIterator<Item = SocketAddr>) -> io::
 /// Whether the port at `address` refuses connections, because no process listens there any more. If a name has several
 /// addresses, all of them have to refuse.
 ///
-/// A process that is just ending may still accept a connection, and closes it at once. So the port is tried again then,
-/// but only for a moment, because a proxy may do the same for a process that ended long ago.
+/// A process that is just ending may still accept a connection, and closes it at once. In that case this function tries
+/// the port again. It stops after `ENDING`, because a proxy may go on accepting and closing connections for a process
+/// that ended long ago.
 ///
 /// # Cancel safety
 /// If this is dropped, its socket is closed.
@@ -108,13 +109,13 @@ pub(crate) async fn refuses_connections(address: &str, security: &Security) -> b
             match Stream::connect(*candidate).await.map_err(|error| error.kind()) {
                 Ok(stream) => open = open.or(Some(stream)),
                 Err(io::ErrorKind::ConnectionRefused) => refused += 1,
-                // This host has no such addresses at all, as without IPv6.
+                // This host cannot use the address family, for example because IPv6 is disabled.
                 Err(io::ErrorKind::AddrNotAvailable) => {}
                 Err(_) => return false,
             }
         }
         let Some(mut stream) = open else { return refused > 0 };
-        // A member that runs waits for a preamble, and sends nothing before.
+        // A running member sends nothing until it gets a preamble, so this read times out if the member is alive.
         match timeout_at(until, stream.read(&mut [0])).await {
             Ok(Ok(0) | Err(_)) if Instant::now() < until => sleep(ENDING_PAUSE).await,
             Ok(_) | Err(_) => return false,
@@ -131,7 +132,7 @@ pub(super) async fn is_same_port(one: &str, other: &str) -> bool {
     one.iter().any(|address| other.contains(address))
 }
 
-/// Opens a port at `address`. This works at once if the port was in use a moment ago.
+/// Opens a port at `address`. This succeeds even if the port was in use a moment ago.
 ///
 /// A name may have several addresses: `localhost` often has 127.0.0.1 and ::1. The port is opened on all of them that
 /// belong to this machine, because a caller may know or try only one.
@@ -151,8 +152,8 @@ pub(super) async fn bind(address: &str, security: &Security) -> Result<BoundPort
     Ok(port)
 }
 
-/// Opens a port on all of the candidates that are available. If the system chooses the port number, all get the same.
-/// Also returns the last error of a candidate that is not available.
+/// Opens a port on all of the candidates that are available. If the system chooses the port number, all candidates get
+/// the same number. Also returns the last error of a candidate that is not available.
 fn open_all(candidates: Vec<SocketAddr>) -> io::Result<(BoundPort, Option<io::Error>)> {
     let mut failure = None;
     let (mut listeners, mut seen) = (Vec::<Listener>::new(), BTreeSet::new());
@@ -324,7 +325,7 @@ mod tests {
         assert!(refuses().await);
     }
 
-    /// Otherwise the connection of a machine that lost its power would stay open.
+    /// Without these options, the connection of a machine that lost its power would stay open.
     #[cfg(all(target_os = "linux", not(feature = "sim")))]
     #[tokio::test]
     async fn an_accepted_connection_has_keepalive_and_a_user_timeout() {

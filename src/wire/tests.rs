@@ -35,7 +35,7 @@ use tower::util::BoxCloneSyncService;
 const GROUP: u128 = 77;
 const SERVER: u64 = 2;
 const CALLER: u64 = 1;
-/// No test takes this long. A wait that does has failed.
+/// No passing test takes this long, so a wait that reaches this timeout is a failure.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// A timeout that is meant to expire.
 const BRIEF: Duration = Duration::from_millis(40);
@@ -128,7 +128,7 @@ impl HandlerState {
     async fn handle(&self, call: Call) -> Result<Response, Error> {
         match call.request {
             Request::Bootstrap(body) => self.act(body).await.map(Response::Bootstrap),
-            // An ordinary write has `forwarded: false`. With `true` the answer is too large.
+            // Tests set `forwarded: true` to ask for an answer that is too large.
             Request::Propose { forwarded: true, .. } => {
                 let detail = "x".repeat(limits::RPC_RESPONSE_BYTES_MAX);
                 Err(Reason::BadOption { detail }.into())

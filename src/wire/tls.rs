@@ -51,7 +51,7 @@ use std::{fs, io};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream, rustls};
 
-/// The name of members, unless the application chooses others.
+/// The name that marks a certificate as that of a member, unless the application chooses other names.
 const MEMBER_NAME: &str = "member.quorate.internal";
 /// The shortest time between two reads of the files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,8 +72,8 @@ const REMIND_EVERY: Duration = Duration::from_secs(60);
 /// certificate. To change the authority, first add the new one to the authority's file everywhere, then replace the
 /// certificates, and then remove the old authority.
 ///
-/// A member signs each handshake on its own few threads. With a key for an elliptic curve (ECDSA, Ed25519) this takes a
-/// tenth of a millisecond or less, and with an RSA key it takes milliseconds.
+/// A member has only a few threads, and they also sign each handshake. With a key for an elliptic curve (ECDSA,
+/// Ed25519) this takes a tenth of a millisecond or less, and with an RSA key it takes milliseconds.
 ///
 /// Only TLS 1.3 is supported. A program that uses rustls itself is not affected: this crate neither enables nor
 /// installs a provider for the whole process.
@@ -106,8 +106,8 @@ struct State {
     loaded: Option<Loaded>,
     /// When the files were last read.
     read: Option<Instant>,
-    /// Whether a thread is reading the files. Only one does: with a slow file system all threads could be blocked
-    /// otherwise.
+    /// Whether a thread is reading the files. Only one thread reads at a time, so that a slow file system cannot block
+    /// all threads.
     is_reloading: bool,
     /// The last warning about the current files, and when it was logged.
     warned: Option<(String, Instant)>,
@@ -354,8 +354,8 @@ pub(super) fn connection_error(address: &str, error: &io::Error) -> Error {
     }
 }
 
-/// Whether one side has refused the other's certificate. Another attempt would fail again, which is not so with other
-/// errors.
+/// Whether one side has refused the other's certificate. Unlike other failures, this would recur in every further
+/// attempt.
 fn is_untrusted(error: &rustls::Error) -> bool {
     use rustls::AlertDescription as Alert;
     match error {

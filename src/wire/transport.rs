@@ -11,7 +11,8 @@
 //! the task of the connection.
 //!
 //! Invariants
-//! - The senders check the size of every payload. Here a message that is too large would cost the whole connection.
+//! - Client and server check the size of every payload before it reaches the transport. An oversized frame would make
+//!   the receiver close the connection, with all its calls.
 //! - Both sides limit a timeout before tarpc sees it. A huge one would make the task of the connection panic.
 //! - A request is taken out of its [`Unsent`] only when it is written to the connection. So the caller can tell a
 //!   request that was never sent from one whose answer was lost.
@@ -96,7 +97,8 @@ pub(super) fn cause(error: &ChannelError<ConnectionError>) -> &ConnectionError {
     }
 }
 
-/// Whether this side has ended the connection because nothing came from the other one, which may not know of the end.
+/// Whether this side has closed the connection because the peer was silent or unreachable. The peer may not know that
+/// the connection has closed.
 pub(super) fn is_silence(error: &ChannelError<ConnectionError>) -> bool {
     match cause(error) {
         ConnectionError::Stalled | ConnectionError::Idle => true,

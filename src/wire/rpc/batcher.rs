@@ -14,7 +14,8 @@
 //! and renewals of leases one `KeepAlive`.
 //!
 //! Invariants
-//! - The requests of one call wait for the same thing, so none of them delays another.
+//! - All requests of one call wait for the same step on the server, such as a round to a quorum, so none of them delays
+//!   another.
 //! - A background task of the client makes the calls. If the future of one caller made them, and the caller stopped
 //!   polling it, all requests in the same call would hang.
 //! - A request that is still queued when its caller's deadline passes, or when its caller drops the future, is never
@@ -43,19 +44,20 @@ use tokio::time::Instant;
 
 /// The number of calls of one kind that may be in flight, not counting the [slow](SLOW) ones.
 ///
-/// There are not more, because fewer calls carry more requests each. There is more than one, so that queued
-/// writes can still be sent while one call hangs.
+/// The number is small, because fewer calls carry more requests each. It is above one, so that queued writes can still
+/// be sent while one call hangs.
 const SLOTS: u32 = 2;
 /// The number of calls with forwarded writes that may be in flight.
 const FORWARDING_SLOTS: u32 = 4;
-/// A call that takes longer gives its slot to the next one. By then the cost of one more call hardly matters, and the
-/// queued requests may not have to wait for the same thing.
+/// A call that takes longer than this releases its slot for the next call. Beside such a delay the cost of one more
+/// call hardly matters, and the cause of the delay may not affect the queued requests.
 const SLOW: Duration = Duration::from_millis(if cfg!(test) { 3000 } else { 20 });
 /// The number of calls of one kind that may be in flight, with the slow ones.
 const CALLS_MAX: usize = 64;
 /// The largest sum of request sizes in one call.
 const CALL_BYTES: usize = 1 << 20;
-/// If the values in a common response are smaller than this together, they are not copied out of it.
+/// If the keys and values in the response to a batch total fewer bytes than this, the callers share the buffer of the
+/// response. Otherwise small values are copied out of it.
 const SHARED_BYTES: usize = 64 * 1024;
 
 /// What a small request waits for. Only requests of the same kind share a call.
@@ -152,7 +154,7 @@ enum BatchOutcome {
 struct InFlight<'a>(&'a AtomicUsize);
 
 impl<'a> InFlight<'a> {
-    /// Also returns how many requests were in flight before.
+    /// Counts one more request. Returns its guard, and how many requests were in flight before.
     fn begin(count: &'a AtomicUsize) -> (Self, usize) {
         let before = count.fetch_add(1, Ordering::Relaxed);
         (Self(count), before)
@@ -236,8 +238,8 @@ impl RequestBatcher {
         let (parts, bytes) = (parts_of(&request), request.small_bytes());
         let (answer, answered) = oneshot::channel();
         let (request, guard) = Unsent::new(request);
-        // The queue is unbounded: a free place in a bounded one could go to a future that nothing polls any more. If
-        // the background task has ended, `answered` fails below.
+        // The queue is unbounded, because a bounded channel reserves free capacity for the next waiting sender, even if
+        // that future is no longer polled. If the background task has ended, `answered` fails below.
         let pending = PendingRequest { request, parts, bytes, deadline, answer };
         let _ = self.queue(sender, kind).send(pending);
         let (timer, cancelled) = (pin!(sender.timer(deadline)), pin!(cancelled));
@@ -351,7 +353,7 @@ async fn send_batch(
 ) {
     let latest = batch.iter().map(|request| request.deadline).max();
     let latest = latest.unwrap_or_else(Instant::now);
-    // Requests count as sent once they are taken from their callers, so connect first.
+    // Connect first: after `take` below, a caller has to assume that its request was sent.
     let connected =
         unless(pin!(sender.timer(latest)), pin!(sender.connect(kind.is_renewal()))).await;
     let connected = connected.unwrap_or_else(|()| Err(sender.timed_out()));
@@ -474,7 +476,7 @@ fn parts_of(request: &Request) -> usize {
     }
 }
 
-/// Takes the next items for each request, as many as it has parts.
+/// Splits `items` into one list for each request. `parts` has the lengths of the lists.
 fn in_parts<T>(items: Vec<T>, parts: &[usize]) -> impl Iterator<Item = Vec<T>> {
     let mut items = items.into_iter();
     parts.iter().map(move |count| items.by_ref().take(*count).collect())
@@ -643,7 +645,8 @@ mod tests {
         assert!(matches!(&answers[1], Ok(Response::KeepAlive(it)) if it[..] == [Ok(SLOW), gone()]));
     }
 
-    /// A remote client sends several writes in one request, and a follower may forward several such requests in one call.
+    /// A remote client sends several writes in one request, and a follower may forward several such requests in one
+    /// call.
     #[test]
     fn a_batch_of_writes_is_split_into_the_requests_it_was_made_of() {
         let put = |key: &'static str| Command::Txn(TxnOp::single(Op::put(key, "v").0)).into();

@@ -107,7 +107,7 @@ struct State {
 enum Phase {
     Idle,
     Connecting,
-    /// The last part is the number of the connection in [`RenewalConnections`].
+    /// The last field is the number of the connection in [`RenewalConnections`].
     Up(Channel, ReceiveCounter, Option<u64>),
     Down {
         error: Error,
@@ -182,7 +182,7 @@ impl LazyConnection {
 }
 
 /// If a connection is open and `is_meant` returns true for it, sends new calls to a new connection from now on. Returns
-/// whether that was so.
+/// whether it has retired a connection.
 fn retire(state: &watch::Sender<State>, is_meant: impl FnOnce(&State) -> bool) -> bool {
     state.send_if_modified(|state| {
         let is_retired = matches!(state.phase, Phase::Up(..)) && is_meant(state);
@@ -224,8 +224,8 @@ impl Attempt {
 }
 
 impl Drop for Attempt {
-    /// If the runtime shuts down during the attempt, its task is dropped. Without this, callers would wait for it for
-    /// ever.
+    /// If the runtime shuts down during the attempt, its task is dropped. Mark the attempt as failed, or callers would
+    /// wait for it for ever.
     fn drop(&mut self) {
         let is_awaited = {
             let state = self.state.borrow();
@@ -257,7 +257,7 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     let received = connection.receive_counter();
     let transport = ClientTransport::new(connection, goodbye);
     let tarpc::client::NewClient { client, dispatch } = tarpc::client::new(config, transport);
-    // A member of the first level cannot bind sessions to the connection.
+    // A member that supports only format level 1 cannot bind sessions to the connection.
     let renewals = renewals.filter(|_| callee.levels.highest > Level::FIRST);
     let mut open =
         renewals.map(|renewals| renewals.opened(callee.node, server.dialer.address.clone()));

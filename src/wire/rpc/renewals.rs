@@ -1,8 +1,8 @@
 //! Watches the connections over which a remote client renews the leases of its sessions.
 //!
-//! The leader binds a session to the connection of its latest renewal. When that connection closes, the process of the client
-//! has probably ended, and the group ends the session soon after. So a client that lives has to notice at once that a
-//! connection has closed, and to renew its sessions over another one.
+//! The leader binds a session to the connection of its latest renewal. When that connection closes, the process of the
+//! client has probably ended, and the group ends the session soon after. So a client that lives has to notice at once
+//! that a connection has closed, and to renew its sessions over another one.
 //!
 //! ```text
 //! client ── a ping every 200 ms ──▶ member      if the connection has closed on the member's side only, its system
@@ -11,8 +11,8 @@
 //! the connection closes, or the term changes ─▶ RenewalConnections::changes ─▶ the client renews all sessions
 //! ```
 //!
-//! Invariant: as long as a session may be bound to a connection, the client keeps that connection open, pings over it, and
-//! reports its end.
+//! Invariant: as long as a session may be bound to a connection, the client keeps that connection open, pings over it,
+//! and reports its end.
 
 use crate::api::{Request, Response, SessionRenewal};
 use crate::codec::layout::Layout;
@@ -38,7 +38,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How often the client pings over a connection to which sessions may be bound.
 pub(crate) const PING_EVERY: Duration = Duration::from_millis(200);
-/// How long a client has to renew its sessions after a connection has closed. The time begins [`PING_EVERY`] after the
+/// The time in which a client must renew its sessions after their connection has closed, or count them as lost. The
+/// client may need [`PING_EVERY`] to notice the close, so its deadline is `PING_EVERY + RENEW_WITHIN` after the
 /// connection was last known to be open.
 pub(crate) const RENEW_WITHIN: Duration = Duration::from_millis(500);
 /// How long to wait for the answer to a ping.
@@ -78,7 +79,8 @@ struct RenewalState {
 struct BoundConnection {
     /// Keeps the connection open.
     channel: Channel,
-    /// When the first renewal was sent that can have bound a session. If it did, the connection was open then.
+    /// When the client sent the first renewal that could bind a session to this connection. If any session is bound,
+    /// the connection was open at that time.
     since: Instant,
     /// When the latest renewal was sent over the connection.
     used: Instant,
@@ -87,8 +89,8 @@ struct BoundConnection {
 /// A reason to renew all sessions at once.
 #[derive(Clone, Debug)]
 pub(crate) enum ConnectionChange {
-    /// The sessions are in no danger, but have to be bound again: the leader has changed, the member has said goodbye, or the
-    /// client uses another connection.
+    /// The sessions are in no danger, but have to be bound again: the leader has changed, the member has said goodbye,
+    /// or the client uses another connection.
     Rebind,
     /// A connection to which sessions may be bound has ended without a goodbye.
     Closed {
@@ -123,8 +125,8 @@ impl RenewalConnections {
         self.state().bound.len() > 1
     }
 
-    /// Stops watching the connections that have carried no renewal since `renewed`. Each session must have an acknowledged
-    /// renewal that was sent at that time or later.
+    /// Stops watching the connections that have carried no renewal since `renewed`. The caller must ensure that every
+    /// session has an acknowledged renewal that was sent at `renewed` or later.
     pub(crate) fn release_unused_since(&self, renewed: Instant) {
         self.state().bound.retain(|_, connection| connection.used >= renewed);
     }
@@ -147,11 +149,11 @@ impl RenewalConnections {
         }
     }
 
-    /// Whether the process of a member has ended, so that it cannot tell the group of the closed connection: the port that
-    /// the member advertises refuses connections.
+    /// Whether the process of a member has ended, judging by whether its advertised port refuses connections. Such a
+    /// member cannot report the closed connection to the leader.
     ///
-    /// That counts only if the client had `dialed` this port. Behind a tunnel or proxy, the advertised address may refuse this
-    /// client all the time.
+    /// The refusal counts only if `dialed`, the address that the client had connected to, is the advertised port.
+    /// Behind a tunnel or proxy, the advertised address may refuse this client all the time.
     pub(crate) async fn has_ended(&self, member: u64, dialed: &str) -> bool {
         let Some(advertised) = self.state().members.get(&member).cloned() else { return false };
         is_same_port(dialed, &advertised).await
@@ -185,7 +187,8 @@ impl RenewalConnections {
         SessionRenewal { leases, number: state.renewals, term: state.term, connection: None }
     }
 
-    /// Records the term in the answer of a member. A new leader does not know the bindings of the one before.
+    /// Records the term in the answer of a member. A higher term makes the client renew all sessions, because a new
+    /// leader does not know to which connections they were bound.
     pub(crate) fn note_term(&self, term: u64) {
         let mut state = self.state();
         if term > state.term {
@@ -223,8 +226,8 @@ impl OpenConnection {
 
     /// Pings whenever sessions may be bound to this connection.
     pub(super) async fn keep_pinging(&mut self) -> Infallible {
-        // A member that is stopped answers no ping, but its system still resets a connection that has closed. So the next
-        // ping does not wait for the answer to the one before.
+        // A suspended member answers no ping, but its kernel still resets a connection that has closed. So the client
+        // sends each ping without waiting for the answer to the previous ping.
         let mut unanswered = FuturesUnordered::new();
         loop {
             let mut next = pin!(sleep(PING_EVERY));
@@ -260,7 +263,7 @@ impl Drop for OpenConnection {
     }
 }
 
-/// The next result, or nothing as long as there are no futures.
+/// Waits for the next result. Never completes if `futures` is empty.
 async fn next_of<F: Future>(futures: &mut FuturesUnordered<F>) -> F::Output {
     match futures.next().await {
         Some(output) => output,
@@ -268,7 +271,8 @@ async fn next_of<F: Future>(futures: &mut FuturesUnordered<F>) -> F::Output {
     }
 }
 
-/// Sends a renewal without leases. If the member answers, returns when the ping was sent, and the term in the answer or 0.
+/// Sends a renewal without leases. If the member answers, returns when the ping was sent, and the term in the answer or
+/// 0.
 async fn ping(channel: Channel) -> Option<(Instant, u64)> {
     let request = Request::RenewSessions(SessionRenewal::default());
     let mut payload = vec![0; TIMEOUT_BYTES];

@@ -25,13 +25,13 @@ use tarpc::client::RpcError;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
-/// How long a member may take to answer a probe, which it does at once, however busy it is. If nothing else arrives in
-/// this time either, a device between the two has probably dropped the connection. TCP would notice that only after a
-/// quarter of an hour.
+/// The timeout of a probe: a status request, which a member answers at once, however busy it is. If no bytes at all
+/// arrive in this time, a network device between client and member has probably dropped the connection. TCP would
+/// notice that only after a quarter of an hour.
 const PROBE: Duration = Duration::from_secs(2);
 
-/// If a connection breaks before the request is sent, a second one is tried: the first may have been broken for some
-/// time.
+/// How many connections are tried for one request. The first may have broken unnoticed, so the client tries a second
+/// connection if the request is still unsent.
 const ATTEMPTS: usize = 2;
 
 /// Sends requests to one server. The client owns it; background tasks hold it only as long as the client lives.
@@ -72,7 +72,7 @@ impl CallSender {
         self.server.group.get().copied().unwrap_or(self.server.caller.group)
     }
 
-    /// Ends all waits for events, and closes their connection. The next watch opens a new one.
+    /// Ends all pending watch calls, and closes their connection. The next watch opens a new one.
     pub(super) fn close_follows(&self) {
         self.follows.renew();
     }
@@ -235,8 +235,8 @@ impl CallSender {
     }
 }
 
-/// Waits for an answer. A wait for events also ends when its connection is retired, for example after the server's
-/// goodbye; other calls are still answered then.
+/// Waits for an answer. A watch call also ends when its connection is retired (takes no new calls), for example after
+/// the server's goodbye. Other calls still get their answers on a retired connection.
 async fn unless_retired<T>(
     open: &OpenChannel,
     request: &Request,

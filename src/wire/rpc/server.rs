@@ -78,7 +78,7 @@ impl Budget {
 /// What the handlers of one connection share.
 struct ConnectionContext {
     service: Service,
-    /// Answers contain only what this level knows.
+    /// The format level of the connection. Answers omit the fields that higher levels add.
     level: Level,
     budget: Budget,
     /// The memory for finished responses that wait for a part of `budget`.
@@ -133,8 +133,8 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
                 let serve = move |_, incoming| async move { Ok(context.reply(incoming).await) };
                 let mut handler = Box::pin(request.execute(tarpc::server::serve(serve)));
                 // A handler that does not have to wait runs here, which saves a task and a switch to another thread.
-                // But it delays the requests behind it on this connection. So large requests get a task, and so do all
-                // once this task has used up its share of the thread's time.
+                // But it delays the requests behind it on this connection. So a large request gets a task of its own,
+                // and so does every request once this task has used up its tokio coop budget.
                 if !(is_small && has_budget_remaining())
                     || poll_immediate(&mut handler).await.is_none()
                 {

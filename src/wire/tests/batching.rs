@@ -207,7 +207,7 @@ async fn requests_that_hang_do_not_delay_others() {
     for consistency in [Consistency::Serializable, Consistency::Linearizable] {
         assert_eq!(read(&client, "k", consistency).await.unwrap(), "k");
     }
-    // Wait until all of them are sent: a write that joined them would hang as well.
+    // Wait until all hanging writes are sent: a write that joined their batch would hang as well.
     let all_have_left = std::pin::pin!(async {
         while echo.writes.load(Ordering::SeqCst) < before + 20 {
             tokio::time::sleep(BRIEF / 10).await;
@@ -262,7 +262,7 @@ async fn reads_whose_answers_do_not_fit_together_are_sent_again_alone() {
     server.shutdown(TIMEOUT).await;
 }
 
-/// A background task sends them, so it does not matter that their callers do not poll.
+/// A background task sends queued reads, so it does not matter that their callers do not poll.
 #[tokio::test]
 async fn reads_that_are_not_polled_do_not_delay_others() {
     let (_echo, _server, client) = kit().await;

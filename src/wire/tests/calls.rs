@@ -243,7 +243,7 @@ async fn a_client_of_another_group_is_refused() {
     kit.assert_serves().await;
 }
 
-/// A member that is starting does not know its group yet. It tells the client later.
+/// A member that is starting does not know its group yet, so the client learns it later, by `expect_group`.
 #[tokio::test]
 async fn a_client_accepts_no_other_group_than_the_expected_one() {
     let kit = Kit::new().await;
@@ -252,13 +252,13 @@ async fn a_client_accepts_no_other_group_than_the_expected_one() {
     assert_eq!(reason_of(send_text(&client, "x").await), Reason::GroupMismatch);
 }
 
-/// Otherwise a future that nothing polls could hold a slot, and keep all others waiting.
+/// A future that is no longer polled must not hold a slot for which other calls wait.
 #[tokio::test]
 async fn calls_that_are_not_polled_do_not_delay_others() {
     let kit = Kit::new().await;
     let client = kit.client();
     send_text(&client, "there is a connection").await.unwrap();
-    // Without a yield in between, so that the background tasks cannot run.
+    // Begin all calls without yielding, so that the background tasks cannot run.
     let begin = |_| Box::pin(unconstrained(send_text(&client, "begun")));
     let mut begun: Vec<_> = (0..300).map(begin).collect();
     for call in &mut begun {

@@ -163,7 +163,7 @@ fn a_file_with_an_unreadable_certificate_is_refused() {
         let refused = refusal(&files.with_authority(&rest));
         assert!(refused.contains(text) && refused.contains("new_ca.pem"), "{refused}\n{rest}");
     }
-    // A certificate in comments, which was removed on purpose.
+    // A certificate that is commented out was disabled on purpose, so it is no error.
     let comment: String = other.lines().map(|line| format!("# {line}\n")).collect();
     files.with_authority(format!("{comment}{ca}")).check().unwrap();
 }

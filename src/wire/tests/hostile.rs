@@ -147,7 +147,7 @@ async fn responses_that_a_client_does_not_read_have_a_memory_limit() {
             }
         }
     }
-    // How many exactly depends on the buffers of the kernel.
+    // The exact numbers of answered and refused requests depend on the buffers of the kernel.
     assert!(whole >= 4 && refused >= ASKED / 2, "{whole} and {refused}");
     kit.assert_serves().await;
 }

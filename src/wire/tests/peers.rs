@@ -86,7 +86,8 @@ async fn give_up(kit: &Kit, peer: &mut PeerClient) {
     futures::future::select(std::pin::pin!(call), std::pin::pin!(received)).await;
 }
 
-/// Otherwise a member that answers more slowly than its caller waits would need a new handshake for each call.
+/// If giving up closed the connection, a member that answers more slowly than its caller waits would need a new
+/// handshake for each call.
 #[tokio::test]
 async fn a_call_that_is_given_up_does_not_break_the_connection() {
     let kit = Kit::new().await;

@@ -88,7 +88,7 @@ async fn a_client_needs_a_certificate_unless_anonymous_clients_are_allowed() {
     let other = Authority::new();
     let stranger = other.as_new("worker", CLIENT);
     fs::copy(authority.path("ca.pem"), other.path("ca.pem")).unwrap();
-    // The check of the client would find the fault first.
+    // The client's own check refuses this certificate. `unchecked` skips that check, so that the server sees it.
     assert!(reason_of(stranger.check()).to_string().contains("not of the authority"));
     refusal(send_text(&client(&kit, &stranger.unchecked()), "hello").await);
     kit.server.shutdown(TIMEOUT).await;
@@ -112,7 +112,7 @@ async fn an_error_says_if_only_one_side_uses_tls() {
     plain.server.shutdown(TIMEOUT).await;
 }
 
-/// It refuses an expired certificate, one of another authority, and one without the name of members.
+/// The client refuses an expired certificate, one of another authority, and one without the name of members.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_accepts_only_members() {
     let (authority, other) = (Authority::new(), Authority::new());
@@ -227,7 +227,7 @@ async fn certificates_can_be_replaced_while_they_are_in_use() {
     kit.server.shutdown(TIMEOUT).await;
 }
 
-/// Before any connection is opened.
+/// The errors are reported before any connection is opened.
 #[tokio::test]
 async fn invalid_files_are_errors_that_name_the_file() {
     let authority = Authority::new();

@@ -208,7 +208,7 @@ impl<'a> Certificate<'a> {
         fields.expect(BIT_STRING)?.content.get(1..)
     }
 
-    /// Why the key cannot be used, if that is so.
+    /// Why the certificate's key is not supported; `None` if no fault is found.
     pub(super) fn key_fault(&self) -> Option<String> {
         let algorithm = contents(self.key, SEQUENCE)?.expect(SEQUENCE)?;
         match KeyAlgorithm::read(DerValues(algorithm.content))? {

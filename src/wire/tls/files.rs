@@ -2,8 +2,8 @@
 //! corrects it.
 //!
 //! Files are read as OpenSSL reads them: a file may contain both certificates and keys, and text between the blocks and
-//! blocks of other types are skipped. Where OpenSSL stops without an error, and ignores the rest of a file, this module
-//! returns one.
+//! blocks of other types are skipped. In the cases in which OpenSSL silently ignores the rest of a file, this module
+//! returns an error.
 
 use super::der::{self, Certificate, DerValues};
 use super::keys;
@@ -27,8 +27,8 @@ fn bad_file(file: &Path, detail: &str) -> Error {
     bad_option(format!("{}: {detail}", file.display()))
 }
 
-/// All certificates of a file, in their order. There is at least one. Adds a warning for the log to `notes` if a part of
-/// the file is skipped.
+/// All certificates of a file, in their order. There is at least one. Adds a warning for the log to `notes` if a part
+/// of the file is skipped.
 pub(super) fn certificates(
     file: &Path,
     bytes: &[u8],
@@ -56,8 +56,8 @@ pub(super) fn certificates(
     Ok(found)
 }
 
-/// Whether the block has certificates in a form that only OpenSSL reads. Beside other certificates it is skipped, as in
-/// version 0.1.0.
+/// Whether the block has certificates in a form that only OpenSSL reads. Such a block is skipped if the file has other
+/// certificates, for compatibility with version 0.1.0.
 fn is_of_openssl(block: &PemBlock) -> bool {
     matches!(&*block.label, "TRUSTED CERTIFICATE" | "PKCS7" | "CMS")
 }
@@ -246,8 +246,8 @@ pub(super) fn fault_of_authorities(authorities: &[CertificateDer<'_>]) -> Option
     let mut fault = None;
     for der in authorities {
         let authority = Certificate::read(der)?;
-        // A trusted authority does not have to be marked as one, and those made without extensions are not. The
-        // certificate of a member always has names, so the names tell the two apart.
+        // The certificate of an authority may lack the CA flag, for example if it has no extensions. The certificate of
+        // a member always has alternative names, so the names tell a member from such an authority.
         let is_end =
             !authority.is_authority && authority.has_names && authority.issuer != authority.subject;
         let end = || {

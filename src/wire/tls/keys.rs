@@ -22,9 +22,10 @@ use tokio_rustls::rustls::{Error, SignatureAlgorithm, SignatureScheme};
 /// The error for a key that has a valid encoding, but does not work.
 const DAMAGED: &str = "its private key is damaged";
 
-/// Loads a key. An error is text that follows the name of the file.
+/// Loads a key. The caller puts the name of the file in front of the error text.
 ///
-/// Java writes keys of elliptic curves without their public part. That is then taken from one of the `certificates`.
+/// Java writes keys of elliptic curves without their public part. For such a key, the public part is taken from one of
+/// the `certificates`.
 pub(super) fn load(
     key: &PrivateKeyDer<'_>,
     certificates: &[CertificateDer<'_>],

@@ -12,7 +12,8 @@
 //!
 //! Invariants
 //! - If a block looks like a certificate or a key and cannot be read, that is an error: a missing authority would
-//!   otherwise lock clients out. Data without a BEGIN line is reported beside the blocks, because version 0.1.0 skipped it.
+//!   otherwise lock clients out. Data without a BEGIN line does not fail the file, for compatibility with version
+//!   0.1.0: a warning is returned together with the blocks.
 //! - Errors contain line numbers and fixed text, but nothing from the file, because that could be a part of a key.
 
 use super::der;
@@ -40,8 +41,8 @@ impl PemBlock {
     }
 
     pub(super) fn decode(&self) -> Result<Vec<u8>, String> {
-        // The decoder of rustls takes the same time for all keys of a length. It accepts only a whole block, so build
-        // one.
+        // Use the base64 decoder of rustls, because it runs in constant time. It accepts only a whole PEM block, so add
+        // the BEGIN and END lines.
         let text =
             format!("-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----", self.base64);
         let decoded = PrivatePkcs8KeyDer::from_pem_slice(text.as_bytes());

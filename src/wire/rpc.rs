@@ -78,8 +78,8 @@ impl RpcClient {
         Self(Arc::new(Inner { sender, batcher: RequestBatcher::default() }))
     }
 
-    /// From now on, accepts only servers of this group. A member calls this when it learns its group after the client
-    /// was created.
+    /// From now on, accepts only servers of this group. A remote client calls this once it has learned the group from
+    /// the status of a member.
     pub(crate) fn expect_group(&self, group: u128) {
         self.0.sender.expect_group(group);
     }

@@ -21,6 +21,7 @@ use crate::fault::{Bug, Point, bug, point};
 use crate::logging::{Library, quietly};
 use crate::raft::Vote;
 use crate::raft::consensus::context::MemberContext;
+use crate::raft::consensus::leadership::LeadershipTerm;
 use crate::wire::refuses_connections;
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -146,20 +147,20 @@ pub(crate) async fn end_sessions(context: Arc<MemberContext>) {
     let (mut ended, mut leadership) = (context.exits.ended(), context.leader.changes());
     let heartbeat = context.timing.heartbeat;
     let grace = if bug(Bug::ExitWithoutGrace) { 0 } else { GRACE_HEARTBEATS } * heartbeat;
-    let mut led_since = (0, Instant::now());
+    let mut led = LedSince::default();
     // The members whose sessions were ended in this term, each with the time since which its process counts as ended.
     let mut done = BTreeMap::new();
     loop {
         let (leader, all) =
             (leadership.borrow_and_update().clone(), ended.borrow_and_update().clone());
-        if !leader.is_me || led_since.0 != leader.term {
-            led_since = (leader.term, Instant::now());
+        if led.update(&leader) {
             done.clear();
         }
         done.retain(|member, since| all.get(member) == Some(since));
         let mut next = None;
-        for (member, since) in all.into_iter().filter(|_| leader.is_me) {
-            let due = since.max(led_since.1) + grace;
+        for (member, since) in all {
+            let Some((_, elected)) = led.0 else { break };
+            let due = since.max(elected) + grace;
             if done.contains_key(&member) {
                 continue;
             }
@@ -193,4 +194,36 @@ async fn end_sessions_of(context: &MemberContext, term: u64, member: u64, since:
     point(Point::SessionsEnd);
     let leases = MemberLeases::new(context.identity.group, member);
     context.state.lessor.end_early(term, |lease| leases.contains(lease))
+}
+
+/// The term in which this member leads, and when the member was elected.
+#[derive(Default)]
+struct LedSince(Option<(u64, Instant)>);
+
+impl LedSince {
+    /// Returns whether a leadership of this member has begun or ended.
+    fn update(&mut self, leader: &LeadershipTerm) -> bool {
+        let term = leader.is_me.then_some(leader.term);
+        let has_changed = term != self.0.map(|(term, _)| term);
+        if has_changed {
+            self.0 = term.map(|term| (term, Instant::now()));
+        }
+        has_changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_grace_counts_from_the_election_and_not_from_the_candidacy() {
+        let candidate = LeadershipTerm { term: 7, ..LeadershipTerm::default() };
+        let leader = LeadershipTerm { is_me: true, ..candidate.clone() };
+        let mut led = LedSince::default();
+        assert!(!led.update(&candidate));
+        tokio::time::advance(std::time::Duration::from_secs(1)).await;
+        assert!(led.update(&leader) && !led.update(&leader));
+        assert_eq!(led.0, Some((7, Instant::now())));
+    }
 }

@@ -356,7 +356,8 @@ impl Entry {
                 if !self.take_over(&successor) {
                     return Err(Reason::SessionLost.into());
                 }
-                self.write(&successor).await
+                // The next attempt begins when the session is lost, so a session without the key must not live on.
+                self.write(&successor).await.inspect_err(|_| successor.lose())
             };
             match again.await {
                 Ok(()) => backoff.reset(),

@@ -223,6 +223,20 @@ async fn a_final_refusal_ends_a_registration_and_is_reported() {
     assert_eq!(*registration.ended().unwrap().reason(), Reason::TtlTooSmall { floor });
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_instance_is_registered_again_after_a_member_has_refused_its_key() {
+    let fake = Fake::new();
+    let session = session(&fake.remote_client()).await;
+    let registration = register(&session, "a").await;
+    fake.expire(session.lease_id());
+    // The new lease is granted, and the write of the key is refused.
+    fake.next(Kind::Propose, Fault::Delay(Duration::ZERO));
+    fake.next(Kind::Propose, Fault::RefuseEach(Reason::DiskFailed { detail: String::new() }));
+    sleep(TTL * 3).await;
+    assert!(registration.ended().is_none());
+    assert_eq!(fake.keys().len(), 1);
+}
+
 #[test]
 fn a_registration_ends_with_the_runtime_of_its_client() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();

@@ -1,5 +1,6 @@
 //! Fuzzes single rows of all tables.
 
+use super::super::dedup::ClientRow;
 use super::super::head::Head;
 use super::super::records::{
     Format, Image, KeyChange, LargeValue, LeaseRow, MembershipRow, MetaRow, Table, TableRow,
@@ -59,7 +60,8 @@ fn round_trips(table: Table, key: &[u8], row: &[u8]) {
         Table::Meta if key == Head::KEY => reencoded::<Head>(key, row),
         Table::Meta if key == MembershipRow::KEY => reencoded::<MembershipRow>(key, row),
         Table::Meta => reencoded::<Format>(key, row),
-        Table::History | Table::Attachments | Table::Dedup => Vec::new(),
+        Table::Dedup => reencoded::<ClientRow>(key, row),
+        Table::History | Table::Attachments => Vec::new(),
     };
     assert_eq!(written, row);
 }

@@ -286,7 +286,8 @@ impl NodeBuilder {
     ///
     /// Turn this off on all members if a firewall, a sidecar proxy or the like between them can refuse connections to a
     /// running process. If such a process also cannot reach the leader for two heartbeats, its sessions end, and two
-    /// processes can hold the same lock.
+    /// processes can hold the same lock. A member that has it turned off also does not report the closed connections of
+    /// remote clients, so their sessions last for their time to live.
     ///
     /// ```
     /// let builder = quorate::Node::builder("data").detect_exits(false);

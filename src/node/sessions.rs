@@ -17,6 +17,7 @@ use crate::client::runtime::RuntimeHandle;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::raft::consensus::context::MemberContext;
+use crate::raft::requests::client_exits::end_client_sessions;
 use crate::raft::run_blocking;
 use crate::wire::{Endpoint, show_life};
 use futures::future::{Either, join_all, select};
@@ -36,6 +37,7 @@ impl Node {
         let Some(running) = &mut self.running else { return };
         let context = &running.member.context;
         let (tasks, tokio) = (&mut running.session_tasks, self.runtime.handle());
+        tasks.spawn_on(end_client_sessions(Arc::clone(context)), &tokio);
         tasks.spawn_on(show_life_in_doubt(Arc::clone(context), runtime), &tokio);
         tasks.spawn_on(revoke_earlier_sessions(Arc::clone(context), client), &tokio);
     }

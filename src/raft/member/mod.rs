@@ -3,14 +3,13 @@
 //! ```text
 //! openraft's metrics ─▶ leadership: leader and term ─┬─▶ gateway: where writes are sent
 //!                                                    ├─▶ leases: a leadership term begins or ends
-//!                                                    └─▶ the application: Node::leadership
+//!                                                    └─▶ the application: Node::status
 //! ```
 //!
 //! All tasks run in the node's private runtime, and the [`RaftMember`] owns them. If an application blocks its own
 //! executor, the group must not lose its leader.
 
 pub(crate) mod backup;
-mod client_exits;
 mod earlier_renewals;
 mod first_election;
 mod leader_tasks;
@@ -175,7 +174,6 @@ impl RaftMember {
         if detects_exits {
             tasks.spawn(process_exits::watch_exits(Arc::clone(&context)));
             tasks.spawn(process_exits::end_sessions(Arc::clone(&context)));
-            tasks.spawn(client_exits::end_client_sessions(Arc::clone(&context)));
         } else {
             context.client_exits.turn_off();
         }

@@ -21,17 +21,17 @@ impl Backoff {
         Self { floor, ceiling, span: floor }
     }
 
-    /// For requests to a group that does not answer.
+    /// The pauses between requests to a group that is unavailable.
     pub(crate) fn outage() -> Self {
         Self::new(Duration::from_millis(50), Duration::from_secs(2))
     }
 
-    /// For a request whose answer was lost.
+    /// The pauses before the client resends a request whose answer was lost.
     pub(crate) fn retry() -> Self {
         Self::new(Duration::from_millis(10), Duration::from_millis(500))
     }
 
-    /// For a write that failed because another client wrote first.
+    /// The pauses before the client retries a conditional write that failed because another client wrote first.
     pub(crate) fn contention() -> Self {
         Self::new(Duration::from_millis(2), Duration::from_millis(200))
     }

@@ -100,7 +100,7 @@ impl<T> Map<T> {
         Self { codec, ..self }
     }
 
-    /// The parts from which a mirror of the map is made.
+    /// The client, prefix and codec, which `Map::mirror` needs to keep a local copy of the map.
     pub(crate) fn parts(&self) -> (&Client, &Bytes, Codec) {
         (&self.client, &self.prefix, self.codec)
     }
@@ -126,8 +126,8 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     ///
     /// # Errors
     ///
-    /// [`WrongType`](crate::Reason::WrongType) if the value could not be read back unchanged. Nothing is written then.
-    /// That applies to all writes of a map.
+    /// [`WrongType`](crate::Reason::WrongType) if decoding the encoded value would fail or lose a part of it. In that
+    /// case nothing is written. Every method that writes a value makes this check.
     ///
     /// # Cancel safety
     ///
@@ -174,7 +174,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the write may still happen, once.
+    /// If the future is dropped, the last result of `edit` may still be written, at most once.
     ///
     /// ```
     /// # #[tokio::main]

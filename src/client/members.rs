@@ -6,9 +6,10 @@
 //!                                      remove_member(it) ───────▶ gone; the id is never used again
 //! ```
 //!
-//! Any member forwards these requests to the leader. If the outcome of a change is unknown, it can be sent again: a
-//! change that has already happened is a success. The exception is a replacement without [`with`](ReplaceMember::with).
-//! If the old member is gone, the group does not know whether it was replaced or removed.
+//! Any member forwards these requests to the leader. If the outcome of a change is unknown, the client can send it
+//! again: the leader reports a change that has already happened as a success. The exception is a replacement that does
+//! not name the learner through [`with`](ReplaceMember::with). Repeating it fails once the old member is gone, because
+//! the group does not know whether that member was replaced or just removed.
 //!
 //! Invariant: a learner becomes a voter only after it has caught up with the log. The request waits for that until its
 //! timeout, and its error tells how many entries are missing.
@@ -152,8 +153,8 @@ impl Client {
                 Ok(other) => return Err(unexpected(&other).unknown_outcome()),
                 Err(error) => error,
             };
-            // Sending it again is safe: the leader reports a finished change as a success, and waits for one that is in
-            // progress.
+            // Resending the change is safe: the leader reports a finished change as a success, and waits for a change
+            // that is in progress.
             is_unknown |= error.may_have_applied();
             let pause = backoff.next();
             let may_pass = self.sender().is_remote() && is_transient(&error);
@@ -273,7 +274,7 @@ impl ReplaceMember<'_> {
         client.change_members(MembershipChange::Replace { old, new: Some(new) }, Some(left)).await
     }
 
-    /// The only learner of the group.
+    /// Returns the id of the group's learner. Fails unless there is exactly one learner and `old` is a member.
     async fn only_learner(&self, timeout: Duration) -> Result<NodeId> {
         let members = self.client.members().timeout(timeout).await?;
         if members.iter().all(|member| member.id != self.old) {

@@ -2,8 +2,8 @@
 //! group.
 //!
 //! A [`Client`] is a handle that is cheap to clone. All clones share two background tasks, which start when they are
-//! first needed. One waits for the changes of all watches in a single call. The other renews the leases of all sessions
-//! in common calls. So the group serves ten thousand watches, or a thousand sessions, as one client.
+//! first needed. The first task waits for the changes of all watches in a single call. The second renews the leases of
+//! all sessions in batches. So the group serves ten thousand watches, or a thousand sessions, as one client.
 //!
 //! ```text
 //! get put delete range txn lease_* compact status ──────────────────────┐
@@ -107,7 +107,8 @@ struct Shared {
     tasks: Arc<Tasks>,
 }
 
-/// The background tasks, which a client shares with its namespaces. They use whole keys, without a namespace.
+/// The background tasks, which a client shares with the clients that `Client::namespace` derives from it. The tasks add
+/// no namespace prefix, so the keys that are passed to them must already contain it.
 struct Tasks {
     sender: RequestSender,
     multiplexer: OnceLock<WatchMultiplexer>,
@@ -179,9 +180,9 @@ impl Client {
     /// wait, and the wait counts towards their timeouts. This keeps bulk work from slowing down the other requests of a
     /// process.
     ///
-    /// All clones of the returned client share the limit, which replaces an earlier one. Watches and the renewal of
-    /// sessions are not limited. But releasing a lock, closing a session and withdrawing a registration may have to
-    /// wait, so use a client without a limit for these.
+    /// All clones of the returned client share the limit, which replaces any limit that `self` has. Watches and the
+    /// renewal of sessions are not limited. Releasing a lock, closing a session and withdrawing a service registration
+    /// are limited and may have to wait, so use a client without a limit for these three.
     ///
     /// A request counts until it is answered or dropped, even if its future is not polled. So do not await another
     /// request of this client while unfinished ones are held without being polled, for example in a `buffer_unordered`
@@ -209,8 +210,8 @@ impl Client {
         Self::of(sender, Arc::clone(&self.shared.tasks))
     }
 
-    /// Waits until the group has processed everything that was dropped: sessions are closed, and locks, leaderships and
-    /// registrations are released.
+    /// Waits until the group has closed the sessions, and released the locks, leaderships and service registrations,
+    /// that the application has dropped.
     ///
     /// Call it before the end of a process that is not a member. Destructors notify the group through a background
     /// task, which ends with the runtime. Without this call, other clients may have to wait for a lock until its
@@ -244,8 +245,8 @@ impl Client {
     pub async fn clear_up(&self) -> Result<()> {
         let (sender, waited) = (self.sender(), self.sender().timeout());
         match select(pin!(sender.runtime().cleanups_done()), pin!(sender.sleep(waited))).await {
-            // The wait also ends if the service is closed, because the background task discards its pending revocations
-            // and deletions. The status request returns the error in that case.
+            // The wait also ends if the node was shut down, because the background task then discards its pending
+            // revocations and deletions. The status request detects that case: it fails with `Closed`.
             Either::Left(_) => self.status().await.map(drop),
             Either::Right(_) if sender.has_ended() => Err(sender.closed()),
             Either::Right(_) => Err(Error::new(Reason::DeadlinePassed { waited })),

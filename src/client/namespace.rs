@@ -5,7 +5,7 @@
 //!                                                key in the group         shop/cart/7
 //! ```
 //!
-//! A range without an end ends at the end of the prefix.
+//! A range without an upper bound is cut off after the last key that has the prefix.
 //!
 //! Invariants
 //! - No request reaches a key outside of the prefix, and no answer contains one.
@@ -54,7 +54,8 @@ impl Namespace {
     /// Adds the prefix to all keys of a transaction.
     ///
     /// # Errors
-    /// If the transaction is invalid. With an empty prefix this never fails: the sender validates every request later.
+    /// If the transaction is invalid. With an empty prefix the check is skipped here, because `RequestSender` validates
+    /// the same keys before it sends the request.
     pub(super) fn txn(&self, mut txn: TxnOp) -> Result<TxnOp, Reason> {
         if !self.is_root() {
             api::check_txn(&txn)?;
@@ -206,7 +207,7 @@ mod tests {
         }
     }
 
-    /// Covers all operations of a client, and a key that begins like the prefix of the namespace.
+    /// The key `shop/shop/old` checks that the client removes the prefix `shop/` only once.
     #[tokio::test(start_paused = true)]
     async fn all_operations_of_a_client_stay_within_the_namespace() {
         let fake = Fake::new();

@@ -22,7 +22,7 @@ use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The most entries of one page.
+/// The maximum number of entries that the client requests for one page.
 const PAGE_ENTRIES_MAX: u32 = 1000;
 
 /// The most times that a read of a range starts over because its revision was compacted between two pages.
@@ -43,7 +43,7 @@ pub(super) struct Pages {
     order: Order,
 }
 
-/// The requested order. If it is not that of keys, the entries are sorted after the last page.
+/// The order that the application has requested. Unless it is by key, the client sorts the entries after the last page.
 #[derive(Clone, Copy, Debug)]
 struct Order {
     by: SortBy,
@@ -162,7 +162,7 @@ impl Pages {
             Some(last) => self.op.range.start = first_after(&last.key),
             None => return Err(malformed("page: empty, and not the last")),
         }
-        // The range is empty if the last key was the last possible one.
+        // No further page is needed if no key can lie between the last key of this page and the bound of the range.
         self.done |= self.op.range.is_empty();
         Ok(())
     }

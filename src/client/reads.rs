@@ -26,7 +26,8 @@ macro_rules! read {
                 self
             }
 
-            /// Waits until the member that answers has reached `revision`, with any consistency.
+            /// Makes the answering member wait until it has applied `revision`. This works with every consistency
+            /// level.
             pub fn min_revision(mut self, revision: Revision) -> Self {
                 self.fresh.revision_min = Some(revision);
                 self

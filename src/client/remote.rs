@@ -293,7 +293,8 @@ async fn ask(
     loop {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let error = match stub.call(Call { request: Request::Status, timeout }).await {
-            // A node without a group cannot be told apart from nodes of other groups.
+            // Group id 0 means that the node has no group yet. Such an answer is rejected, because the client needs the
+            // id to recognize endpoints of other groups.
             Ok(Response::Status(status)) if status.group != 0 => {
                 return (address, stub, Ok(status));
             }

@@ -1,8 +1,9 @@
 //! Ids of write requests. The group applies a write that it receives several times only once.
 //!
-//! The group gives each client an id when the client writes for the first time. The client numbers its writes from 1. A
-//! request id is the pair of both, and each retry of a write carries the same one. The group keeps the answer to a
-//! write for as long as the client waits for it.
+//! Before its first write a client *registers*: it asks the group for a client id. The client gives its writes sequence
+//! numbers from 1. A request id is the pair of client id and sequence number, and each retry of a write carries the
+//! same pair. A write and its number are *outstanding* while the client waits for the answer. The group keeps the
+//! answers to all outstanding writes.
 //!
 //! ```text
 //! put ──▶ client 7, sequence 41 ──▶ sent ── no answer ──▶ sent again ──▶ answered: 41 is no longer outstanding
@@ -17,8 +18,8 @@
 //!   registers again, and continues with a new id.
 //! - A write whose deadline has passed is not outstanding, even if its future was neither polled nor dropped. It is
 //!   never sent again.
-//! - A background task registers the client. If a caller did it, all other writes would wait for a future that the
-//!   application may have stopped polling.
+//! - A background task registers the client. If the future of the first write did so, all other writes would depend on
+//!   a future that the application may have stopped polling.
 
 use super::backoff::Backoff;
 use super::runtime::{RuntimeHandle, yield_now};
@@ -44,8 +45,8 @@ const BLOCKED_MAX: Duration = Duration::from_secs(2);
 
 /// Gives an id to each write of a client.
 ///
-/// All clones of a client share it, and so do all clients of a node: some programs make a client for each request, and
-/// the group remembers only [`limits::CLIENTS_MAX`] client ids.
+/// All clones of a client share one `RequestIds`, and so do all clients of a node: some programs make a client for each
+/// request, and the group remembers only [`limits::CLIENTS_MAX`] client ids.
 #[derive(Debug, Default)]
 pub(crate) struct RequestIds {
     sequences: Arc<Mutex<Sequences>>,
@@ -72,12 +73,12 @@ enum ClientId {
 /// The writes that wait for a sequence number because too many are outstanding.
 #[derive(Debug, Default)]
 struct Waiters {
-    /// Notified once for each number that becomes free.
+    /// Notified once for each further sequence number that can be given out after the lowest outstanding number rises.
     freed: Notify,
     count: AtomicUsize,
 }
 
-/// Counts one waiting write until it is dropped.
+/// Keeps one write counted in `Waiters::count` until this guard is dropped.
 struct CountedWaiter<'a>(&'a Waiters);
 
 impl<'a> CountedWaiter<'a> {
@@ -100,7 +101,7 @@ struct Sequences {
     last: u64,
     /// The numbers of the writes that still wait for an answer, with their deadlines.
     outstanding: BTreeMap<u64, Instant>,
-    /// The lowest outstanding number if it blocks other writes, and since when it does.
+    /// The number of the latest write that has kept other writes waiting, and the time at which it began to do so.
     blocking: Option<(u64, Instant)>,
 }
 
@@ -146,7 +147,7 @@ pub(super) struct RequestId {
 
 /// Why there is no sequence number for a write yet.
 enum Unavailable {
-    /// A slow write blocks all others.
+    /// The next number would be too far above that of a slow write, which is still outstanding.
     Blocked { since: Instant, deadline: Instant },
     /// The write asked with an old client id: sequence numbers are already being given out for a newer id.
     Outdated,
@@ -199,8 +200,8 @@ impl RequestIds {
                             // The slow write keeps its number, and all others continue with a new client id.
                             replace_client_id(&self.client_id, client, ClientId::Unknown);
                         } else if counted.is_none() {
-                            // Try again before waiting. A number that became free before this write was counted has
-                            // woken no waiting write.
+                            // Count this write as a waiter, and try again before sleeping. Only counted waiters are
+                            // notified, so this write would miss a number that became free just now.
                             counted = Some(CountedWaiter::new(&self.waiters));
                         } else {
                             let wait = runtime.sleep_until(deadline.min(blocked_until));
@@ -340,7 +341,7 @@ impl Drop for RegistrationGuard {
 }
 
 impl RequestId {
-    /// The part of the request that identifies the write. `again` says that an earlier try may have been applied.
+    /// The part of the request that identifies the write. `again` is true if an earlier attempt may have been applied.
     pub(super) fn origin(&self, again: bool) -> RequestOrigin {
         let sequences = lock(&self.sequences);
         let is_current = sequences.client == self.client;
@@ -356,7 +357,7 @@ impl RequestId {
     }
 }
 
-/// Replaces the client id, unless another caller has already done so.
+/// Sets the client id to `new` if it is still `old`. Another write may have replaced it already.
 fn replace_client_id(client_id: &watch::Sender<ClientId>, old: u64, new: ClientId) {
     client_id.send_if_modified(|client_id| {
         let is_old = matches!(client_id, ClientId::Known(known) if *known == old);

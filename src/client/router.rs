@@ -11,11 +11,11 @@
 //! endpoint. At first that is the one that answered first during `connect`, which is probably the nearest.
 //!
 //! A member that is cut off from the others still answers, but it can neither carry out writes nor learn of changes. So
-//! a background task regularly checks whether the current endpoint has a quorum. If it has none, and another endpoint
-//! does, the client switches. If no endpoint has a quorum, switching would not help.
+//! a background task regularly checks whether the current endpoint *has a quorum*: whether it can serve a linearizable
+//! read. If it cannot, and another endpoint can, the client switches. If no endpoint can, switching would not help.
 //!
 //! Invariants
-//! - The router sends each request once, to one endpoint. The sender decides whether to retry.
+//! - The router sends each request once, to one endpoint. Its caller, the `RequestSender`, decides whether to retry.
 //! - The client leaves an endpoint that hangs or is cut off, even if no caller waits long enough to see the failure.
 //! - Watches move to another endpoint later than other requests: when that endpoint has proved to have a quorum, or
 //!   when their own call fails. A move is expensive, because a hundred thousand watches may have to be registered
@@ -44,9 +44,10 @@ use tokio::time::{Instant, timeout};
 
 /// The timeout of status requests and quorum checks of the background task.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
-/// If a request with a shorter timeout gets no answer, that does not count as a failure of the endpoint.
+/// An unanswered request counts as a failure of the endpoint only if its timeout was at least this long, or if it was a
+/// lease renewal.
 const FAIR_TIMEOUT: Duration = Duration::from_millis(500);
-/// The most endpoints that are added from one list of members.
+/// The maximum number of endpoints that the router takes from one list of members.
 const MEMBERS_MAX: usize = 64;
 /// For how long a failed endpoint is avoided if there are others.
 const AVOIDED_FOR: Duration = Duration::from_secs(5);
@@ -82,7 +83,7 @@ struct Inner {
 struct Endpoints {
     all: Vec<Endpoint>,
     current: usize,
-    /// The addresses of the members. Other endpoints may be proxies.
+    /// The addresses that the members advertise. An endpoint that is not among them may be a proxy.
     advertised: Vec<String>,
     /// Whether the client has tried the `advertised` addresses and reached none. If so, the router switches only to a
     /// configured endpoint after a failure.
@@ -176,7 +177,7 @@ impl Router {
                 }
                 Err(self.0.with_all_failures(&address, error))
             }
-            // A member that has failed still answers, with an error for each proposal.
+            // If a member has stopped after a failure, the call still succeeds, and each outcome contains the error.
             Ok(Response::Propose(outcomes)) => {
                 let of_each = outcomes.into_iter().map(|outcome| match outcome {
                     Err(error) if is_endpoint_failure(&error) => {
@@ -253,15 +254,16 @@ impl Inner {
         let Endpoints { all, current, is_behind_proxy, .. } = &mut *endpoints;
         let Some(at) = all.iter().position(|it| it.address == address) else { return };
         all[at].failed = Some((now, error.clone()));
-        // When an endpoint fails, many requests fail at the same time. Only the first failure switches.
+        // When an endpoint fails, many requests fail at the same time. Only the first of them finds the endpoint still
+        // current, so the router switches once.
         if at == *current && all.len() > 1 {
             let is_avoided = |it: &Endpoint| {
                 it.failed
                     .as_ref()
                     .is_some_and(|(failed, _)| now.duration_since(*failed) < AVOIDED_FOR)
             };
-            // A random endpoint. If all clients took the next one, then after a rolling restart of the group all of
-            // them would use the same member.
+            // The search begins at a random endpoint. If each client took the next endpoint in the list, all clients
+            // would use the same member after a rolling restart of the group.
             let first = at + 1 + random() as usize % (all.len() - 1);
             let others = (first..first + all.len()).map(|other| other % all.len());
             let is_reachable =
@@ -279,8 +281,8 @@ impl Inner {
         self.failed.notify_one();
     }
 
-    /// Returns all other endpoints, with new connections that last only for a check. Idle connections to all members
-    /// would be expensive for a group with many clients.
+    /// Returns all endpoints except `address`, with new connections that the caller drops after its quorum check. Idle
+    /// connections to all members would be expensive for a group with many clients.
     fn others(&self, address: &str) -> Vec<Endpoint> {
         let endpoints = self.endpoints();
         let others = endpoints.all.iter().filter(|it| it.address != address);
@@ -304,7 +306,7 @@ impl Inner {
         self.move_watches_to(to);
     }
 
-    /// Moves watches to the current endpoint, which has proved to have a quorum.
+    /// Moves the watches to `address` if it is still the current endpoint. The caller has checked that it has a quorum.
     fn move_watches_to(&self, address: &str) {
         if self.current().0 == address {
             self.watch_endpoint.send_if_modified(|watch_endpoint| {
@@ -379,8 +381,8 @@ impl Inner {
         }
     }
 
-    /// Updates the endpoints from the list of members in `status`. If the list is not confirmed to be current, no
-    /// endpoint is removed: a member that was left behind may know only members that do not exist any more.
+    /// Updates the endpoints from the list of members in `status`. Endpoints are removed only if `is_current` confirms
+    /// that the list is up to date: a member that has missed membership changes may list only former members.
     fn update_members(&self, status: &Status, is_current: bool) {
         if let Some(renewals) = &self.renewals {
             let members = status.members.iter().map(|(id, address)| (id.get(), address.clone()));
@@ -446,7 +448,7 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
         }
         drop(inner);
         let quorum = check_quorum(&stub).await;
-        // The status is requested again, because the first list of members may be older than the quorum check.
+        // Request the status again: only a list of members read after the quorum check is known to be up to date.
         let current = if quorum.is_ok() { status().await.ok() } else { None };
         let Some(inner) = router.upgrade() else { return };
         let error = match quorum {
@@ -457,9 +459,9 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
                 let watch_endpoint = inner.watch_endpoint.borrow().clone();
                 let before = inner.known(&watch_endpoint).filter(|_| watch_endpoint != address);
                 drop(inner);
-                // The watches are still at the previous endpoint, which the other requests have left after a failure.
-                // If it has a quorum now, the watches stay: probably the whole group was unavailable, and not only that
-                // endpoint.
+                // `before` is set if the watches still use an endpoint that the other requests have left after a
+                // failure. If that endpoint has a quorum now, the watches stay there: probably the whole group was
+                // unavailable, and not only that endpoint.
                 if let Some((_, stub)) = before
                     && is_usable(&check_quorum(&stub).await)
                 {
@@ -510,7 +512,8 @@ async fn notice_proxy(router: Weak<Inner>) {
     }
 }
 
-/// Whether a quorum check gives no reason to leave an endpoint. A member that is busy is not cut off.
+/// Whether the client can stay with an endpoint after this result of a quorum check: the check has succeeded, or the
+/// member was only too busy for it.
 fn is_usable(quorum: &Result<(), Error>) -> bool {
     quorum.as_ref().err().is_none_or(|error| *error.reason() == Reason::TooManyRequests)
 }
@@ -548,7 +551,7 @@ fn is_endpoint_failure(error: &Error) -> bool {
 
 /// Whether the request might have succeeded with a longer timeout.
 fn may_need_more_time(reason: &Reason) -> bool {
-    // A connection may not have been established in time, or there may be no leader for a moment, or too many requests.
+    // Waiting longer helps if a connection is still being established, an election is running, or the member is busy.
     matches!(
         reason,
         Reason::DeadlinePassed { .. }
@@ -559,7 +562,7 @@ fn may_need_more_time(reason: &Reason) -> bool {
     )
 }
 
-/// Whether this endpoint will keep failing for long, although another one may succeed.
+/// Whether an endpoint that failed for this reason will keep failing for a long time. Other endpoints may still work.
 fn is_permanent(reason: &Reason) -> bool {
     matches!(
         reason,

@@ -21,8 +21,8 @@
 //! ```
 //!
 //! Invariants
-//! - After [`RuntimeHandle::end`] has returned, nothing is polled inside the runtime. A node calls it before it ends
-//!   its runtime. If an application ends the runtime of a remote client, a dropped task notices that.
+//! - After [`RuntimeHandle::end`] has returned, nothing is polled inside the runtime. A node calls `end` before it ends
+//!   its runtime. If an application ends the runtime of a remote client, the destructor of `EndSignal` records the end.
 //! - A request that waits is woken when the runtime ends, because the runtime fires all its timers.
 //! - In a forked child every request, wait and session fails at once. It would otherwise wait for a thread that does
 //!   not exist.
@@ -54,7 +54,7 @@ pub(crate) struct RuntimeHandle {
     tokio: Handle,
     process: ProcessId,
     ended: EndFlag,
-    /// Set when a node ends its runtime. If the runtime has ended without this, the application has ended it.
+    /// Set when a node shuts down. If the runtime has ended and this flag is not set, the application has ended it.
     was_shut_down: Arc<AtomicBool>,
     /// The number of pending cleanups of all clients that share this handle. A cleanup is the revocation of a lease or
     /// the deletion of a key that a destructor has left to a background task.
@@ -67,10 +67,11 @@ pub(crate) struct RuntimeHandle {
 /// What the sessions of all clients on a runtime share.
 #[derive(Debug, Default)]
 struct SharedSessions {
-    /// Generates lease ids by which the group recognizes sessions, so that it can end them when this process ends.
-    /// `None` if exit detection is off.
+    /// Generates the lease ids for sessions. The group recognizes these ids, and revokes the leases early when this
+    /// process exits. `None` if the option `detect_exits` is off.
     leases: Option<ProcessLeases>,
-    /// Set if this is a remote client whose sessions end with its connections.
+    /// The connections that carry lease renewals. Set only for a remote client whose sessions the group ends when their
+    /// connection closes.
     renewals: Option<RenewalConnections>,
     /// How many sessions are alive.
     alive: AtomicUsize,
@@ -108,7 +109,7 @@ impl std::error::Error for Cause {}
 #[derive(Clone, Debug, Default)]
 struct EndFlag(Arc<(AtomicBool, RwLock<()>)>);
 
-/// Sets the flag when the runtime drops the task that owns this.
+/// Sets the `EndFlag` when it is dropped. An idle task owns it, and the runtime drops that task when it ends.
 struct EndSignal(EndFlag);
 
 impl Drop for EndSignal {
@@ -149,7 +150,8 @@ impl RuntimeHandle {
         Self::with_leases(tokio, leases, None)
     }
 
-    /// For a remote client of `group` whose sessions end soon after its connections have closed.
+    /// Creates the handle for a remote client of `group` whose sessions the group ends soon after the client's
+    /// connections have closed.
     pub(super) fn of_remote_client(
         tokio: Handle,
         group: u128,
@@ -193,7 +195,7 @@ impl RuntimeHandle {
         self.sessions.leases.as_ref().map(ProcessLeases::next)
     }
 
-    /// Whether a lease belongs to a session that an earlier process of this member has opened.
+    /// Whether a lease belongs to a session that this member opened before its process was restarted.
     pub(crate) fn is_of_earlier_process(&self, lease: LeaseId) -> bool {
         self.sessions.leases.as_ref().is_some_and(|leases| leases.is_of_earlier_process(lease))
     }
@@ -203,7 +205,7 @@ impl RuntimeHandle {
         self.sessions.leases.is_some() && self.sessions.alive.load(Ordering::Relaxed) > 0
     }
 
-    /// Updates the total of live sessions after the number of one client has changed from `before` to `now`.
+    /// Updates the total of live sessions after one client has gone from `before` sessions to `now` sessions.
     pub(super) fn count_sessions(&self, before: usize, now: usize) {
         let alive = self.sessions.alive.fetch_add(now, Ordering::Relaxed) + now - before;
         self.sessions.alive.fetch_sub(before, Ordering::Relaxed);
@@ -216,7 +218,7 @@ impl RuntimeHandle {
         self.sessions.renewals.as_ref()
     }
 
-    /// Becomes true when all sessions are lost.
+    /// Returns a receiver whose value becomes true when the node shuts down, which ends all its sessions.
     pub(super) fn are_sessions_over(&self) -> watch::Receiver<bool> {
         self.sessions.are_over.subscribe()
     }
@@ -227,18 +229,19 @@ impl RuntimeHandle {
         self.sessions.are_over.send_replace(true);
     }
 
-    /// Completes when no client has a cleanup to do.
+    /// Completes when no cleanup is pending: no lease revocation or key deletion that a destructor has requested.
     pub(crate) async fn cleanups_done(&self) {
         // Cannot fail: `self` holds the sender.
         let _ = self.cleanups.subscribe().wait_for(|cleanups| *cleanups == 0).await;
     }
 
-    /// Completes when no client has a cleanup to do, or when their number has not fallen for `patience`.
+    /// Completes when no cleanup is pending, or when the number of pending cleanups has not fallen for `patience`.
     pub(crate) async fn cleanups_done_or_stalled(&self, patience: Duration) {
         let mut cleanups = self.cleanups.subscribe();
         let mut left = *cleanups.borrow_and_update();
         while left > 0 {
-            // Only a new minimum counts. Clients that go on working would otherwise delay the end of the node forever.
+            // Only a new minimum restarts the timeout. Otherwise clients that keep adding and finishing cleanups could
+            // delay the shutdown of the node forever.
             match timeout(patience, cleanups.wait_for(move |now| *now < left)).await {
                 Ok(Ok(fewer)) => left = *fewer,
                 Ok(Err(_)) | Err(_) => return,
@@ -270,7 +273,7 @@ impl RuntimeHandle {
         } else if self.was_shut_down.load(Ordering::SeqCst) {
             closed
         } else {
-            // The flag may not be set yet: while a runtime ends, it drops its tasks one after the other.
+            // `self.ended` is not checked, because it may not be set yet: an ending runtime drops its tasks one by one.
             closed.because(Cause::RuntimeEnded)
         }
     }
@@ -279,8 +282,8 @@ impl RuntimeHandle {
     ///
     /// Check [`has_ended`](Self::has_ended) first, because this does not detect a fork. Calls must not be nested.
     pub(crate) async fn poll_inside<F: Future>(&self, future: F) -> Option<F::Output> {
-        // Without tokio's cooperative budget. The caller may be another executor that blocks within one of tokio's
-        // tasks: the budget of that task is not renewed while it blocks, and the future would never make progress.
+        // `unconstrained` turns off tokio's cooperative budget. The caller may be another executor that blocks within a
+        // tokio task. tokio does not refill the budget of a blocked task, so the future would stop making progress.
         let mut future = pin!(tokio::task::coop::unconstrained(future));
         poll_fn(|context| {
             let Some(_delay) = self.ended.delay() else { return Poll::Ready(None) };
@@ -307,7 +310,7 @@ impl RuntimeHandle {
     }
 }
 
-/// Yields once to the executor, whichever it is.
+/// Yields once to the executor that polls this future, which need not be tokio.
 ///
 /// `tokio::task::yield_now` leaves the wake-up to one of tokio's worker threads, which may be the thread that blocks on
 /// this future.
@@ -350,7 +353,7 @@ impl ProcessId {
 /// A value that is dropped only in the process that made it. A forked child leaks its copy.
 pub(crate) struct ForkSafe<T> {
     process: ProcessId,
-    /// `None` only while this is dropped.
+    /// `None` only after `drop` has taken the value in order to leak it.
     value: Option<T>,
 }
 
@@ -402,7 +405,7 @@ mod tests {
         runtime.cleanups.send_replace(3);
         let begun = Instant::now();
         let clients = async {
-            // After the second step a new cleanup begins whenever one is done.
+            // The number of cleanups falls from 3 to 1, and then alternates between 2 and 1 without a new minimum.
             for left in [2, 1].into_iter().chain([2, 1].into_iter().cycle()) {
                 sleep(step).await;
                 runtime.cleanups.send_replace(left);
@@ -415,7 +418,8 @@ mod tests {
         assert_eq!(begun.elapsed(), 2 * step + patience, "there is nothing to wait for");
     }
 
-    /// `end` waits for a poll in progress, which may be a long read from the disk. New polls must not wait with it.
+    /// `end` waits for a poll in progress, which may be a long read from the disk. Meanwhile new polls must return at
+    /// once.
     #[test]
     fn a_poll_that_begins_while_the_runtime_ends_does_not_block() {
         let owner = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -440,7 +444,7 @@ mod tests {
         });
     }
 
-    /// Neither a panic nor an endless wait, whether the node or the application ends the runtime.
+    /// The sleeping future must neither panic nor hang, whether the node or the application ends the runtime.
     #[test]
     fn a_wait_completes_when_its_runtime_ends() {
         let build = || tokio::runtime::Builder::new_multi_thread().enable_time().build().unwrap();

@@ -1,5 +1,7 @@
 //! Sends the requests of a client to the group, and retries them until their deadline.
 //!
+//! The *service* answers the requests. It is a member in this process, or an RPC *stub* that calls remote members.
+//!
 //! ```text
 //! write, txn ──▶ propose ─────────┬─▶ call ──▶ service ──▶ answers in time       → the answer
 //! query ───────▶ call_with_retry ─┘    │          └──────▶ deadline passes first → `DeadlinePassed`; a write may have happened
@@ -55,7 +57,7 @@ const ATTEMPT_MIN: Duration = Duration::from_secs(2);
 const BUDGET_TIME: Duration = Duration::from_secs(10);
 const BUDGET_PER_SECOND: u32 = 10;
 const BUDGET_PART: f32 = 0.2;
-/// A retry beyond the budget waits about this long.
+/// If the retry budget is used up, the client waits about this long before a retry.
 const OVER_BUDGET_PAUSE: Duration = Duration::from_secs(1);
 
 /// A member in this process, or the stub of a remote one.
@@ -87,8 +89,8 @@ pub(crate) struct Freshness {
     pub(crate) revision_min: Option<Revision>,
 }
 
-/// After this many reads on a thread the task yields. A member in this process answers most reads at once, so a task
-/// that only reads would otherwise never let other tasks run, not even its own timeout.
+/// The calling task yields once in this many reads, counted per thread. A member in this process answers most reads at
+/// once, so a task that only reads would otherwise block other tasks, and not even notice its own timeout.
 const READS_BEFORE_YIELD: u32 = 64;
 
 thread_local! {
@@ -137,7 +139,7 @@ impl RequestSender {
         Self { namespace: self.namespace.within(prefix), ..self.clone() }
     }
 
-    /// Returns a sender that has at most this many reads and writes in flight.
+    /// Returns a sender that has at most `requests` reads and writes in flight.
     pub(super) fn limited(&self, requests: usize) -> Self {
         let permits = Some(Arc::new(Semaphore::new(requests.clamp(1, Semaphore::MAX_PERMITS))));
         Self { permits, ..self.clone() }
@@ -156,7 +158,7 @@ impl RequestSender {
         self.runtime.tokio()
     }
 
-    /// Whether the client's runtime has ended. Nothing answers requests or renews leases any more then.
+    /// Whether the client's runtime has ended, so that the client can neither send requests nor renew leases.
     pub(crate) fn has_ended(&self) -> bool {
         self.runtime.has_ended()
     }
@@ -213,7 +215,8 @@ impl RequestSender {
         command: Command,
         timeout: Option<Duration>,
     ) -> Result<Applied> {
-        // `call` checks this, too. Here it keeps an invalid first write from registering the client.
+        // `call` makes the same check, but only after the client has asked the group for a client id. An invalid write
+        // must not cause that request.
         api::check_command(&command, Duration::ZERO)?;
         if self.has_ended() {
             return Err(self.closed());
@@ -223,18 +226,18 @@ impl RequestSender {
         let _permit = self.permit(deadline).await?;
         let mut backoff = Backoff::retry();
         self.retry_budget.deposit();
-        // An earlier attempt may have been applied.
+        // Becomes true once a failed attempt may have been applied.
         let mut is_unknown = false;
         let mut id = self.request_id(deadline).await?;
         loop {
             let origin = id.as_ref().map(|id| id.origin(is_unknown));
             let proposal = Proposal { origin, command: command.clone() };
-            // Without an id, a write that may have been applied must not be sent again. So its first attempt gets all
-            // the time.
+            // Without a request id the group cannot detect duplicates, so the client must not resend the write after a
+            // timeout. Such an attempt therefore gets all the remaining time.
             let wait = origin.map_or(time_left(deadline), |_| attempt_timeout(deadline, total));
             let error = match self.propose_one(proposal, wait).await {
                 Ok(Ok(applied)) => return Ok(applied),
-                // The group keeps this result for the id, so another attempt would get the same.
+                // The group stores this result under the request id, so a retry would get the same error.
                 Ok(Err(error)) if is_result_of_apply(&error) => {
                     return Err(mark_lost_answer(error));
                 }
@@ -251,7 +254,8 @@ impl RequestSender {
                 return failure(Error::new(Reason::DeadlinePassed { waited: total }));
             }
             if *error.reason() == Reason::ClientForgotten {
-                // Drops the old id before a new one is taken: its number is not outstanding any more.
+                // The group no longer knows the client id. Discard it and release the request id, so that the next
+                // attempt registers the client again.
                 id.take().iter().for_each(RequestId::forget_client);
                 if is_unknown {
                     return failure(error);
@@ -293,8 +297,8 @@ impl RequestSender {
         }
     }
 
-    /// Returns a sender for the task that registers this client. The task must not keep the request ids alive, and it
-    /// needs no permit: all writes wait for it.
+    /// Returns a sender for the task that registers this client. `RequestIds` owns that task, so the task must not keep
+    /// it alive. The task is exempt from the concurrency limit, because the writes that hold permits wait for it.
     fn without_request_ids(&self) -> Self {
         Self { request_ids: Arc::default(), permits: None, ..self.clone() }
     }
@@ -333,7 +337,7 @@ impl RequestSender {
         }
     }
 
-    /// Sends one proposal once. The outer error is that of the call, the inner one is the group's answer.
+    /// Sends one proposal once. The outer error means that the call failed; the inner result is the proposal's outcome.
     async fn propose_one(&self, proposal: Proposal, timeout: Duration) -> Result<Result<Applied>> {
         let mut outcomes = self.propose_all(vec![proposal], Some(timeout)).await?;
         outcomes.pop().ok_or_else(|| malformed("number of outcomes").unknown_outcome())
@@ -392,8 +396,8 @@ impl RequestSender {
         let answer = answer.instrument(span.clone());
         let error = match answer.await {
             Some(Ok(response)) => return Ok(response),
-            // The tasks of this client's connection have ended with its runtime. A remote member that was shut down
-            // would be `Unreachable`.
+            // For a remote client, `Closed` means that its own runtime has ended, and with it the connection. A remote
+            // member that was shut down causes `Unreachable` instead.
             Some(Err(error)) if self.is_remote && *error.reason() == Reason::Closed => {
                 match error.may_have_applied() {
                     true => self.closed().unknown_outcome(),
@@ -409,8 +413,8 @@ impl RequestSender {
         Err(error)
     }
 
-    /// Sends a request that may be carried out more than once. If the service is remote, it is sent again until it is
-    /// answered.
+    /// Sends a request that is safe to repeat. If the service is remote, the client retries after transient errors
+    /// until the timeout.
     pub(super) async fn call_with_retry(
         &self,
         request: Request,
@@ -456,8 +460,8 @@ impl RequestSender {
         }
         let Freshness { consistency, mut revision_min } = fresh;
         if consistency == Consistency::Serializable {
-            // Members apply the log at different speeds. Without this, a read from another member could show an older
-            // state than the read before it.
+            // Members apply the log at different speeds. So the read demands the newest revision that the client has
+            // seen. Otherwise a lagging member could return an older state than an earlier read did.
             let seen = match bug(Bug::SeenIsForgotten) {
                 true => 0,
                 false => self.revision_seen.load(Ordering::Relaxed),
@@ -577,12 +581,13 @@ fn time_left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
-/// The timeout of one attempt. It leaves time for another one.
+/// The timeout of one attempt: a part of the request's `total` timeout, so that time remains for a retry.
 fn attempt_timeout(deadline: Instant, total: Duration) -> Duration {
     time_left(deadline).min(ATTEMPT_MIN.max(total / ATTEMPT_PART))
 }
 
-/// Replaces the waiting time in a `DeadlinePassed`: `waited` is that of the whole request, not of its last attempt.
+/// If the error is `DeadlinePassed`, makes it report `waited`, the time of the whole request, instead of the time of
+/// the last attempt.
 pub(super) fn with_total_wait(error: Error, waited: Duration) -> Error {
     match error.reason() {
         Reason::DeadlinePassed { .. } => error.for_reason(Reason::DeadlinePassed { waited }),
@@ -595,11 +600,11 @@ pub(super) fn is_transient(error: &Error) -> bool {
     error.is_retryable() && !matches!(error.reason(), Reason::TooManyClients { .. })
 }
 
-/// Whether a write failed with this error when it was applied. All other attempts of the same write then get the same
-/// result.
+/// Whether the state machine produced this error when it applied the write. If so, every retry of the write gets the
+/// same error.
 pub(super) fn is_result_of_apply(error: &Error) -> bool {
     match error.kind() {
-        // These errors are found before the write is applied, and may depend on the member that was asked.
+        // The four reasons listed here arise before the write is applied, and may depend on the member that was asked.
         ErrorKind::InvalidInput => !matches!(
             error.reason(),
             Reason::PlaintextRefused { .. }

@@ -41,8 +41,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How many lease ids of its own a client tries for a session. If all are taken, the group chooses the id, and cannot
-/// tell from it that the lease belongs to a member's process. If that process ends, the lease lasts its time to live.
+/// How many self-generated lease ids a client tries for a new session. Such ids let the group end the session early
+/// when the client's process exits. If all tried ids are taken, the group chooses the id, and after an exit the lease
+/// lasts for its whole time to live.
 const LEASE_IDS_TRIED: usize = 8;
 
 /// A lease that is renewed in the background until the session is closed or its last clone is dropped.
@@ -82,7 +83,7 @@ pub struct Session {
 struct Inner {
     client: Client,
     state: Arc<SessionState>,
-    /// Makes the names of this session's keys unique.
+    /// A counter that locks, elections and service registrations append to their keys to make them unique.
     nonces: AtomicU64,
     /// Whether `close` was called on any clone.
     closed: watch::Sender<bool>,
@@ -141,11 +142,11 @@ impl Client {
     /// [`NodeBuilder::detect_exits`](crate::NodeBuilder::detect_exits) and
     /// [`ClientBuilder::detect_exits`](crate::client::ClientBuilder::detect_exits).
     ///
-    /// A short `ttl` has a price: a pause of this process of about that length ends the session, and the group refuses
-    /// a `ttl` that is shorter than a change of its leader takes. To survive every change of the leader, a session
-    /// needs a `ttl` of 20 heartbeat intervals, which is 4 s with the default of 200 ms. The reason is that a third of
-    /// `ttl` may have passed since the last renewal when the leader fails, and that the session counts as lost a tenth
-    /// of `ttl` before the lease expires.
+    /// A short `ttl` has a price: if this process is paused for about that long, the session ends. The group refuses a
+    /// `ttl` that is shorter than a leader change takes. To survive every leader change, a session needs a `ttl` of 20
+    /// heartbeat intervals, which is 4 s with the default of 200 ms. Only a part of `ttl` is available for the change:
+    /// a third may have passed since the last renewal when the leader fails, and the session counts as lost a tenth of
+    /// `ttl` before the lease expires.
     ///
     /// # Errors
     ///
@@ -193,8 +194,9 @@ impl Client {
             let id = ids.next();
             let command = Command::Grant { id, ttl };
             api::check_command(&command, Duration::ZERO)?;
-            // The grant has no request id, so each attempt may grant another lease. With a request id, a retry would
-            // return the lease of the first attempt, which could have expired when the answer comes.
+            // The grant is sent without a request id, so the group does not deduplicate retries, and each attempt may
+            // grant another lease. A deduplicated retry would return the lease of the first attempt, which could have
+            // expired by the time the answer comes.
             let left = until.saturating_duration_since(Instant::now());
             match self.sender().propose_idempotent(command.into(), left).await {
                 // The id is taken, perhaps by an earlier attempt that was not answered. Try the next id.
@@ -228,7 +230,7 @@ impl Session {
     /// Whether the session is alive at this moment.
     #[must_use]
     pub fn is_alive(&self) -> bool {
-        // A node that has ended renews nothing any more, and the group may end the session at once.
+        // After the client's runtime has ended, no task renews the lease, and the group may end the session at once.
         self.inner.state.is_alive() && !self.client().sender().has_ended()
     }
 
@@ -359,17 +361,19 @@ impl Session {
         }
     }
 
-    /// Ends `successor` when this session is closed. Returns `false` if this session has been closed already.
+    /// Records `successor`, a session that replaces this lost one, so that `close` ends it as well. Returns `false` if
+    /// this session has been closed already.
     pub(crate) fn add_successor(&self, successor: &Self) -> bool {
         let mut successors = lock(&self.inner.successors);
-        // There can be as many successors as registrations. To remove the lost ones each time would take quadratic
-        // time, so that is done only when the list is full.
+        // Each service registration of this session can add a successor. Removing the lost successors at every call
+        // would take quadratic time, so they are removed only when the vector is at its capacity.
         if successors.len() == successors.capacity() {
             successors.retain(Self::is_alive);
             let more = successors.len().max(16);
             successors.reserve(more);
         }
-        // Checked while the list is locked: `close` sets the flag before it takes the list.
+        // The check is made under the lock, and `close` sets `closed` before it takes the list. So `close` cannot miss
+        // a successor.
         let is_open = !self.is_closed();
         if is_open {
             successors.push(successor.clone());
@@ -404,8 +408,8 @@ impl Session {
     }
 
     /// Revokes the lease of a lost session in the background, because the group may keep the lease for long. The
-    /// revocation is delayed by the margin, so that work that needs the session can stop. Does not wait, spawn or
-    /// panic.
+    /// revocation is delayed by the session's safety margin (a tenth of the time to live, at least 100 ms), so that
+    /// work that needs the session can stop first. Does not wait, spawn or panic.
     pub(crate) fn revoke_after_margin(&self) {
         self.inner.revoke_after(self.inner.state.margin());
     }

@@ -83,14 +83,16 @@ async fn a_write_whose_answer_is_lost_is_retried_and_applied_once() {
     assert_eq!(fake.count(Kind::Propose), 4);
     let found = client.get("k").await.unwrap().unwrap();
     assert_eq!((found.mod_revision, found.version, found.value.as_ref()), (written, 1, &b"v"[..]));
-    // Each attempt gets the result of the first one. Otherwise the second would fail because the key exists.
+    // The retry gets the stored result of the first attempt. If it were applied anew, it would find that the key
+    // exists.
     fake.next(Kind::Propose, Fault::LoseAnswer);
     let made = client.put_if_absent("new", "v").await.unwrap();
     assert!(made.is_some(), "the first try made it");
     assert_eq!(fake.count(Kind::Register), 1);
 }
 
-/// An attempt without an answer may have been applied. A group that has forgotten the client cannot recognize a retry.
+/// The group needs the client id to deduplicate retries. If it forgets the id after an attempt whose answer was lost,
+/// that write fails with an unknown outcome. Other writes get a new client id and succeed.
 #[tokio::test(start_paused = true)]
 async fn a_forgotten_client_registers_again() {
     let fake = Fake::new();
@@ -116,7 +118,8 @@ async fn a_forgotten_client_registers_again() {
     assert_eq!(client.get("k").await.unwrap().unwrap().version, 4);
 }
 
-/// The other writes continue with a new client id, and the write is applied once.
+/// A client can number only `OUTSTANDING_MAX` writes from its oldest unanswered write on. After two seconds the blocked
+/// writes continue with a new client id. The write that was not polled is still applied only once.
 #[tokio::test(start_paused = true)]
 async fn a_write_that_is_not_polled_blocks_others_only_for_a_short_time() {
     let fake = Fake::new();
@@ -135,7 +138,7 @@ async fn a_write_that_is_not_polled_blocks_others_only_for_a_short_time() {
     assert_eq!(client.get("begun").await.unwrap().unwrap().version, 1);
 }
 
-/// After its deadline the sequence number of a write is not outstanding any more, so a retry would not be safe.
+/// After the deadline of a write, the client lets the group forget its answer. So a retry would not be safe.
 #[tokio::test(start_paused = true)]
 async fn a_write_is_not_sent_again_after_its_deadline() {
     let fake = Fake::new();
@@ -153,7 +156,8 @@ async fn a_write_is_not_sent_again_after_its_deadline() {
     assert_eq!((fake.count(Kind::Propose), fake.count(Kind::Register)), (calls, 1));
 }
 
-/// Writes are sent once as long as the group refuses to register the client.
+/// Without a client id the group cannot deduplicate retries, so the client must not resend a write whose answer was
+/// lost.
 #[tokio::test(start_paused = true)]
 async fn a_client_that_cannot_register_sends_each_write_once() {
     let fake = Fake::new();
@@ -184,8 +188,8 @@ async fn a_forgotten_client_with_many_writes_registers_once() {
     assert_eq!(fake.count(Kind::Register), 2);
 }
 
-/// Far more writes than can be outstanding. While they are answered, the client must not register again: after each
-/// registration the group keeps the answers of the old client id for an hour.
+/// The test starts far more writes than a client may have in flight. As long as answers arrive, the client must not ask
+/// for a new client id, because the group would keep the answers of each old id for an hour.
 #[tokio::test(start_paused = true)]
 async fn many_concurrent_writes_use_one_client_id() {
     let fake = Fake::new();
@@ -198,7 +202,8 @@ async fn many_concurrent_writes_use_one_client_id() {
     assert_eq!(fake.count(Kind::Register), 1);
 }
 
-/// A task that writes in a loop would otherwise take each free number before the waiting writes.
+/// Each write needs a sequence number, and only `OUTSTANDING_MAX` numbers can be in use at a time. A task that writes
+/// in a loop must not take each free number ahead of the writes that are waiting.
 #[tokio::test(start_paused = true)]
 async fn waiting_writes_get_free_numbers_first() {
     let (fake, second) = (Fake::new(), Duration::from_secs(1));
@@ -218,7 +223,7 @@ async fn waiting_writes_get_free_numbers_first() {
     assert!(first.iter().max().unwrap().unwrap() <= second * 2, "{:?}", first.iter().max());
 }
 
-/// The client has never written. It must not try to register forever.
+/// The client has never written, so it has no client id yet. It must not keep asking for an id forever.
 #[test]
 fn a_first_write_fails_after_the_runtime_has_ended() {
     let build = || tokio::runtime::Builder::new_multi_thread().enable_time().build().unwrap();
@@ -230,7 +235,8 @@ fn a_first_write_fails_after_the_runtime_has_ended() {
     assert!(!error.may_have_applied());
 }
 
-/// Errors that are not the result of applying the write do not tell what has become of an earlier attempt.
+/// If a retry is refused before it is applied, for example with `NoLeader`, the earlier attempt may still have been
+/// applied.
 #[tokio::test(start_paused = true)]
 async fn a_write_with_unknown_outcome_is_retried_until_its_deadline() {
     let fake = Fake::new();
@@ -317,7 +323,7 @@ async fn a_serializable_read_is_not_older_than_what_the_client_has_seen() {
     assert_eq!(fake.world().revision_min, Some(written));
 }
 
-/// Entries that are equal in the requested order come in the same order as in a page.
+/// The client sorts a stream, and the member sorts a page. Both must break ties in the same way.
 #[tokio::test(start_paused = true)]
 async fn a_stream_has_the_same_order_as_a_page() {
     let fake = Fake::new();
@@ -331,7 +337,7 @@ async fn a_stream_has_the_same_order_as_a_page() {
     }
 }
 
-/// Reading the range takes longer than the history is kept.
+/// The test compacts the revision of the first page before the second page is read.
 #[tokio::test(start_paused = true)]
 async fn a_range_is_read_again_if_its_revision_is_compacted() {
     let fake = Fake::new();
@@ -341,7 +347,7 @@ async fn a_range_is_read_again_if_its_revision_is_compacted() {
     }
     fake.world().page = 2;
     let compacted = async {
-        // After the answer to the first page, while the second is on its way.
+        // Compact after the first page was answered, while the request for the second page is delayed.
         fake.settle().await;
         let last = fake.put("k9", "v");
         fake.compact(last);
@@ -358,7 +364,7 @@ async fn a_range_is_read_again_if_its_revision_is_compacted() {
     assert_eq!(past.kind(), ErrorKind::Compacted);
 }
 
-/// The clock cannot represent the deadline.
+/// Adding `Duration::MAX` to the current time would overflow.
 #[tokio::test(start_paused = true)]
 async fn the_longest_timeout_does_not_panic() {
     let fake = Fake::new();
@@ -456,7 +462,7 @@ async fn requests_beyond_the_concurrency_limit_wait() {
     client.put("e", "5").await.unwrap();
 }
 
-/// While the group is unavailable, the rate of retries depends on the number of requests.
+/// The retry budget limits retries to a fraction of the requests, so that clients do not flood an unavailable group.
 #[tokio::test(start_paused = true)]
 async fn retries_are_limited_by_a_budget() {
     let fake = Fake::new();

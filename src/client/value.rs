@@ -36,8 +36,8 @@ use serde::{Serialize, de::DeserializeOwned};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Codec {
-    /// JSON, which operators can read and edit. A type can get a new field if that has a default for old values. Stored
-    /// text can also have a byte order mark, or be UTF-16.
+    /// JSON, which operators can read and edit. A type can get a new field if the field has a default, which is used
+    /// for values stored without it. Reads also accept text with a byte order mark, and UTF-16.
     ///
     /// JSON has no NaN and no infinity, it has a single `null` for `None` and `Some(None)`, and its keys are text. A
     /// write fails if the value would lose something, or if it is nested deeper than 127 levels.
@@ -57,7 +57,7 @@ const READ_AS_ANOTHER_VALUE: &str = "it would come back as another value: bincod
      so the type has to read exactly what it writes: remove `skip_serializing`, `skip_deserializing` and skipped variants, \
      or use `Codec::Json`";
 
-/// The most stack that reading a value may use. Threads have 2 MiB by default.
+/// The maximum number of stack bytes that decoding a value may use. Threads have 2 MiB by default.
 const READ_STACK_MAX: usize = 1536 * 1024;
 /// The most stack that writing a bincode value, and reading it back as a check, may use. It is below `READ_STACK_MAX`,
 /// because another build of the program may need more stack to read the value. JSON limits the depth of values itself.
@@ -95,10 +95,11 @@ impl Codec {
         if self == Self::Json || scan.shape == read_back_scan.shape {
             return Ok(bytes);
         }
-        // The value that was read back has another shape. There are two possible reasons. Either the type normalizes
-        // what it reads, for example to lower case, which is allowed. Or the type does not read all fields that it
-        // writes, so that bincode has read a field from the position of another. To tell them apart, the second value
-        // is written and read as well: a normalized value stays the same, and a misread one changes again.
+        // The value that was read back has another shape: its parts differ in type or length. There are two possible
+        // reasons. Either the type normalizes what it reads, for example to lower case, which is allowed. Or the type
+        // does not read all fields that it writes, so that bincode has read a field from the position of another. A
+        // second round trip tells the cases apart: a normalized value stays the same, and a misread value changes
+        // again.
         let settled = read(&self.write(&again)?.0).and_then(|third| self.scan(&third));
         match (settled, scan.findings.first()) {
             (Ok(settled), _) if settled.shape == read_back_scan.shape => Ok(bytes),
@@ -107,7 +108,7 @@ impl Codec {
         }
     }
 
-    /// Whether the format can write the value at all. It may lose a part of it.
+    /// Whether the codec can encode the value at all, even if a part of the value would be lost.
     pub(crate) fn can_write<T: Serialize>(self, value: &T) -> bool {
         self.written(value).is_ok()
     }
@@ -118,10 +119,10 @@ impl Codec {
     }
 
     fn write<T: Serialize>(self, value: &T) -> Result<(Bytes, Scan)> {
-        // The value is written before it is scanned. So a value that can be serialized only once, for example an
-        // iterator, is stored correctly.
+        // Encoding and the scan for lossy parts both serialize the value. Encoding comes first, so that a value that
+        // can be serialized only once, for example an iterator, is stored correctly.
         let written = self.written(value);
-        // The error of the scan comes first, because it contains the path of the part that failed.
+        // If both fail, the error of the scan is returned, because it contains the path of the part that failed.
         let scan = self.scan(value)?;
         Ok((written.map_err(|why| self.refuse::<T>("", &why))?.into(), scan))
     }
@@ -190,7 +191,7 @@ impl Codec {
         {
             return self.refuse::<T>(&finding.path, finding.loss.text());
         }
-        // Most types can read long integers, so the cause may be another part of the value.
+        // An integer of more than 64 bits is mentioned only as a possible cause, because most types can read it.
         let hint = find(|loss| loss == Loss::LongInteger)
             .map(|finding| format!("; is it `{}`, an integer of more than 64 bits?", finding.path));
         let hint = hint.unwrap_or_default();
@@ -212,8 +213,8 @@ impl Codec {
 /// Decodes a value again after a failure, with all numbers converted to `u64`, `i64` or `f64`. With its feature
 /// `arbitrary_precision` serde_json keeps numbers as text, which not every type can read.
 fn from_plain_numbers<T: DeserializeOwned>(json: &[u8], error: &serde_json::Error) -> Option<T> {
-    // The form of numbers causes neither syntax errors nor duplicate fields. And the second attempt would hide a
-    // duplicate field, because a `Value` keeps only the last occurrence.
+    // Converting the numbers cannot fix a syntax error or a duplicate field. It would even hide a duplicate field,
+    // because a `Value` keeps only the last occurrence.
     if !error.is_data() || error.to_string().starts_with("duplicate field") {
         return None;
     }

@@ -39,8 +39,8 @@ use std::time::Duration;
 impl Client {
     /// Watches a key or a range of keys, from now on or from any revision that is still in the history.
     ///
-    /// A client can have a million watches, and their ranges can take 64 MiB. Beyond that, opening a watch fails with
-    /// [`TooManyRequests`](crate::Reason::TooManyRequests).
+    /// A client can have a million watches, and the bounds of their ranges can take 64 MiB in total. Beyond that,
+    /// opening a watch fails with [`TooManyRequests`](crate::Reason::TooManyRequests).
     ///
     /// ```
     /// # #[tokio::main]
@@ -150,14 +150,14 @@ impl<'a> WatchBuilder<'a> {
         api::check_range(&plan.range)?;
         // The namespace prefix is added here. It is removed again when changes are delivered.
         let plan = WatchPlan { range: client.sender().namespace().range(plan.range), ..plan };
-        // Checked again with the prefix: the group refuses an invalid range, and that would end all watches of the same
-        // call.
+        // Check the range again with the prefix. The client registers many watches in one call, and one invalid range
+        // would make the member refuse all of them.
         api::check_range(&plan.range)?;
         let root = client.root();
         let (existing, next) = match start {
             Start::At(revision) => (VecDeque::new(), revision),
-            // A quorum confirms the current revision. A single member may lag behind, and its revision would be in the
-            // past.
+            // The current revision comes from a linearizable read. The local revision of a lagging member would make
+            // the watch begin in the past.
             Start::Now => (VecDeque::new(), root.sender().revision(timeout).await?.next()),
             Start::Existing => {
                 let mut read = root.range(plan.range.clone());
@@ -227,7 +227,7 @@ pub struct Watch {
     id: WatchId,
     range_bytes: usize,
     buffer: Arc<WatchBuffer>,
-    /// The [`Stream`] has yielded its error.
+    /// Whether the [`Stream`] has yielded an error, after which it yields only `None`.
     ended: bool,
 }
 
@@ -256,9 +256,9 @@ impl Watch {
 
     /// The revision from which another watch would continue: all changes before it were received.
     ///
-    /// It advances even if nothing in the range changes, and never decreases. While a watch
-    /// [with existing entries](WatchBuilder::with_existing) still yields them, this is the revision of the next one,
-    /// which may have been compacted.
+    /// The position advances even if nothing in the range changes, and never decreases. While a watch is still yielding
+    /// [existing entries](WatchBuilder::with_existing), the position is the revision of the next such entry. That
+    /// revision may have been compacted.
     ///
     /// ```
     /// # #[tokio::main]

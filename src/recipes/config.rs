@@ -93,11 +93,11 @@ impl<T> fmt::Debug for Config<T> {
 
 impl Client {
     /// Opens the shared value under `key`. If the key does not exist, `default` is stored there as JSON. From then on
-    /// the stored value counts, even if a later release of your program has another `default`.
+    /// the stored value is used, even if a later release of your program has another `default`.
     ///
-    /// If the stored value does not decode as a `T`, it stays, this process uses `default`, and [`Config::last_error`]
-    /// has the reason. The same happens if `default` itself cannot be stored, because it would not decode again: an
-    /// infinite number, for example.
+    /// If the stored value does not decode as a `T`, the key is left unchanged, this process uses `default`, and
+    /// [`Config::last_error`] has the reason. The same happens if `default` itself cannot be stored, because it would
+    /// not decode again: an infinite number, for example.
     ///
     /// # Errors
     ///
@@ -259,15 +259,16 @@ impl<T: Serialize> Config<T> {
         self.client.put(&self.key, value).await
     }
 
-    /// Stores the value if the stored one was not written again since `revision`. Returns whether it was stored.
+    /// Stores `value` if the last write of the key was at `revision`. Returns whether `value` was stored.
     ///
     /// Use the revision that [`current`](Self::current) has returned together with the old value. With a newer revision
     /// you could overwrite a change that you have not seen.
     ///
     /// # Errors
     ///
-    /// [`WrongType`](crate::Reason::WrongType) if the stored value does not decode, so that there is no revision to
-    /// compare with: replace it with [`set`](Self::set). The same if the new value would not decode again.
+    /// [`WrongType`](crate::Reason::WrongType) if the stored value does not decode. `current` never returns the
+    /// revision of such a value, so replace it with [`set`](Self::set). The error is also `WrongType` if the new value
+    /// would not decode again.
     ///
     /// # Cancel safety
     ///
@@ -346,7 +347,8 @@ impl<T> State<T> {
         Self { value: default.clone(), revision: Revision::from(0), last_error: None, end: None }
     }
 
-    /// Takes over the stored value. Returns whether the current value is another one now.
+    /// Updates the state from what is stored under the key. Returns whether the revision of the value in use has
+    /// changed.
     fn update(&mut self, stored: Stored<T>, default: &Arc<T>) -> bool {
         let before = self.revision;
         match stored {

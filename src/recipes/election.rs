@@ -9,9 +9,10 @@
 //! ```
 //!
 //! Invariants
-//! - The group has at most one leader for an election. A leader that cannot reach the group stops by its own clock
-//!   before the next one begins.
-//! - [`Election::observe`] reports the candidate with the smallest create revision. A new candidate is not a leader.
+//! - The group has at most one leader for an election. If a leader cannot reach the group, it counts its session as
+//!   lost by its own clock, before the group lets the next candidate lead.
+//! - [`Election::observe`] reports the candidate whose key has the smallest create revision, not the candidate whose
+//!   key was written last.
 //! - [`Election::lead`] drops the work of one leadership before it campaigns again, so that its work never runs twice
 //!   at once.
 //!
@@ -77,9 +78,9 @@ pub struct Election {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
-    /// The name with which it has campaigned, or that it has [proclaimed](Leadership::proclaim) since.
+    /// The name with which the leader has campaigned, or that it has [proclaimed](Leadership::proclaim) since.
     pub name: String,
-    /// Its fencing token. A candidate gets a new one each time it becomes leader.
+    /// The leader's fencing token. A candidate gets a new token each time it becomes leader.
     pub token: FencingToken,
 }
 
@@ -206,7 +207,7 @@ impl Election {
                     let _ = leadership.entry.remove().await;
                     return result;
                 }
-                // The work is finished. Another campaign would do it a second time.
+                // The work finished after the leadership was lost. Return, because another campaign would run it again.
                 WorkOutcome::TooLate(result, lost) => return result.and(Err(lost)),
                 WorkOutcome::Stopped(_) => {}
             }
@@ -226,12 +227,12 @@ impl Election {
         })
     }
 
-    /// A stream of the leader: the current one, and then the new one after each change. `None` means that no candidate
-    /// leads.
+    /// Returns a stream that yields the current leader, and then the new leader after each change. `None` means that no
+    /// candidate leads.
     ///
-    /// During an outage the stream yields nothing, so the last leader is still the last known one. The stream ends
-    /// after an error, which is [`Closed`](crate::ErrorKind::Closed) or a permanent refusal by the group. The stream
-    /// goes on if the session of this election is lost.
+    /// During an outage the stream yields nothing, so its latest item may be out of date. The stream ends after an
+    /// error, which is [`Closed`](crate::ErrorKind::Closed) or a permanent refusal by the group. The stream goes on if
+    /// the session of this election is lost.
     ///
     /// # Cancel safety
     ///
@@ -268,7 +269,7 @@ impl Election {
         .boxed())
     }
 
-    /// The same election, with a new session if this one is lost.
+    /// Returns the same election, with a new session if its current session is lost.
     async fn with_live_session(&self) -> Result<Self> {
         if self.session.is_alive() {
             return Ok(self.clone());
@@ -280,8 +281,8 @@ impl Election {
     }
 }
 
-/// Ends a leadership of [`Election::lead`] when it is dropped, even if tasks of the application still hold the
-/// [`Leadership`].
+/// A guard of [`Election::lead`]. Dropping the guard ends the leadership, even if tasks of the application still hold
+/// the [`Leadership`].
 struct ResignOnDrop(Arc<Leadership>);
 
 impl Drop for ResignOnDrop {
@@ -329,8 +330,8 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// The fencing token of this leadership. It is larger than that of every earlier leader. Let resources refuse
-    /// smaller tokens than they have seen.
+    /// The fencing token of this leadership. It is larger than that of every earlier leader. A protected resource
+    /// should refuse any token that is smaller than the largest token it has seen.
     #[must_use]
     pub fn token(&self) -> FencingToken {
         self.entry.token()
@@ -371,7 +372,8 @@ impl Leadership {
     /// Completes when the leadership is lost: its session is lost, or the call of [`lead`](Election::lead) that created
     /// the leadership has ended.
     ///
-    /// It does not notice if an operator deletes the key of the leader. [`held`](Self::held) does.
+    /// If an operator deletes the key of the leader, this future does not complete, but the condition
+    /// [`held`](Self::held) becomes false.
     ///
     /// # Cancel safety
     ///
@@ -396,7 +398,7 @@ impl Leadership {
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
         match select(pin!(self.over()), pin!(self.entry.session().run(work))).await {
             Either::Left(_) => Err(Reason::SessionLost.into()),
-            // Work that blocks its thread may end after the leadership.
+            // Work that blocks its thread may finish after the leadership has ended. Its result is discarded.
             Either::Right(_) if *self.is_over.borrow() => Err(Reason::SessionLost.into()),
             Either::Right((result, _)) => result,
         }
@@ -469,7 +471,8 @@ struct Observer {
 }
 
 impl Observer {
-    /// Cancel safe, because only the wait for the next update can be dropped, and that loses no update.
+    /// Returns the leader as soon as it differs from `last_yielded`. Cancel safe, because the only await is
+    /// `RangeWatch::next`, which is cancel safe.
     async fn next(&mut self) -> Result<Option<Leader>> {
         loop {
             let head = self.candidates.head();

@@ -90,7 +90,7 @@ impl Session {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the lock is released in case it was taken.
+    /// If the future is dropped and the request has taken the lock, the client releases the lock in the background.
     ///
     /// ```
     /// # #[tokio::main]
@@ -111,8 +111,8 @@ impl Session {
 }
 
 impl LockGuard {
-    /// The fencing token of this lock. It is larger than that of every earlier holder. Let the protected resource
-    /// refuse smaller tokens than it has seen.
+    /// The fencing token of this lock. It is larger than that of every earlier holder. The protected resource should
+    /// refuse any token that is smaller than the largest token it has seen.
     #[must_use]
     pub fn token(&self) -> FencingToken {
         self.entry.token()
@@ -125,7 +125,8 @@ impl LockGuard {
 
     /// Completes when the lock is lost because its session is lost.
     ///
-    /// It does not notice if an operator deletes the key of the lock. [`held`](Self::held) does.
+    /// If an operator deletes the key of the lock, this future does not complete, but the condition
+    /// [`held`](Self::held) becomes false.
     ///
     /// # Cancel safety
     ///

@@ -13,7 +13,7 @@
 //! - After a transient failure the mirror resumes its watch.
 //! - An entry that cannot be decoded keeps its last valid value, and the error is reported.
 //!
-//! A copy may be old. A decision that needs current data has to compare revisions in a transaction.
+//! A copy may be stale. If a write depends on current data, use a transaction that compares the revisions of the keys.
 
 use super::range_watch::{RangeUpdate, RangeWatch, end_of_copy, log_end};
 use crate::client::runtime::ForkSafe;
@@ -37,9 +37,9 @@ use tokio::time::Instant;
 const EDITS_MAX: usize = 10_000;
 /// A batch also ends when its values have this many bytes.
 const BYTES_MAX: usize = 4 << 20;
-/// If applying changes has taken longer than this, the task sleeps afterwards.
+/// If a batch has taken longer than this, the task sleeps afterwards, so that other tasks of the runtime can run.
 const WORK_MAX: Duration = Duration::from_millis(1);
-/// The task sleeps this many times as long as it took to apply the changes.
+/// The sleep after a slow batch lasts the duration of the batch multiplied by this factor.
 const REST: u32 = 4;
 /// The longest sleep. Without a limit, a pause of the process during a batch would cause a very long sleep.
 const REST_MAX: Duration = Duration::from_secs(1);
@@ -238,9 +238,9 @@ impl<T> Mirror<T> {
         self.state.borrow().last_error.clone()
     }
 
-    /// How often the whole copy was read again, because the group had compacted history before this client received it.
-    /// That happens after an outage that is longer than history is kept. The copy is complete afterwards, but
-    /// [`changed`](Self::changed) may have skipped changes.
+    /// How often the mirror has read all keys again, because the group had compacted changes that the mirror had not
+    /// received yet. That happens if an outage lasts longer than the group keeps its history. The copy is complete
+    /// afterwards, but [`changed`](Self::changed) may have skipped changes.
     ///
     /// ```
     /// # #[tokio::main]
@@ -344,7 +344,8 @@ async fn keep_current<T: DeserializeOwned>(
                     }
                 }
                 sender.send_if_modified(|state| state.apply(edits, changes.revision));
-                // The client of a node shares the runtime with the member, whose heartbeats must not be delayed.
+                // Sleep after a slow batch: this task may share its runtime with a member, whose heartbeats must not be
+                // delayed.
                 let took = began.elapsed();
                 if took > WORK_MAX {
                     tokio::time::sleep((took * REST).min(REST_MAX)).await;
@@ -435,8 +436,8 @@ impl EntryDecoder {
     }
 }
 
-/// Removes the prefix from a key. A key that is not UTF-8 is shown with escapes. It then has the same name as a key
-/// that contains these escapes as text.
+/// Returns the name of a key in the mirror: the key without the prefix. A key that is not UTF-8 is escaped, as in
+/// `\xff`. Its name can therefore collide with a key that contains the same escapes as literal text.
 fn name(prefix: &[u8], key: &[u8]) -> String {
     let rest = &key[prefix.len().min(key.len())..];
     match std::str::from_utf8(rest) {

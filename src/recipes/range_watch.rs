@@ -1,5 +1,5 @@
 //! Reads all keys of a range, and then watches the range for changes. Mirrors, shared configuration and observers of an
-//! election are built on this.
+//! election use this to keep a *local copy* of the range current.
 //!
 //! ```text
 //! read the range at revision 70 ─▶ entries ─▶ watch from 71 ─▶ changes, changes, …
@@ -24,7 +24,8 @@ pub(super) struct RangeWatch {
 #[derive(Debug)]
 pub(super) enum RangeUpdate {
     Changes(Changes),
-    /// Changes were missed, because history was compacted past them. These are all entries, as of this revision.
+    /// A compaction made the watch miss changes, so the range was read again. Holds all entries and the read's
+    /// revision.
     Reread(Vec<KeyValue>, Revision),
 }
 
@@ -58,7 +59,7 @@ impl RangeWatch {
             }
             self.client.sender().sleep(backoff.next()).await;
             let watch = self.client.watch(self.range.clone()).from(self.watch.position());
-            // If a new watch is refused, the old one returns its error again, and the next round tries once more.
+            // If opening the new watch fails, the old watch stays. It returns its error again, so the loop retries.
             if let Ok(watch) = watch.await {
                 self.watch = watch;
             }
@@ -71,12 +72,14 @@ impl RangeWatch {
         Ok(RangeUpdate::Reread(entries, revision))
     }
 
-    /// Whether a later attempt cannot succeed. For a remote client a refusal may be transient: its certificate may be
-    /// renewed, or the member that it asks may be replaced. A failed member in this process does not come back.
+    /// Whether `next` must return this error instead of retrying. A remote client retries most refusals, because its
+    /// certificate may be renewed, or the member that it asks may be replaced. The client of a member in this process
+    /// gives up after a refusal, because a failed member does not recover.
     fn is_final(&self, error: &Error) -> bool {
         match error.kind() {
             ErrorKind::Closed | ErrorKind::InvalidInput => true,
-            // History was compacted again between two pages of the read.
+            // History was compacted again while `read_again` was reading the range. The next read uses a newer
+            // revision.
             ErrorKind::Compacted => false,
             _ if *error.reason() == Reason::GroupMismatch => true,
             _ => !error.is_retryable() && !self.client.sender().is_remote(),
@@ -92,8 +95,8 @@ pub(super) fn log_end(error: &Error) {
     }
 }
 
-/// Why a local copy gets no changes any more: the error that its task has stored in the state, or that its runtime has
-/// ended.
+/// Returns why a local copy is no longer updated, or `None` while it is. The reason is the error that the updating task
+/// has stored in `state`, or `Closed` if the task is gone without an error.
 pub(super) fn end_of_copy<S>(
     state: &watch::Receiver<S>,
     runtime: &RuntimeHandle,

@@ -19,8 +19,8 @@
 //! The task goes on until the registration is dropped, or the caller closes its session.
 //!
 //! Invariants
-//! - Only one registration ever writes a key. It uses the same key when it registers the instance again, so that a
-//!   mirror never lists an instance twice.
+//! - Each key is written by only one registration. The registration reuses its key when it registers the instance
+//!   again, so that the list of instances never contains an instance twice.
 //! - A late write under an old lease cannot replace a write under the new lease, because each write compares the lease
 //!   or revision that it replaces.
 //! - If a registration is dropped, its key is deleted, even if a write of the key is still under way.
@@ -46,8 +46,8 @@ use tokio::task::JoinSet;
 /// Dropping it removes the instance in the background. If the process ends, the group removes the instance when the
 /// lease of the session expires.
 ///
-/// If the session is lost, the instance is registered again as soon as the group can be reached, with the same
-/// [`id`](Self::id) and its latest description. That ends when the registration is dropped, or its session is
+/// If the session is lost, a background task registers the instance again as soon as the group can be reached, with the
+/// same [`id`](Self::id) and its latest description. The task stops when the registration is dropped, or its session is
 /// [closed](Session::close).
 ///
 /// ```
@@ -74,7 +74,7 @@ pub struct Registration {
 
 /// The data that a registration shares with its task.
 struct Entry {
-    /// The session of the caller.
+    /// The session on which the application has called `register`.
     session: Session,
     key: Bytes,
     state: Mutex<State>,
@@ -83,7 +83,7 @@ struct Entry {
 struct State {
     /// The latest description of the instance.
     value: Bytes,
-    /// The revision at which `value` was written, as far as it is known.
+    /// The revision of the newest `update` that is known to have succeeded; 0 before the first.
     written: Revision,
     /// The session whose lease the key has, or is about to get.
     holder: Session,
@@ -91,7 +91,7 @@ struct State {
     created: Option<Revision>,
     /// Why the registration has ended. Once this is set, the task does not register the instance again.
     end: Option<Error>,
-    /// Whether the key is known not to exist.
+    /// True if the key certainly does not exist, so that `drop` need not delete it.
     is_gone: bool,
 }
 
@@ -118,7 +118,7 @@ impl Session {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the instance is removed in case it was registered.
+    /// If the future is dropped and the key was written, the client removes the instance in the background.
     ///
     /// ```
     /// # #[tokio::main]
@@ -184,12 +184,12 @@ impl Registration {
     /// ```
     #[must_use]
     pub fn id(&self) -> &str {
-        // The key was made from a string.
+        // The conversion cannot fail, because the key was made from a string.
         std::str::from_utf8(&self.entry.key[self.id_at..]).unwrap_or_default()
     }
 
-    /// The session with which the instance was registered. It may be lost while the instance is registered under a
-    /// newer one.
+    /// The session on which `register` was called. After this session is lost, the instance may still be registered,
+    /// under a new session that the registration has opened.
     ///
     /// ```
     /// # async fn f(registration: &quorate::recipes::Registration) {
@@ -293,7 +293,8 @@ impl Registration {
         let holder = entry.end(Reason::SessionLost.into());
         self.task.abort_all();
         if holder.lease_id() != entry.session.lease_id() {
-            // Also revoke the lease, so that a write of the task that is still under way is refused.
+            // `holder` is a session that the background task has opened. Revoke its lease, so that the group refuses
+            // any write of the task that is still in flight.
             holder.close().await?;
         }
         entry.session.client().delete(&entry.key).await?;
@@ -356,7 +357,7 @@ impl Entry {
                 if !self.take_over(&successor) {
                     return Err(Reason::SessionLost.into());
                 }
-                // The next attempt begins when the session is lost, so a session without the key must not live on.
+                // If the write fails, mark the new session as lost: the loop waits for that loss before it tries again.
                 self.write(&successor).await.inspect_err(|_| successor.lose())
             };
             match again.await {
@@ -370,8 +371,8 @@ impl Entry {
         }
     }
 
-    /// Whether a later attempt cannot succeed. For a remote client a refusal may be transient: for example, its
-    /// certificate may be renewed.
+    /// Whether the task must give up registering the instance after this error. With a remote client the task keeps
+    /// trying after a refusal, because the cause may go away: for example, an expired certificate may be renewed.
     fn is_final(&self, error: &Error) -> bool {
         match error.kind() {
             ErrorKind::Closed | ErrorKind::InvalidInput | ErrorKind::LeaseExpired => true,
@@ -419,7 +420,8 @@ impl Entry {
         Ok(())
     }
 
-    /// Writes the key if it has not changed since it was read. Returns whether it was written.
+    /// Writes the key under the lease of `holder`. If the key exists, reads it first, and overwrites it only if it is
+    /// still unchanged. Returns whether the key was written.
     async fn put(&self, holder: &Session, value: &Bytes) -> Result<bool> {
         let client = holder.client();
         let put = Op::put(&self.key, value.clone()).lease(holder.lease_id());
@@ -429,7 +431,7 @@ impl Entry {
             return Ok(outcome.succeeded);
         };
         // The key exists, because its old lease has not ended yet, or because the answer to an earlier write was lost.
-        // The comparison makes an earlier write fail if it arrives after this one.
+        // If this write is delayed, the comparison keeps it from overwriting a newer write.
         let unchanged = Compare::mod_revision(&self.key).equals(found.mod_revision);
         Ok(client.txn().when(unchanged).then(put).await?.succeeded)
     }

@@ -1,8 +1,8 @@
 //! A queue of contenders, in the order in which the group saw them come. Locks and elections are built on it.
 //!
-//! Each contender puts a key below the prefix of the queue, under the lease of its session. The key with the lowest
-//! create revision is at the head: its contender has the lock, or leads. Each other contender watches the key right
-//! before its own, so that a departure wakes one contender and not all of them.
+//! Each contender puts a key, its *entry*, below the prefix of the queue, under the lease of its session. The key with
+//! the lowest create revision is at the head: its contender has the lock, or leads. Each other contender watches its
+//! *predecessor*, the key right before its own, so that a deletion wakes one contender and not all of them.
 //!
 //! ```text
 //! quorate/lock/nightly/00000000000000a7-0   created 41   ◀ head: token 41
@@ -125,9 +125,10 @@ impl WaitQueue {
 
     /// The key of the entry right before `entry`, and the revision of the read; `None` if `entry` is at the head.
     ///
-    /// A serializable read is enough, from any member that has applied what this client has seen. Entries before
-    /// `entry` can only be deleted, so an old answer names a predecessor that may be gone, and never misses one.
-    /// Afterwards `if_alive` checks the session's deadline, in case the lease of `entry` has expired.
+    /// A serializable read is enough, from any member that has applied what this client has seen. No entry can be
+    /// inserted before `entry`, so a stale answer may name a deleted predecessor, but never misses an existing
+    /// predecessor. A stale answer may also hide that the lease of `entry` has expired, so the caller checks the
+    /// session's deadline afterwards with `if_alive`.
     async fn predecessor(&self, entry: &QueueEntry) -> Result<Option<(Bytes, Revision)>> {
         let created = entry.created();
         let before = range(RangeOp {
@@ -153,8 +154,8 @@ impl WaitQueue {
     }
 }
 
-/// An entry in a [`WaitQueue`]. Locks and elections get it when it is at the head. It is not `Clone`, because dropping
-/// it removes it from the queue.
+/// An entry in a [`WaitQueue`]. The queue returns the entry to a lock or election once the entry is at the head. The
+/// type is not `Clone`, because its destructor removes the entry from the queue.
 #[derive(Debug)]
 pub(super) struct QueueEntry {
     session: Session,
@@ -163,7 +164,7 @@ pub(super) struct QueueEntry {
     created: Option<Revision>,
     /// An attempt to write the key was not answered, and may still be applied.
     in_doubt: bool,
-    /// The key does not exist, or its deletion in the background has been asked for.
+    /// Whether `drop` has nothing to delete: the key does not exist, or its background deletion was already requested.
     removed: AtomicBool,
 }
 
@@ -171,7 +172,7 @@ impl QueueEntry {
     fn new(session: &Session, prefix: &str) -> Self {
         let (lease, nonce) = (session.lease_id().get(), session.nonce());
         let key = Bytes::from(format!("{prefix}{lease:016x}-{nonce:x}"));
-        // In doubt until the first answer: the caller may drop the future before that.
+        // `in_doubt` starts as true, because the caller may drop the future while the first write is still in flight.
         let removed = AtomicBool::new(false);
         Self { session: session.clone(), key, created: None, in_doubt: true, removed }
     }
@@ -180,8 +181,8 @@ impl QueueEntry {
         &self.session
     }
 
-    /// Checks the session's clock before the entry is returned to the application. The process may have been stopped
-    /// since the last read, for longer than the lease lives.
+    /// Returns the entry if its session is still alive by the local clock. Since the last read, the process may have
+    /// been paused for longer than the time to live of the lease.
     fn if_alive(self) -> Result<Self> {
         if self.session.is_alive() { Ok(self) } else { Err(self.session.loss()) }
     }
@@ -226,8 +227,9 @@ impl QueueEntry {
         self.created.unwrap_or_else(|| Revision::from(u64::MAX))
     }
 
-    /// Carries out `then`, which writes the key, if `condition` holds and the key does not exist; reads the key
-    /// otherwise. Repeats that until it is answered.
+    /// Sends the transaction that inserts this entry, and retries until the group answers. If `condition` holds and the
+    /// key does not exist, the transaction runs the operations in `then`, which write the key. Otherwise it reads the
+    /// key.
     async fn insert(&mut self, condition: Compare, then: Vec<Op>) -> Result<TxnOutcome> {
         let client = self.session.client().clone();
         let mut backoff = Backoff::outage();
@@ -310,7 +312,8 @@ fn range(op: RangeOp) -> Op {
     Op(OpKind::Range(op))
 }
 
-/// Returns the entry of a key that exists as long as its session lives. If the key is missing, the session is lost.
+/// Extracts a contender's own key-value from the result of a get. The key exists as long as the contender's session
+/// lives, so a missing key is reported as `SessionLost`.
 fn existing(result: Option<&OpResult>) -> Result<&KeyValue> {
     match result {
         Some(OpResult::Get(Some(kv))) => Ok(kv),

@@ -11,7 +11,7 @@ fn router_of(configured: &[String]) -> Router {
     Router::new(&runtime, (security, None), configured.to_vec(), (first, stub), &status)
 }
 
-/// The endpoint of a removed member is no longer in the list.
+/// The error comes from a removed member, whose address the router has already dropped from its endpoints.
 #[tokio::test]
 async fn the_removal_of_one_member_is_a_retryable_error() {
     let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
@@ -21,7 +21,8 @@ async fn the_removal_of_one_member_is_a_retryable_error() {
     assert!(matches!(error.reason(), Reason::Unreachable { .. }), "{error}");
 }
 
-/// A member that was left behind lists other members that were left behind as well.
+/// A member that has missed membership changes may list only former members, so its list must not replace the
+/// endpoints.
 #[tokio::test]
 async fn a_member_list_removes_endpoints_only_if_it_is_current() {
     let configured: Vec<String> = (1..=2).map(|port| format!("127.0.0.1:{port}")).collect();
@@ -41,7 +42,7 @@ async fn a_member_list_removes_endpoints_only_if_it_is_current() {
     assert!(router.0.with_all_failures(&configured[1], failed).is_retryable());
 }
 
-/// The client would otherwise retry forever.
+/// If the error were retryable, the client would keep retrying although no endpoint can serve it.
 #[tokio::test]
 async fn the_error_is_final_when_all_endpoints_belong_to_another_group() {
     let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();

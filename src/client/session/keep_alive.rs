@@ -57,14 +57,14 @@ const CHECK_TIMEOUT: Duration = Duration::from_millis(250);
 /// shorter of their two times to live, and by at most [`EARLY_MAX`].
 const EARLY_PART: u32 = 12;
 const EARLY_MAX: Duration = Duration::from_secs(1);
-/// The most pending cleanups of a client. A session that asks for a deletion beyond this limit is marked as lost
-/// instead: its lease expires, which deletes all its keys.
+/// The maximum number of pending cleanups of a client. A session that asks for a deletion beyond this limit is marked
+/// as lost instead: its lease expires, which deletes all its keys.
 const CLEANUPS_MAX: usize = 65_536;
 const CLEANUPS_PER_CALL: usize = 256;
-/// A cleanup can safely be sent twice, so a call is given up and repeated after a short time.
+/// The timeout of a call with cleanups. It can be short, because sending a cleanup twice is safe.
 const CLEANUPS_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a key is deleted again and again if its write was not answered. No call takes this long, so the write
-/// cannot create the key later.
+/// For how long the task repeats the deletion of a key whose write was not answered. This is longer than any call can
+/// take, so the write cannot create the key afterwards.
 const SEARCH_TIME: Duration = Duration::from_secs(limits::CALL_TIMEOUT_MAX.as_secs() + 30);
 
 /// A revocation or deletion that a destructor has asked for.
@@ -72,7 +72,7 @@ const SEARCH_TIME: Duration = Duration::from_secs(limits::CALL_TIMEOUT_MAX.as_se
 struct Cleanup {
     action: Action,
     session: Arc<SessionState>,
-    /// Repeat the cleanup until this time even if it finds nothing, because the key may still be written.
+    /// If set, the task repeats the deletion until this time, because a write in flight may still create the key.
     search_until: Option<Instant>,
     backoff: Backoff,
     _counted: CountedCleanup,
@@ -80,12 +80,12 @@ struct Cleanup {
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// Revoke the lease. It is not renewed any more, so after `until` it has expired.
+    /// Revoke the lease. The task gives up at `until`: the lease is not renewed any more, so it has expired by then.
     Revoke { until: Instant },
     /// Delete a key. If `created` is set, delete it only if it was created at that revision.
     ///
-    /// While the session lives this cannot be left to the expiry of the lease: the key can be a lock that other clients
-    /// wait for.
+    /// The lease of a live session does not expire, so the task must delete the key itself. The key can be a lock that
+    /// other clients wait for.
     Delete { key: Bytes, created: Option<Revision> },
 }
 
@@ -98,12 +98,12 @@ struct CleanupCounters {
     all: Arc<watch::Sender<usize>>,
 }
 
-/// Counts one cleanup until it is dropped.
+/// Keeps one cleanup counted in the `CleanupCounters` until this guard is dropped.
 #[derive(Debug)]
 struct CountedCleanup(CleanupCounters);
 
 impl CountedCleanup {
-    /// Also returns how many cleanups this client had before.
+    /// Increments both counters. Returns the guard, and how many cleanups of this client were pending before.
     fn new(counters: &CleanupCounters) -> (Self, usize) {
         let before = counters.own.fetch_add(1, Ordering::Relaxed);
         counters.all.send_modify(|count| *count += 1);
@@ -131,8 +131,8 @@ enum Message {
 /// The handle of the task that renews leases.
 #[derive(Debug)]
 pub(crate) struct KeepAliveTask {
-    // Unbounded, because destructors must be able to send without waiting. The number of messages is limited all the
-    // same: there are two for each session, and the cleanups are counted.
+    // Unbounded, because destructors must be able to send without waiting. The number of messages is still limited:
+    // each session sends two, and `CLEANUPS_MAX` limits the deletions.
     messages: mpsc::UnboundedSender<Message>,
     counters: CleanupCounters,
     runtime: RuntimeHandle,
@@ -165,8 +165,8 @@ impl KeepAliveTask {
         // Not subject to `CLEANUPS_MAX`: there is at most one revocation for each session.
         let (counted, _) = CountedCleanup::new(&self.counters);
         let from = Instant::now() + pause;
-        // Longer than the time to live, because a group that comes back after an outage gives each lease its full time
-        // again.
+        // The task retries for at least `SEARCH_TIME` even if the time to live is shorter, because after an outage the
+        // group gives each lease its full time to live again.
         let until = from + session.ttl().min(limits::TTL_MAX).max(SEARCH_TIME);
         session.lose();
         self.clean_up(from, Cleanup::new(Action::Revoke { until }, session, None, counted));
@@ -200,8 +200,8 @@ impl KeepAliveTask {
 
 impl Drop for KeepAliveTask {
     fn drop(&mut self) {
-        // The task must outlive this handle: the last session may just have asked for its revocation. It ends by itself
-        // when all cleanups are done or not needed any more, and at once if the service is closed.
+        // The task must outlive this handle: the last session may just have asked for its revocation. The task ends by
+        // itself when all cleanups are done or not needed any more, and at once if a call fails with `Closed`.
         self.task.detach_all();
     }
 }
@@ -212,7 +212,7 @@ struct KeepAliveLoop {
     messages: mpsc::UnboundedReceiver<Message>,
     /// The connections that carry renewals. Set only if the group ends a session soon after its connection closes.
     renewals: Option<RenewalConnections>,
-    /// When the latest [`ConnectionChange`] came. A renewal that was sent before has to be repeated.
+    /// When the latest [`ConnectionChange`] came. The task repeats renewals that it sent before this time.
     changed: Option<Instant>,
     /// When a connection that carried renewals last closed, unless the member had announced its shutdown.
     closed: Option<Instant>,
@@ -220,12 +220,12 @@ struct KeepAliveLoop {
     are_over: watch::Receiver<bool>,
     /// The number of leases that this task last reported to `RuntimeHandle::count_sessions`.
     counted: usize,
-    /// No client and no session is left that could send a message.
+    /// Whether the message channel is closed, because all clients and sessions were dropped.
     is_closed: bool,
     leases: BTreeMap<LeaseId, KeptLease>,
     /// When to renew which lease. A lease whose renewal is in flight is not in here.
     due: BTreeSet<(Instant, LeaseId)>,
-    /// Sorted by due time. The number keeps the order of cleanups that are due at the same time.
+    /// The pending cleanups by due time. The `u64` is a counter that orders cleanups with the same due time.
     cleanups: BTreeMap<(Instant, u64), Cleanup>,
     cleanup_ids: u64,
     are_cleanups_in_flight: bool,
@@ -235,7 +235,7 @@ struct KeepAliveLoop {
 /// A lease that is renewed.
 struct KeptLease {
     session: Arc<SessionState>,
-    /// `None` while a renewal is in flight.
+    /// When the next renewal is due; `None` while a renewal is in flight.
     due: Option<Instant>,
     /// When the latest successful renewal was sent.
     renewed: Instant,
@@ -305,7 +305,7 @@ impl KeepAliveLoop {
                     self.handle_cleanups(cleanups, answer);
                 }
                 Event::CallEnded(CallResult::Checked { was_open, noticed, has_ended }) => {
-                    // A member that has ended cannot tell the group of the closed connection.
+                    // The sessions are at risk only if the member still runs and can report the closed connection.
                     if !has_ended {
                         self.shorten_deadlines(was_open, noticed);
                     }
@@ -370,8 +370,8 @@ impl KeepAliveLoop {
                 session.lose_because(self.sender.closed());
             }
             Message::Keep(session, sent) => {
-                // Only a renewal binds a session to the connection of a remote client, so the first one follows at
-                // once.
+                // The grant does not bind the session to the connection of a remote client; only a renewal does. So a
+                // client whose sessions are bound sends the first renewal at once.
                 let at = if self.renewals.is_some() {
                     sent
                 } else {
@@ -437,14 +437,14 @@ impl KeepAliveLoop {
     /// connection.
     fn shorten_deadlines(&self, was_open: Instant, noticed: Instant) {
         for kept in self.leases.values().filter(|kept| kept.renewed < noticed) {
-            // The latest time at which the connection is known to have been open. If the session is bound to it, it has
-            // carried the last acknowledged renewal.
+            // `open` is the latest time at which the connection is known to have been open. If the session is bound to
+            // this connection, the connection was still open when the last successful renewal was sent.
             let open = kept.renewed.max(was_open);
             kept.session.renew_again(noticed, open + PING_EVERY + RENEW_WITHIN);
         }
     }
 
-    /// Lets earlier connections close once all sessions are renewed over a later one.
+    /// Allows old connections to close once all sessions have been renewed over a newer connection.
     fn release_connections(&self) {
         if let Some(renewals) = self.renewals.as_ref().filter(|renewals| renewals.has_several())
             && let Some(oldest) = self.leases.values().map(|kept| kept.renewed).min()
@@ -520,8 +520,8 @@ impl KeepAliveLoop {
                 }
             }
             Err(error) if error.kind() == ErrorKind::Closed => {
-                // No renewal can succeed any more. The holders learn of it now, and not only at the deadlines of their
-                // sessions.
+                // No renewal can succeed any more. Mark the sessions as lost now, so that the application does not have
+                // to wait for their deadlines.
                 leases.iter().for_each(|lease| self.lose(*lease, &error));
             }
             Err(error) => leases.iter().for_each(|lease| self.retry(*lease, error.clone())),
@@ -540,7 +540,7 @@ impl KeepAliveLoop {
                 kept.session.set_last_error(None);
                 kept.backoff.reset();
                 kept.renewed = sent;
-                // If a connection has closed meanwhile, that was perhaps the one over which this renewal was sent.
+                // A renewal sent before the latest connection change may have used the old connection: repeat it now.
                 let is_enough = self.changed.is_none_or(|changed| sent >= changed);
                 let at = if is_enough { sent + renewal_pause(ttl) } else { sent };
                 kept.due = Some(at);
@@ -583,7 +583,7 @@ impl KeepAliveLoop {
         self.cleanups.insert((at, self.cleanup_ids), cleanup);
     }
 
-    /// Sends the cleanups that are due together, unless some are in flight.
+    /// Sends the due cleanups in one call, unless an earlier call with cleanups is still in flight.
     fn send_cleanups(&mut self, now: Instant) {
         if self.are_cleanups_in_flight {
             return;
@@ -677,9 +677,9 @@ impl Cleanup {
             // the key, which was not answered, may still be applied and create it again.
             Ok(Applied::Txn(_)) => self.search_until.is_none_or(|until| now >= until),
             Ok(_) => true,
-            // If the error comes from applying the cleanup, a retry would fail as well: the lease is revoked or expired
-            // already. All other errors are transient, even `Closed`: that comes from another member, because the whole
-            // call would have failed if this client's own member had ended.
+            // If the error comes from applying the cleanup, a retry would fail as well: the lease is already revoked or
+            // expired. All other errors are retried, even `Closed`. In a single outcome, `Closed` refers to another
+            // member: if this client's own member had ended, the whole call would have failed.
             Err(error) => is_result_of_apply(error),
         }
     }

@@ -13,7 +13,8 @@
 //!   no matter when the answer comes.
 //! - Whenever the state is read, the deadline is compared with the clock. So a session ends at its deadline even if the
 //!   task that renews leases does not run.
-//! - If work ends after the deadline, it has not ended in time, even if it blocked its thread and no timer could fire.
+//! - Work that finishes after the deadline is reported as `TooLate`, even if it blocked its thread so that no timer
+//!   could fire.
 //! - In a forked child every session is lost.
 //! - A late answer of the group never revives a lost session.
 //! - If the connection that carried the latest renewal closes, the group may end the session early, so the client
@@ -131,7 +132,7 @@ impl SessionState {
         self.end();
     }
 
-    /// Returns `false` if the session was already marked as lost.
+    /// Marks the session as lost. Returns `false` if it was already marked.
     fn end(&self) -> bool {
         let end =
             |liveness: &mut Liveness| std::mem::replace(liveness, Liveness::Lost) != Liveness::Lost;
@@ -217,14 +218,15 @@ fn margin(ttl: Duration) -> Duration {
 #[derive(Debug)]
 pub(crate) enum WorkOutcome<T> {
     InTime(T),
-    /// The work ended after the session was lost. It could not be stopped before, because it did not yield in between.
+    /// The work finished after the session was lost. It could not be stopped, because the loss came during its last
+    /// poll.
     TooLate(T, Error),
     /// The session was lost, and the work was dropped.
     Stopped(Error),
 }
 
 impl<T> WorkOutcome<T> {
-    /// The output of the work, or the loss of the session.
+    /// Returns the output if the work finished in time, and the `SessionLost` error otherwise.
     pub(crate) fn in_time(self) -> Result<T> {
         match self {
             Self::InTime(output) => Ok(output),
@@ -273,7 +275,7 @@ mod tests {
         {
             let mut run = pin!(unless_lost(&state, client.sender(), work));
             assert!(futures::poll!(run.as_mut()).is_pending());
-            // As after a pause: the deadline has passed, and no timer has fired.
+            // Simulate a pause of the process: the deadline has passed, and no timer has fired.
             state.liveness.send_replace(Liveness::Alive { deadline: Instant::now(), closed: None });
             state.liveness.subscribe().mark_unchanged();
             let ended = futures::poll!(run.as_mut());
@@ -301,7 +303,8 @@ mod tests {
         assert!(!state.is_alive() && !state.renew(Instant::now(), ttl));
     }
 
-    /// The state was not checked between the deadline and the answer.
+    /// The test does not call `is_alive` between the deadline and the late answer, so `renew` itself must notice the
+    /// loss.
     #[tokio::test(start_paused = true)]
     async fn a_renewal_answered_after_the_deadline_does_not_revive_the_session() {
         let ttl = Duration::from_secs(10);

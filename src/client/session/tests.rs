@@ -1,4 +1,6 @@
 //! Tests of sessions: their renewal, their loss, and the cleanups after they are dropped.
+//!
+//! A *cleanup* is a lease revocation or key deletion that a destructor leaves to the client's background task.
 
 use crate::client::Session;
 use crate::client::fake::{Fake, Fault, Kind};
@@ -48,7 +50,7 @@ async fn a_session_is_lost_before_the_group_can_expire_it() {
     }
 }
 
-/// The task that renews leases has not run for a while, and then an answer reports success.
+/// The test advances the clock past the session's deadline without letting the task that renews leases run.
 #[tokio::test(start_paused = true)]
 async fn a_session_is_lost_if_it_is_not_renewed_in_time() {
     let fake = Fake::new();
@@ -89,7 +91,7 @@ async fn a_thousand_sessions_share_their_renewals() {
     let fake = Fake::new();
     let client = fake.client();
     let sessions = join_all((0..1000).map(async |index: u64| {
-        // Spread over a quarter of a second.
+        // The test spreads the opening of the sessions over a quarter of a second.
         sleep(Duration::from_micros(index * 250)).await;
         client.session(TTL).await.unwrap()
     }))
@@ -98,7 +100,7 @@ async fn a_thousand_sessions_share_their_renewals() {
     assert!(sessions.iter().all(Session::is_alive));
     let calls = fake.count(Kind::KeepAlive);
     assert!(calls <= 32, "{calls} calls for 1,000 sessions in 10 lives");
-    // A session with another time to live has no influence on them.
+    // A session with a much shorter time to live must not disturb the renewal of the other sessions.
     let short = client.session(Duration::from_secs(1)).await.unwrap();
     sleep(TTL).await;
     assert!(short.is_alive() && sessions.iter().all(Session::is_alive));
@@ -180,7 +182,7 @@ async fn dropping_the_last_clone_revokes_the_lease_after_an_outage() {
     assert_eq!(metrics.num_alive_tasks(), 0);
 }
 
-/// After an outage the group gives each lease its full time again.
+/// The lease does not expire during the outage: afterwards the group gives each lease its full time to live again.
 #[tokio::test(start_paused = true)]
 async fn a_dropped_session_is_revoked_after_an_outage_longer_than_its_ttl() {
     let fake = Fake::new();
@@ -218,7 +220,7 @@ async fn sessions_are_lost_when_the_node_is_shut_down() {
     assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
 }
 
-/// The member that was asked has ended. Another member can do the cleanup.
+/// The first revocation fails with `Closed`. The client must retry, because another member can carry it out.
 #[tokio::test(start_paused = true)]
 async fn a_cleanup_is_repeated_if_the_member_that_got_it_has_ended() {
     let fake = Fake::new();
@@ -230,7 +232,7 @@ async fn a_cleanup_is_repeated_if_the_member_that_got_it_has_ended() {
     assert!(fake.keys().is_empty());
 }
 
-/// Like every renewal, the first one is due a third of the time to live after the request was *sent*.
+/// The first renewal is due a third of the time to live after the grant was *sent*, not after it was answered.
 #[tokio::test(start_paused = true)]
 async fn a_session_is_renewed_in_time_even_if_its_grant_was_slow() {
     let fake = Fake::new();
@@ -240,7 +242,8 @@ async fn a_session_is_renewed_in_time_even_if_its_grant_was_slow() {
     assert!(session.is_alive());
 }
 
-/// A lock guard or a task may still hold the session.
+/// A lock guard or a task may still hold a clone of the session, so `close` cannot leave the revocation to the
+/// destructor.
 #[tokio::test(start_paused = true)]
 async fn a_failed_close_continues_in_the_background_while_clones_exist() {
     for fault in [Fault::Hang, Fault::Refuse(Reason::NoLeader), Fault::LoseAnswer] {
@@ -268,7 +271,7 @@ async fn opening_a_session_fails_if_the_grant_takes_longer_than_its_ttl() {
     assert!(session.is_alive());
 }
 
-/// A lock guard deletes its key in this way.
+/// The test calls `delete_in_background`, as the destructor of a lock guard does.
 #[tokio::test(start_paused = true)]
 async fn cleanups_share_calls_and_stop_when_the_session_is_lost() {
     let fake = Fake::new();
@@ -301,9 +304,9 @@ async fn a_deletion_finds_a_key_that_is_written_later() {
     let fake = Fake::new();
     let session = open(&fake).await;
     session.delete_in_background("late".into(), None);
-    // The longest time that a call can take.
+    // Wait for the maximum timeout of a call, so that the write arrives as late as it can.
     sleep(limits::CALL_TIMEOUT_MAX).await;
-    // The key is written a second time, by an earlier attempt that was overtaken.
+    // The test writes the key twice, as if two delayed attempts of the write arrived one after the other.
     for _ in 0..2 {
         fake.put("late", "v");
         sleep(Duration::from_secs(4)).await;
@@ -315,7 +318,7 @@ async fn a_deletion_finds_a_key_that_is_written_later() {
     assert_eq!(fake.count(Kind::Propose), calls);
 }
 
-/// Neither a panic nor an endless wait.
+/// A request that is waiting when the runtime ends must neither panic nor hang.
 #[test]
 fn waiting_requests_fail_when_the_runtime_ends() {
     let build = || tokio::runtime::Builder::new_multi_thread().enable_time().build().unwrap();
@@ -354,7 +357,7 @@ fn a_session_is_lost_when_the_runtime_of_its_client_ends() {
     assert!(!session.is_alive());
 }
 
-/// A process must not end before the group knows that its locks are free.
+/// A process calls `clear_up` before it exits, so the group must have released the keys when the call returns.
 #[tokio::test(start_paused = true)]
 async fn clear_up_completes_after_the_lease_is_revoked() {
     let fake = Fake::new();

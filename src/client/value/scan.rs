@@ -1,5 +1,9 @@
 //! Searches a value for parts that its format would lose, before the value is stored.
 //!
+//! The *format* is JSON or bincode. A *part* is the value itself or anything nested in it, such as a field or an item.
+//! A *finding* is a part that the format may lose. The *shape* of a part is a hash of its structure: of the types and
+//! lengths of everything in it, and of its field names and map keys.
+//!
 //! ```text
 //! Limits { rate: f64::NAN }  ─ scan ─▶ LossyPart { path: "rate", loss: NotANumber }     JSON writes `null`
 //! ```
@@ -20,7 +24,7 @@ use std::fmt::{self, Write};
 
 /// The deepest nesting of lists and objects that `serde_json` can read.
 const JSON_DEPTH_MAX: usize = 127;
-/// Only the first findings have a path. One is enough for an error message.
+/// The scan records the path for only this many findings, because an error message names only one finding.
 const PATHS_MAX: usize = 8;
 
 /// Whether the program has enabled the feature `arbitrary_precision` of serde_json. With it serde_json keeps numbers as
@@ -31,8 +35,7 @@ pub(super) const NUMBERS_ARE_TEXT: bool = std::mem::needs_drop::<serde_json::Num
 #[derive(Debug)]
 pub(super) struct Scan {
     is_json: bool,
-    /// A hash of the types and lengths of all parts, but not of their contents. For bincode it determines where each
-    /// part begins.
+    /// The shape of the whole value. The types and lengths that it covers determine where each part begins in bincode.
     pub(super) shape: u64,
     pub(super) findings: Vec<LossyPart>,
     path: Vec<PathSegment>,
@@ -44,7 +47,8 @@ pub(super) struct Scan {
 /// A part of a value that its format may lose.
 #[derive(Clone, Debug)]
 pub(super) struct LossyPart {
-    /// Identifies the part. It is the same in a value that was read back.
+    /// A hash of the field names and map keys that lead to the part. It is used to find the same part in the scan of
+    /// the value that was read back.
     part_id: u64,
     pub(super) loss: Loss,
     pub(super) path: String,
@@ -73,7 +77,7 @@ pub(super) enum Loss {
 }
 
 impl Loss {
-    /// Whether the part is lost for all types, except those with special code for it.
+    /// Whether the loss can be assumed without reading the value back. Only custom deserialization code can avoid it.
     pub(super) fn is_certain(self) -> bool {
         matches!(self, Self::NotANumber | Self::Infinite | Self::NegativeInfinite)
     }
@@ -116,7 +120,7 @@ enum PathSegment {
     Item(usize),
 }
 
-/// Why a value cannot be scanned. It cannot be written either.
+/// Why the scan of a value failed. Such a value cannot be stored.
 #[derive(Debug)]
 pub(super) enum ScanError {
     Cause(&'static str),
@@ -182,7 +186,7 @@ impl Scan {
     }
 }
 
-/// What a part is to the part that contains it: a key, the content of a `Some`, or any other value.
+/// The role of a part within its parent: a map key, the content of a `Some`, or any other value.
 #[derive(Clone, Copy, PartialEq)]
 enum Role {
     Value,
@@ -193,14 +197,15 @@ enum Role {
     Key,
 }
 
-/// Receives a part of a value from serde. Returns the shape of the part, or for a key the hash of its text.
+/// The serde serializer that scans one part. Its output is the shape of the part (the hash of its structure). For a map
+/// key the output is the hash of the key's text.
 struct Scanner<'a> {
     scan: &'a mut Scan,
     part_id: u64,
     role: Role,
 }
 
-/// The children of a list, map or struct.
+/// Scans the children of a list, map or struct, and combines their shapes.
 struct Parts<'a> {
     scan: &'a mut Scan,
     part_id: u64,
@@ -226,7 +231,7 @@ impl<'a> Scanner<'a> {
         self.scan.is_json
     }
 
-    /// A part without children that takes `bytes` bytes.
+    /// Scans a part that has no children. `bytes` is its size in bincode.
     fn scalar(self, bytes: usize, value: impl fmt::Display) -> Result<u64, ScanError> {
         match self.role {
             Role::Key => Ok(mix_text(0, &value.to_string())),
@@ -234,7 +239,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// An integer of at least two bytes. bincode writes small ones in fewer bytes.
+    /// Scans an integer whose type has at least 16 bits. Its size in bincode depends on its value (varint encoding).
     fn integer(self, value: impl fmt::Display, unsigned: u128) -> Result<u64, ScanError> {
         let bytes = match unsigned {
             0..=250 => 1,
@@ -272,7 +277,7 @@ impl<'a> Scanner<'a> {
         self.scalar(bytes, value)
     }
 
-    /// A part that JSON writes as `null`.
+    /// Scans a part that JSON writes as `null`. Inside a `Some` it is a finding, because it may be read back as `None`.
     fn null(self, is_in_some: bool) -> Result<u64, ScanError> {
         if self.is_json() && is_in_some {
             self.scan.report(self.part_id, Loss::SomeNull);

@@ -21,7 +21,7 @@ fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(codec:
     assert_eq!(round_trip(codec, value).expect("it can be stored"), *value, "{codec:?}");
 }
 
-/// The error text of a value that cannot be written.
+/// Asserts that the codec refuses to encode the value, and returns the error text.
 #[track_caller]
 fn refusal<T: Serialize + DeserializeOwned>(codec: Codec, value: &T) -> String {
     let error = codec.encode_readable(value).expect_err("it is refused");
@@ -115,7 +115,8 @@ fn floats_are_read_back_unchanged() {
     }
 }
 
-/// Values are read in this way if the program has enabled `arbitrary_precision` of serde_json.
+/// If serde_json's feature `arbitrary_precision` is enabled and decoding fails, the codec tries again with
+/// `from_plain_numbers`.
 #[test]
 fn numbers_keep_their_value_in_the_second_attempt_to_read() {
     let value = Flat {
@@ -127,7 +128,7 @@ fn numbers_keep_their_value_in_the_second_attempt_to_read() {
     assert_eq!(from_plain_numbers(&json, &error), Some(value));
 }
 
-/// In JSON the keys are text.
+/// JSON stores map keys as strings, so a float key is converted to text and back.
 #[test]
 fn floats_as_keys_are_read_back_unchanged() {
     #[derive(Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -198,7 +199,7 @@ fn json_refuses_nan_and_infinity_with_their_path() {
         assert!(text.contains("`api[0][1]`"), "{text}");
         refusal(Codec::Json, &Some(float as f32));
         assert!(round_trip(Codec::Bincode, &float).unwrap().total_cmp(&float).is_eq());
-        // A service registration can only be written, so it is unknown how a type would read it.
+        // `encode`, which service registrations use, cannot read the value back. So it refuses every such float.
         assert_eq!(Codec::Json.encode(&Some(float)).unwrap_err().kind(), ErrorKind::Codec);
     }
 }
@@ -231,7 +232,7 @@ fn a_some_that_json_writes_as_null_is_refused_unless_the_type_reads_it_as_some()
     for name in [None, Some(None), Some(Some("x".to_owned()))] {
         assert_round_trip(Codec::Json, &Patch { name });
     }
-    // For this type `null` and a missing value mean the same.
+    // For `Option<serde_json::Value>`, `Some(Null)` and `None` mean the same, so the codec accepts the value.
     assert_eq!(round_trip(Codec::Json, &Some(serde_json::Value::Null)).unwrap(), None);
 }
 
@@ -314,7 +315,7 @@ fn bincode_refuses_types_that_it_cannot_read() {
     assert_round_trip(Codec::Bincode, &Vec::<Tagged>::new());
 }
 
-/// These types can be stored and read, so the check of a write must not refuse them.
+/// These types deliberately change a value when they read it. The read-back check of a write must not refuse them.
 #[test]
 fn types_that_normalize_their_values_are_accepted() {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -396,7 +397,7 @@ fn a_value_that_is_nested_too_deep_is_refused_without_a_stack_overflow() {
         assert!(refusal(codec, &deep).contains("nests too deep"));
         release(deep);
     }
-    // A program without this check may have stored such a value.
+    // Decoding must refuse deep nesting too: a program that does not limit the depth may have stored the value.
     let deep = [vec![1; 1_000_000], vec![0]].concat();
     let error = Codec::Bincode.decode::<Nested>(b"k", &deep).unwrap_err();
     assert!(error.to_string().contains("nests too deep"), "{error}");
@@ -536,11 +537,11 @@ fn no_error_contains_data_of_a_value() {
         assert!(error.contains(expected), "{stored}: {error}");
         assert!(!error.contains("hunter") && !error.contains("98765"), "{stored}: {error}");
     }
-    // The same applies to bincode.
+    // Errors of bincode must not contain the stored value either.
     let stored = Codec::Bincode.encode(&"hunter2").unwrap();
     let error = Codec::Bincode.decode::<Name>(b"k", &stored).unwrap_err();
     assert!(!format!("{error} {error:?}").contains("hunter"), "{error}");
-    // It also applies to errors of serialization.
+    // Errors of serialization must not contain the value either.
     struct Refusing;
     impl Serialize for Refusing {
         fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {

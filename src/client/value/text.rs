@@ -35,7 +35,8 @@ pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> Str
     let text = error.to_string();
     let text = text.strip_suffix(&location).unwrap_or(&text);
     if error.classify() == Category::Data {
-        // The type may have refused the beginning of a text that turns out not to be JSON.
+        // serde_json stops at the first type mismatch. If the rest is not even valid JSON, report the syntax error
+        // instead.
         let syntax = serde_json::from_slice::<serde::de::IgnoredAny>(json).err();
         return match (syntax, std::str::from_utf8(json)) {
             (Some(syntax), _) => describe_json_error(json, &syntax),
@@ -63,10 +64,10 @@ pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> Str
     format!("{found}{location}")
 }
 
-/// Removes the value from an error text of serde or of the application's type. `has` tells whether the value contains a
-/// part of the text.
+/// Removes the data of a stored value from `text`, an error text of serde or of the application's type. The callback
+/// `has` returns whether a word or number of the error text occurs in the stored value.
 pub(super) fn redact(text: &str, has: impl FnOnce(&ErrorText) -> bool) -> String {
-    // The error text quotes the value, which may itself contain ", expected ". serde's own words come last.
+    // Split at the last ", expected ": serde appends its own after the quoted value, which may contain the same words.
     let expected = text.rsplit_once(", expected ").map(|(_, expected)| expected);
     let expected = expected.map_or(String::new(), |expected| format!(", expected {expected}"));
     for kind in ["invalid type: ", "invalid value: "] {
@@ -91,8 +92,8 @@ pub(super) fn redact(text: &str, has: impl FnOnce(&ErrorText) -> bool) -> String
         .to_owned()
 }
 
-/// An error text of the application's type that is longer than this is always replaced, without a comparison with the
-/// value.
+/// If an error text of the application's type is longer than this, `redact` replaces it by a generic text without
+/// checking whether it contains data of the value.
 const CUSTOM_BYTES_MAX: usize = 512;
 
 /// The words and numbers of an error text, which may come from the value.
@@ -117,7 +118,7 @@ impl ErrorText {
         !self.numbers.is_empty() || self.is_in_text(&String::from_utf8_lossy(stored), |_| true)
     }
 
-    /// Whether a string or number in the JSON contains a part of the text.
+    /// Whether a word or number of the error text occurs in a string or number of `json`.
     fn is_in_json(&self, json: &str) -> bool {
         let is_start = |char: char| char == '"' || char == '-' || char.is_ascii_digit();
         let mut rest = json;
@@ -189,7 +190,7 @@ const SERDE_TEXTS: &[&str] = &[
     "overflow deserializing SystemTime epoch offset",
 ];
 
-/// Names the kind of value that serde has found. serde writes the kind in front of the value.
+/// Names the kind of value that serde has found, without the value. `found` is a text such as `string "abc"`.
 fn kind_of(found: &str) -> &'static str {
     let nouns = [
         ("boolean", "a boolean"),
@@ -208,7 +209,7 @@ fn kind_of(found: &str) -> &'static str {
     noun.map_or("another value", |(_, noun)| noun)
 }
 
-/// Names the content if the stored bytes are not JSON at all.
+/// Describes what the stored bytes are if they are recognizably not JSON, for example a gzip file or YAML.
 fn name_other_content(stored: &[u8]) -> Option<&'static str> {
     let magic: &[(&[u8], &str)] = &[
         (b"\x1f\x8b", "is a gzip file"),
@@ -254,7 +255,7 @@ fn name_other_content(stored: &[u8]) -> Option<&'static str> {
     name_text_format(text)
 }
 
-/// Recognizes another text format by the first line.
+/// Recognizes TOML or YAML by the first line of `text`.
 fn name_text_format(text: &str) -> Option<&'static str> {
     let (line, has_more) =
         text.split_once('\n').map_or((text, false), |(line, _)| (line.trim(), true));

@@ -1,5 +1,7 @@
 //! The buffer of one watch: changes that have arrived and that the application has not received yet.
 //!
+//! The *multiplexer* is the background task that fills the buffers of all watches of a client.
+//!
 //! ```text
 //! multiplexer ── fill ──▶ [ 41 ][ 44 ][ 45 ] ── poll_take ──▶ Watch::recv
 //!                           └ position: 41                     next: 46, or later if the stream has advanced
@@ -7,8 +9,8 @@
 //!
 //! Invariants
 //! - Every change before `next` is in the buffer, was received, or did not match.
-//! - A full buffer is *paused*: it gets no more changes until it is empty. So it holds [`BUFFER_BYTES_MAX`] and one
-//!   answer at most.
+//! - A full buffer is *paused*: it gets no more changes until it is empty. So filling it exceeds [`BUFFER_BYTES_MAX`]
+//!   by at most the changes of one answer of the member.
 //! - Positions never decrease.
 //!
 //! A *cursor* is the range and position from which the member sends changes to a watch. The member serves all cursors
@@ -25,18 +27,18 @@ use std::task::{Context, Poll, Waker};
 
 /// A buffer with this many bytes is paused until it is empty.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
-/// The memory that an event takes beside its keys and values.
+/// The estimated memory overhead of one event, in addition to the bytes of its keys and values.
 const EVENT_BYTES: usize = 128;
 
-/// How far the stream of the client has come: the number of its latest step, and a revision. All cursors without
-/// changes in that step have seen everything up to the revision.
+/// How far the stream of the client has come. `step` is the number of the latest step. A cursor that got no changes in
+/// that step has delivered all its changes up to and including `revision`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress {
     pub(super) step: u64,
     pub(super) revision: Revision,
 }
 
-/// The changes of one revision. They can be a hundred thousand events, so all buffers share them.
+/// The changes of one revision. They can be a hundred thousand events, so buffers share them instead of copying them.
 #[derive(Clone, Debug)]
 pub(super) struct QueuedChanges {
     changes: Arc<Changes>,
@@ -97,8 +99,8 @@ impl WatchBuffer {
         lock(&self.state)
     }
 
-    /// Takes the changes of the next revision. The flag tells that a paused buffer is empty now, and must be filled
-    /// again.
+    /// Takes the changes of the next revision. The returned `bool` is true if this has emptied a paused buffer: the
+    /// caller must then ask the multiplexer to fill the buffer again.
     pub(super) fn poll_take(&self, context: &Context<'_>) -> Poll<Result<(Changes, bool)>> {
         let mut state = self.lock();
         let Some(queued) = state.queue.pop_front() else {
@@ -163,7 +165,8 @@ impl WatchBuffer {
     ) -> bool {
         let mut state = self.lock();
         let before = state.queue.len();
-        // A revision that comes in fragments can be without any event for this watch. It is left out then.
+        // The member sends a large revision in fragments. If no fragment had an event for this watch, skip the
+        // revision.
         for queued in complete.filter(|queued| !queued.changes.events.is_empty()) {
             state.bytes += queued.bytes;
             state.queue.push_back(queued);
@@ -179,7 +182,8 @@ impl WatchBuffer {
         has_space
     }
 
-    /// Records the current position, because the cursor leaves the stream.
+    /// Records that the cursor leaves the stream, so that later steps do not advance the position. Returns the
+    /// position.
     pub(super) fn leave_stream(&self, progress: Progress) -> Position {
         let mut state = self.lock();
         state.next = state.cursor_position(progress);

@@ -1,8 +1,9 @@
 //! One background task receives the changes for all watches of a client, in a single waiting call.
 //!
-//! A *cursor* is a range and a position in the history. The member keeps the cursors of a client on one *stream*. The
-//! client asks for one step of the stream at a time. A step ends when a cursor has changes. The task puts them into the
-//! [`WatchBuffer`]s of the watches, from which the application receives them.
+//! A *cursor* is a range and a position in the history. The member keeps the cursors of a client on one *stream*. Each
+//! answer of the member is one *step* of the stream, and carries the new changes of the cursors. A large revision is
+//! split into *fragments* over several steps. The task puts the changes into the [`WatchBuffer`]s of the watches, from
+//! which the application receives them.
 //!
 //! ```text
 //! Watch ◀── WatchBuffer ◀─┐              ┌─ waiting call: adds and removes no cursors, waits for changes, can be interrupted
@@ -13,10 +14,10 @@
 //! a cursor:   joining ──updating call──▶ on the stream ──buffer full──▶ paused ──buffer empty──▶ joining
 //! ```
 //!
-//! Watches with the same range and options share a cursor. If a thousand tasks of a program watch its configuration,
-//! the member sends each change once, and this task passes it to all of them. A new watch shares a cursor only if that
-//! cursor has not passed the position of the watch. If a buffer is full, its watch leaves the cursor, and returns
-//! later.
+//! Watches with the same *plan* (range and options) share a cursor. If a thousand tasks of a program watch its
+//! configuration, the member sends each change once, and this task passes it to all of them. A new watch shares a
+//! cursor only if that cursor has not passed the position of the watch. If a buffer is full, its watch leaves the
+//! cursor until the buffer is empty.
 //!
 //! There are two kinds of calls because a new watch must not wait until another one has changes: the waiting call is
 //! interrupted for it. If updating calls could be interrupted as well, a program that opens watches fast enough would
@@ -28,7 +29,7 @@
 //!   position of the watch, joins fragments of a revision, and restarts the stream if it does not know what the member
 //!   has done. All cursors then begin at the positions of their watches.
 //! - A slow watch costs a full buffer, and does not delay others: it leaves its cursor until its buffer is empty.
-//! - Positions advance with the stream even if nothing matches. The task records that once for all, in `Progress`.
+//! - Positions advance with the stream even if nothing matches. One shared `Progress` records that for all watches.
 //! - The channel to the task is unbounded, so that destructors can send without waiting. Its length is still limited:
 //!   the number of watches has a maximum, and each watch has at most three messages in the channel.
 //! - When the task ends, for whatever reason, every watch ends with [`Reason::Closed`].
@@ -57,20 +58,21 @@ use tokio::time::Instant;
 
 /// How long a waiting call waits for changes.
 const WAIT: Duration = Duration::from_secs(20);
-/// The most watches of a client. A member accepts as many for one caller.
+/// The maximum number of watches of a client. A member has the same limit for each client.
 const WATCHES_MAX: usize = 1 << 20;
-/// The most bytes of all ranges. A member accepts twice as many, because it may learn late that watches were closed.
+/// The maximum total size of the range bounds of a client's watches. It is half of the member's limit, because the
+/// member may still count watches that the client has closed.
 const RANGES_BYTES_MAX: usize = RANGE_BYTES_MAX / 2;
-/// The most bytes of events in one answer. If answers take too long, the task asks for smaller ones, but not below the
-/// minimum.
+/// The upper and lower limit for the bytes of events that the task requests in one answer. The task halves the
+/// requested size after a timeout, and doubles it after a fast answer.
 const ANSWER_BYTES_MAX: u32 = 1024 * 1024;
 const ANSWER_BYTES_MIN: u32 = 16 * 1024;
 /// A watch does not share a cursor that is more than this many revisions behind it, because the watch would have to
 /// wait for the cursor to catch up.
 const BEHIND_MAX: u64 = 1000;
-/// The most bytes of ranges that one call adds.
+/// The task adds no more cursors to a call once their range bounds take this many bytes.
 const ADDED_BYTES_MAX: usize = 256 * 1024;
-/// The pause after an answer without changes.
+/// The longest pause before the next call if a waiting call has returned no changes.
 const EMPTY_ANSWER_PAUSE: Duration = Duration::from_millis(20);
 
 /// Identifies a watch within its client.
@@ -194,9 +196,9 @@ struct MultiplexerLoop {
     /// The number of the latest answer. If it is 0, the next call begins a new stream.
     after: u64,
     cursor_ids: u64,
-    /// The most bytes of the next answer. Adapted to how long answers take.
+    /// The size limit that the next call sets for its answer. The task adapts it to how long answers take.
     bytes_max: u32,
-    /// Written only by this task.
+    /// How far the stream has come. Only this task writes it; watches read it to compute their positions.
     progress: Arc<Mutex<Progress>>,
     backoff: Backoff,
 }
@@ -206,7 +208,7 @@ struct WatchEntry {
     buffer: Arc<WatchBuffer>,
     plan: WatchPlan,
     cursor: Option<CursorId>,
-    /// The beginning of a revision that was not complete when the watch left its cursor.
+    /// If the watch left its cursor in the middle of a revision, the fragments of that revision received so far.
     partial: Option<Arc<Changes>>,
 }
 
@@ -214,11 +216,12 @@ struct WatchEntry {
 struct SharedCursor {
     plan: WatchPlan,
     watches: BTreeSet<WatchId>,
-    /// The position after its latest changes. Between here and the progress of the stream nothing has matched.
+    /// The position after the last changes that the cursor has delivered. If the stream has advanced further, no change
+    /// in between has matched.
     next: Position,
-    /// A call has added the cursor to the stream.
+    /// Whether the member has answered the call that added this cursor to the stream.
     is_on_stream: bool,
-    /// The beginning of a revision that is not complete yet.
+    /// The fragments received so far of a revision that is not complete yet.
     partial: Option<Arc<Changes>>,
 }
 
@@ -316,8 +319,8 @@ impl MultiplexerLoop {
         }
     }
 
-    /// Lets a watch share the cursor of other watches with the same plan. Returns `false` if there is none, if the
-    /// cursor has passed the position of the watch, or if it is too far behind.
+    /// Lets a watch share the cursor of other watches with the same plan. Returns `false` if there is no such cursor,
+    /// or if the cursor has passed the position of the watch or is too far behind it.
     fn share_cursor(&mut self, id: WatchId) -> bool {
         let progress = *lock(&self.progress);
         let Some(entry) = self.watches.get_mut(&id) else { return false };
@@ -344,7 +347,7 @@ impl MultiplexerLoop {
         shared.watches.insert(id)
     }
 
-    /// Takes a watch off its cursor. If no other watch shares the cursor, it is removed, and this returns `true`.
+    /// Takes a watch off its cursor. If no other watch shares the cursor, removes the cursor and returns `true`.
     fn leave_cursor(&mut self, id: WatchId, cursor: CursorId) -> bool {
         let Some(shared) = self.cursors.get_mut(&cursor) else { return false };
         shared.watches.remove(&id);
@@ -408,8 +411,9 @@ impl MultiplexerLoop {
         WatchCall { sent: Instant::now(), request, joining, is_waiting }
     }
 
-    /// How long an answer may take beyond the wait. Not less than the default, even if the application has set a short
-    /// timeout: an event cannot be divided, and may be large.
+    /// How long an answer may take in addition to the time that the member waits for changes. This is at least the
+    /// default timeout, even if the application has set a shorter one: a single event may be large, and cannot be
+    /// split.
     fn answer_timeout(&self) -> Duration {
         self.sender.timeout().max(TIMEOUT_DEFAULT)
     }
@@ -481,7 +485,8 @@ impl MultiplexerLoop {
                 }
                 self.handle_lost_answer(call)
             }
-            // One of the cursors that this call adds is invalid. The member has accepted all others in earlier calls.
+            // The invalid cursor must be among those that this call adds, because the member has accepted all others in
+            // earlier calls. So only the watches of the added cursors end.
             Err(error) if error.kind() == ErrorKind::InvalidInput && !call.joining.is_empty() => {
                 for cursor in &call.joining {
                     let shared = self.cursors.remove(cursor);
@@ -507,7 +512,7 @@ impl MultiplexerLoop {
         Err(self.backoff.next())
     }
 
-    /// Applies one step of the stream: delivers the changes, and advances all other watches.
+    /// Applies one step of the stream: delivers its changes, and advances the positions of watches without changes.
     fn apply_step(
         &mut self,
         call: &WatchCall,
@@ -519,7 +524,8 @@ impl MultiplexerLoop {
         let step = before.step + 1;
         self.after = number;
         if progress < before.revision {
-            // The answer may come from another member, which lags behind. Keep the positions that were reached before.
+            // The progress went back, perhaps because a lagging member answers now. Store each watch's position in its
+            // buffer, so that the position does not go back as well.
             for entry in self.watches.values().filter(|entry| entry.cursor.is_some()) {
                 entry.buffer.leave_stream(before);
                 entry.buffer.join_stream(before.step);
@@ -529,7 +535,7 @@ impl MultiplexerLoop {
             let Some(shared) = self.cursors.get_mut(cursor) else { continue };
             shared.is_on_stream = true;
             for entry in shared.watches.iter().filter_map(|id| self.watches.get(id)) {
-                // Record the previous step, so that this step already advances the new cursors.
+                // The buffer joins as of the previous step, because only later steps advance its position.
                 entry.buffer.join_stream(before.step);
             }
         }
@@ -583,7 +589,7 @@ impl MultiplexerLoop {
         let complete: Vec<_> = complete.into_iter().map(QueuedChanges::new).collect();
         let mut full = Vec::new();
         for ((id, entry), position) in entries.into_iter().zip(positions) {
-            // The watch may begin later than its cursor.
+            // A watch may be ahead of the cursor that it shares, so skip the revisions before its position.
             let own = complete.iter().filter(|queued| queued.revision() >= position.revision);
             if !entry.buffer.fill(own.cloned(), next.max(position), step) {
                 full.push(id);
@@ -596,7 +602,7 @@ impl MultiplexerLoop {
     fn pause(&mut self, id: WatchId) {
         let Some(entry) = self.watches.get_mut(&id) else { return };
         let Some(cursor) = entry.cursor.take() else { return };
-        // The position may be within a revision. The next cursor sends only the rest of it.
+        // Keep the fragments of an incomplete revision: the watch's next cursor sends only the rest of that revision.
         entry.partial = self.cursors.get(&cursor).and_then(|shared| shared.partial.clone());
         self.leave_cursor(id, cursor);
     }
@@ -618,7 +624,7 @@ impl MultiplexerLoop {
         }
     }
 
-    /// Ends one watch. Its cursor was removed before.
+    /// Ends one watch with `error`. The caller has already removed the cursor of the watch.
     fn end(&mut self, id: WatchId, error: Error) {
         if let Some(entry) = self.watches.remove(&id) {
             entry.buffer.end(error, *lock(&self.progress));
@@ -655,7 +661,8 @@ impl MultiplexerLoop {
                 joining.push((position, *id));
             }
         }
-        // In the order of their positions, so that later watches can share the cursors of earlier ones.
+        // The watches join in ascending order of position, because a watch can share only a cursor that is not ahead of
+        // it.
         joining.sort_unstable();
         self.joining.extend(joining.into_iter().map(|(_, id)| id));
     }

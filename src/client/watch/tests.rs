@@ -1,5 +1,9 @@
 //! Tests of watches: they yield complete revisions in order, once and without a gap, even if answers are lost, repeated
 //! or late.
+//!
+//! A *cursor* is the range and position from which the member sends changes to a watch. The member serves all cursors
+//! of a client on one *stream*, and each answer is a *step*. The *progress* of the stream is the revision that all its
+//! cursors have reached. A large revision is split into *fragments* over several steps.
 
 mod random;
 mod sharing;
@@ -29,7 +33,7 @@ async fn revisions(watch: &mut Watch, last: Revision) -> Vec<u64> {
     seen
 }
 
-/// Returns the revision of the last put.
+/// Writes `key` the given number of times, and returns the revision of the last put.
 fn put_often(fake: &Fake, key: &str, times: u64) -> Revision {
     (0..times).fold(Revision::from(1), |_, _| fake.put(key, "v"))
 }
@@ -89,7 +93,8 @@ async fn existing_entries_come_before_changes() {
     assert!(matches!(seen[3].events[..], [Event::Delete { .. }]));
 }
 
-/// Both watches share the stream, whose progress is that of the slower one.
+/// The progress of the stream is that of the slower watch. A read must still be as new as the faster watch's last
+/// event.
 #[tokio::test(start_paused = true)]
 async fn a_read_after_an_event_is_not_older_while_another_watch_catches_up() {
     let fake = Fake::new();
@@ -220,7 +225,8 @@ async fn fragments_of_a_revision_are_delivered_together() {
     assert!(is_quiet(&mut all).await && is_quiet(&mut some).await);
 }
 
-/// The revision is known to be complete when the stream has passed it. No further change of the range is needed.
+/// Once the stream has passed a revision, the client knows that no more fragments of it follow. The client must not
+/// hold the revision back until the watched range changes again.
 #[tokio::test(start_paused = true)]
 async fn a_revision_is_delivered_at_once_if_the_remaining_fragments_do_not_match() {
     let fake = Fake::new();
@@ -256,7 +262,7 @@ async fn repeated_changes_are_delivered_once() {
     assert!(is_quiet(&mut watch).await);
 }
 
-/// A new watch with much to catch up on holds back the progress of the stream.
+/// A new watch that begins far in the past lowers the progress of the stream. The other watch must keep its position.
 #[tokio::test(start_paused = true)]
 async fn positions_never_decrease() {
     let fake = Fake::new();
@@ -313,7 +319,7 @@ async fn fragments_are_joined_if_the_stream_breaks_between_them() {
     }
 }
 
-/// The buffer is full in the middle of a revision.
+/// The test uses large values, so that the buffer of the watch becomes full in the middle of a revision.
 #[tokio::test(start_paused = true)]
 async fn a_watch_can_be_paused_between_two_fragments() {
     let fake = Fake::new();
@@ -408,7 +414,7 @@ async fn a_slow_watch_delays_no_other_and_loses_no_changes() {
     assert_eq!(slow.position().get(), 2, "nothing was taken yet");
     let expected: Vec<_> = (2..=last.get()).collect();
     assert_eq!(revisions(&mut slow, last).await, expected);
-    // The watch is on the stream again.
+    // The slow watch has emptied its buffer, so it receives new changes again.
     last = fake.put("k", "v");
     assert_eq!(slow.recv().await.unwrap().revision, last);
 }
@@ -450,7 +456,7 @@ async fn a_watch_at_a_lagging_member_misses_no_changes() {
     back.put("x", "v");
     std::mem::swap(&mut *fake.world(), &mut *back.world());
     fake.next(Kind::Watch, Fault::Forget);
-    // This watch needs its own cursor, because the other one has passed its position.
+    // `late` gets its own cursor: it has other options than `watch`, and begins at an earlier revision.
     let mut late = client.watch("k").puts_only().from(Revision::from(3)).await.unwrap();
     fake.settle().await;
     tokio::time::sleep(Duration::from_secs(30)).await;
@@ -479,7 +485,7 @@ async fn ten_thousand_watches_share_one_waiting_call() {
     fake.settle().await;
     assert!(watches.iter().all(|watch| watch.position() == written.next()));
     assert!(fake.count(Kind::Watch) <= calls + 1);
-    // Closing the watches causes no calls for each of them.
+    // Closing the watches must not make the client register any of their cursors again.
     drop(watches);
     let _last = client.watch("k").from(Revision::from(2)).await.unwrap();
     fake.settle().await;
@@ -488,7 +494,8 @@ async fn ten_thousand_watches_share_one_waiting_call() {
     assert!(added <= 10_001);
 }
 
-/// A program opens new watches all the time.
+/// Each new watch interrupts the call that waits for changes. The test opens watches continuously, and an existing
+/// watch must still get its changes.
 #[tokio::test(start_paused = true)]
 async fn opening_watches_does_not_delay_other_watches() {
     let fake = Fake::new();
@@ -543,7 +550,7 @@ async fn the_cursor_of_a_dropped_watch_is_removed_at_once() {
     assert_eq!(other.recv().await.unwrap().revision, written);
 }
 
-/// The first member still has the old stream of the client, with the same numbers as the new one.
+/// When the client returns, the first member still has its old stream, with the same step numbers as its new stream.
 #[tokio::test(start_paused = true)]
 async fn a_watch_misses_no_changes_when_it_returns_to_an_earlier_member() {
     let (members, asked) = ([Fake::new(), Fake::new()], Arc::<AtomicUsize>::default());
@@ -620,7 +627,7 @@ async fn answers_get_smaller_on_a_slow_network() {
     assert!(fake.world().asked_bytes >= small * 4, "{small}");
 }
 
-/// The application continues from this position through another member.
+/// The application needs the position of an ended watch to resume watching through another member.
 #[tokio::test(start_paused = true)]
 async fn a_watch_keeps_its_position_when_it_ends() {
     let fake = Fake::new();

@@ -27,7 +27,7 @@ async fn the_default_is_stored_once_and_every_process_sees_changes() {
     let written = one.set(&Limits { rate: 5, burst: 0 }).await.unwrap();
     assert_eq!(other.changed().await.unwrap().rate, 5);
     assert_eq!(other.revision(), written);
-    // Written by an operator, and by a release without the field `burst`.
+    // The value lacks the field `burst`, as if an operator or an older release had written it.
     fake.put("limits", r#"{ "rate": 7 }"#);
     assert_eq!(*other.changed().await.unwrap(), Limits { rate: 7, burst: 0 });
 }
@@ -55,7 +55,8 @@ async fn an_invalid_value_that_is_already_stored_is_not_overwritten() {
     let config = fake.client().config("limits", DEFAULT).await.unwrap();
     assert_eq!((&*config.get(), config.revision().get()), (&DEFAULT, 0));
     assert!(config.last_error().is_some());
-    // A loop that retries until its value is stored must get an error, or it would never end.
+    // `set_if` must fail here. If it returned `false`, an application that retries until it succeeds would loop
+    // forever.
     let error = config.set_if(&DEFAULT, config.revision()).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Codec);
     assert_eq!(fake.world().revision, 2, "nothing was written");
@@ -83,7 +84,8 @@ async fn set_if_does_not_overwrite_a_newer_value() {
     assert!(!config.set_if(&DEFAULT, seen).await.unwrap());
 }
 
-/// The value may change between the read and the conditional write, and between two calls that read it.
+/// Another client may write between a read and `set_if`, or between `get` and `revision`. `current` returns a value and
+/// a revision that belong together, so `set_if` detects that write.
 #[tokio::test(start_paused = true)]
 async fn set_if_with_the_revision_of_current_loses_no_update() {
     let fake = Fake::new();

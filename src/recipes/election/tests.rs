@@ -114,7 +114,7 @@ async fn dropping_a_campaign_withdraws_the_candidate() {
     assert!(fake.keys().is_empty());
 }
 
-/// The work is dropped before the next leadership begins, also if that needs a new session.
+/// `lead` drops the work before its next leadership begins, also if it has to open a new session for that leadership.
 #[tokio::test(start_paused = true)]
 async fn lead_continues_with_a_new_session_and_runs_its_work_once_at_a_time() {
     let fake = Fake::new();
@@ -162,7 +162,8 @@ async fn lead_continues_with_a_new_session_and_runs_its_work_once_at_a_time() {
     assert!(fake.keys().is_empty(), "and it has resigned");
 }
 
-/// The caller still holds the lost session, so the old entry stays in the queue until its lease expires.
+/// The caller still holds the lost session, so no destructor revokes its lease. `lead` must revoke it, or the
+/// candidate's old key would stay ahead of its new key until the lease expires.
 #[tokio::test(start_paused = true)]
 async fn lead_does_not_wait_for_its_own_old_entry() {
     let fake = Fake::new();
@@ -219,7 +220,7 @@ async fn lead_returns_when_its_work_ends_or_its_session_is_closed() {
     assert_eq!(lead.await.unwrap_err().reason(), &Reason::SessionLost);
 }
 
-/// A task that the work has spawned may outlive it, and still hold the leadership.
+/// The work may spawn a task that outlives the call of `lead` and still holds the `Leadership`.
 #[tokio::test(start_paused = true)]
 async fn a_leadership_counts_as_lost_after_lead_was_dropped_or_has_returned() {
     let fake = Fake::new();
@@ -268,7 +269,7 @@ async fn work_that_ends_after_the_leadership_was_lost_returns_session_lost() {
     let done = leadership.run(async { Fake::block_thread(TTL) }).await;
     assert_eq!(done.unwrap_err().reason(), &Reason::SessionLost);
     drop(leadership);
-    // The work is finished, and must not run a second time.
+    // If the work finishes after the session was lost, `lead` must return and not run the work a second time.
     let runs = AtomicUsize::new(0);
     for result in [Ok(()), Err(Error::new(Reason::EmptyKey))] {
         let election = open(&client).await.election("e");

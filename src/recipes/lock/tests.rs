@@ -1,4 +1,5 @@
-//! Tests of locks.
+//! Tests of locks. Each contender for a lock writes a key, its *entry* in the lock's queue. The contender with the
+//! oldest entry holds the lock.
 
 use super::LockGuard;
 use crate::client::fake::{Fake, Fault, Kind};
@@ -16,7 +17,7 @@ async fn open(client: &Client) -> Session {
     client.session(TTL).await.unwrap()
 }
 
-/// Drops a request for a lock after some time.
+/// Polls a request for a lock for the time `wait`, asserts that it has not completed, and drops it.
 async fn give_up_after(wait: Duration, lock: impl Future<Output = Result<LockGuard>>) {
     assert!(timeout(wait, lock).await.is_err());
 }
@@ -65,7 +66,8 @@ async fn contenders_get_the_lock_in_order_and_are_woken_one_at_a_time() {
         assert_eq!(holder, index);
         assert!(guard.token() > token);
         assert_eq!(fake.count(Kind::Query), queries + 1, "only the next one looked");
-        // The read may go to any member that has applied the deletion.
+        // The woken contender reads the queue with a minimum revision, so any member that has applied the release can
+        // answer.
         let least = fake.world().revision_min.map(Revision::get);
         assert!(least > Some(guard.token().get()), "{least:?}");
         lock = guard;
@@ -84,7 +86,7 @@ async fn dropping_a_guard_releases_the_lock() {
     drop(lock);
     let lock = timeout(Duration::from_secs(1), next).await.unwrap().unwrap();
     assert_eq!(fake.keys().len(), 1);
-    // The same during a short outage.
+    // A guard that is dropped during a short outage releases its lock after the outage.
     fake.down();
     drop(lock);
     sleep(TTL / 2).await;
@@ -94,8 +96,8 @@ async fn dropping_a_guard_releases_the_lock() {
     assert!(other.is_alive());
 }
 
-/// The call that releases the lock is not answered for longer than the time to live, while the session is kept alive.
-/// It has to be repeated.
+/// The first call that releases the lock hangs. The session stays alive, so the key does not expire, and the client has
+/// to repeat the call.
 #[tokio::test(start_paused = true)]
 async fn the_release_of_a_dropped_guard_is_repeated_until_it_succeeds() {
     let fake = Fake::new();
@@ -108,7 +110,8 @@ async fn the_release_of_a_dropped_guard_is_repeated_until_it_succeeds() {
     assert!(fake.keys().is_empty(), "otherwise no other contender gets the lock");
 }
 
-/// At whatever point the wait is dropped, the next contender must not wait for its key.
+/// At whatever point the future of `lock` is dropped, its entry must be deleted, or the next contender would wait for
+/// it.
 #[tokio::test(start_paused = true)]
 async fn a_dropped_request_leaves_the_queue() {
     let faults = [
@@ -151,7 +154,8 @@ async fn a_lost_answer_does_not_create_a_second_entry() {
     }
 }
 
-/// The group keeps no large answers. But the entry was inserted, and the client knows that.
+/// The group does not keep large answers for retries, so the retry fails with `AnswerNotKept`. That error tells the
+/// client that the insertion was applied, and the client then reads its entry.
 #[tokio::test(start_paused = true)]
 async fn an_entry_whose_answer_was_not_kept_is_found() {
     let fake = Fake::new();
@@ -167,8 +171,8 @@ async fn an_entry_whose_answer_was_not_kept_is_found() {
     assert_eq!(fake.count(Kind::Propose), calls, "the client does not search for it");
 }
 
-/// An insertion that was given up may be applied after the lock was released. The client has to find that key and
-/// delete it. This happens only to a client that the group does not remember.
+/// An insertion that timed out may be applied after the lock was released, and the client has to delete that key. This
+/// happens only if the group has no client id for the client, and so cannot deduplicate its writes.
 #[tokio::test(start_paused = true)]
 async fn an_entry_that_is_inserted_too_late_is_deleted() {
     let fake = Fake::new();
@@ -190,7 +194,7 @@ async fn the_next_contender_gets_the_lock_when_the_session_of_the_holder_expires
     let lock = one.lock("l").await.unwrap();
     let began = Instant::now();
     let next = async {
-        // Only the first holder cannot reach the group. The second renews its lease while it waits.
+        // Only the session `one` is cut off from the group. The session `other` renews its lease while it waits.
         let lock = other.lock("l").await.unwrap();
         (lock, began.elapsed())
     };
@@ -217,7 +221,8 @@ async fn a_contender_whose_session_expires_gets_an_error() {
     let lock = one.lock("l").await.unwrap();
     let mut next = std::pin::pin!(other.lock("l"));
     assert!(timeout(Duration::from_millis(1), next.as_mut()).await.is_err());
-    // Its own key is deleted first, and then the one before it. It must not take itself for the head of the queue.
+    // The waiting contender's entry expires, and then the holder releases the lock. The contender must not get the
+    // lock.
     fake.expire(other.lease_id());
     lock.release().await.unwrap();
     let error = next.await.unwrap_err();

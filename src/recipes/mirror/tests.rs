@@ -16,7 +16,7 @@ fn entries(entries: &[(&str, u64)]) -> Vec<(String, u64)> {
     entries.iter().map(|(key, value)| ((*key).to_owned(), *value)).collect()
 }
 
-/// Services that survive panics of their handlers read copies within `catch_unwind`, which needs these traits.
+/// A service that catches panics of its handlers reads mirrors within `catch_unwind`, which needs these traits.
 #[test]
 fn a_mirror_is_unwind_safe() {
     fn check<T: UnwindSafe + RefUnwindSafe>() {}
@@ -98,7 +98,7 @@ async fn a_new_clone_does_not_report_old_changes() {
     assert_eq!(shown(&clone), entries(&[("a", 2)]));
 }
 
-/// For example, the certificate of the client has expired, and is renewed an hour later.
+/// The test lets the group refuse the client for an hour, as if its certificate had expired and was then renewed.
 #[tokio::test(start_paused = true)]
 async fn a_mirror_continues_after_a_refusal_that_passes() {
     let fake = Fake::new();
@@ -110,12 +110,12 @@ async fn a_mirror_continues_after_a_refusal_that_passes() {
     fake.outage(None);
     mirror.changed().await.unwrap();
     assert_eq!((shown(&mirror), mirror.resyncs()), (entries(&[("a", 1)]), 0));
-    // This refusal is final.
+    // Unlike an expired certificate, `GroupMismatch` ends the mirror.
     fake.outage(Some(Reason::GroupMismatch));
     assert_eq!(mirror.changed().await.unwrap_err().kind(), ErrorKind::WrongGroup);
 }
 
-/// A failed member in this process does not come back while its clients exist.
+/// A failed member in this process does not recover, so the mirror must end instead of retrying.
 #[tokio::test(start_paused = true)]
 async fn a_mirror_ends_when_the_member_in_its_process_fails() {
     let fake = Fake::new();

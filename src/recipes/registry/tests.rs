@@ -101,7 +101,8 @@ async fn an_instance_is_registered_again_with_its_latest_description() {
     let keys = fake.keys();
     assert!(keys.len() == 1 && keys[0].ends_with(&id), "{keys:?}");
     assert!(registration.ended().is_none());
-    // An update while the instance is not registered counts too.
+    // An update fails while the instance is not registered, but its description is used when the instance is registered
+    // again.
     let holder = registration.entry.state().holder.clone();
     fake.expire(holder.lease_id());
     let late = registration.update(&"d".to_owned()).await.unwrap_err();
@@ -159,7 +160,7 @@ async fn an_instance_is_registered_again_after_a_long_outage_with_few_calls() {
 
 #[tokio::test(start_paused = true)]
 async fn a_registration_that_ends_while_it_is_renewed_leaves_no_key() {
-    // Delay the call that grants the new lease, and then the one that writes the key.
+    // With `answered` = 0 the test delays the grant of the new lease. With 1 it delays the write of the key.
     for answered in [0, 1] {
         for way in ["drop", "leave", "close"] {
             let fake = Fake::new();

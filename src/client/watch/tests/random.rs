@@ -81,7 +81,7 @@ fn commit(fake: &Fake, dice: &mut Dice, history: &mut Vec<(u64, Vec<(Bytes, bool
             ops.push(Op::delete(&key));
             events.push((key, false));
         } else {
-            // Some values are so large that a few of them fill a buffer.
+            // The test makes a third of the values so large that a few of them fill the buffer of a watch.
             let size = if dice.roll(3) == 0 { 30_000 } else { 10 };
             ops.push(Op::put(&key, vec![b'v'; size]));
             events.push((key, true));
@@ -107,7 +107,8 @@ fn disturb(fake: &Fake, dice: &mut Dice) {
 async fn run(seed: u64) {
     let (mut dice, fake) = (Dice(seed), Fake::new());
     let client = fake.client();
-    // The fake group cannot send both fragments and outdated revisions.
+    // The fake group can resend old revisions (`stale`) or split revisions over several answers (`fragment`), but not
+    // both at once. So each run picks one of the two.
     match dice.roll(3) {
         0 => fake.world().stale = 1 + dice.roll(3),
         _ => fake.world().fragment = 1 + dice.roll(6) as usize,
@@ -138,7 +139,7 @@ async fn run(seed: u64) {
             }
         }
     }
-    // Ends the wait of watches that begin in the future.
+    // Commit more revisions, so that the history reaches the watches that begin at a future revision.
     for _ in 0..6 {
         commit(&fake, &mut dice, &mut history);
     }

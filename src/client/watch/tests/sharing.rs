@@ -1,8 +1,10 @@
-//! Tests of shared cursors: watches with the same range and options share one if none of them is delayed by that.
+//! Tests of shared cursors. A *cursor* is the range and position from which the member sends changes. The member serves
+//! all cursors of a client on one *stream*. Watches with the same *plan* (range and options) share a cursor, unless
+//! sharing would delay one of them.
 
 use super::*;
 
-/// The member serves a thousand tasks that watch the same key as one watch.
+/// Many watches of the same key cost the member only one cursor.
 #[tokio::test(start_paused = true)]
 async fn watches_with_the_same_plan_share_a_cursor() {
     let fake = Fake::new();
@@ -40,7 +42,7 @@ async fn watches_with_the_same_plan_share_a_cursor() {
     assert_eq!(revisions(&mut future, last).await, [5]);
     assert_eq!(revisions(&mut puts, last).await, [5]);
     assert_eq!(revisions(&mut past, last).await, [4, 5]);
-    // The cursor and the stream are lost, and the last remaining watch still yields everything.
+    // Drop all but one watch of the first cursor, and let the member forget the stream. That watch must miss no change.
     drop(first);
     let mut one = all.pop().unwrap();
     drop(all);
@@ -50,7 +52,7 @@ async fn watches_with_the_same_plan_share_a_cursor() {
     assert_eq!(one.position(), newest.next());
 }
 
-/// One of the watches does not receive its changes for a while.
+/// The test does not call `recv` on `slow` until its buffer is full.
 #[tokio::test(start_paused = true)]
 async fn a_slow_watch_leaves_the_shared_cursor_and_loses_no_changes() {
     let fake = Fake::new();
@@ -71,7 +73,7 @@ async fn a_slow_watch_leaves_the_shared_cursor_and_loses_no_changes() {
     assert_eq!(slow.recv().await.unwrap().revision, newest);
 }
 
-/// History was compacted beyond the cursor.
+/// Two watches share a cursor whose position is compacted. Only `past` begins before the compacted revision.
 #[tokio::test(start_paused = true)]
 async fn a_compaction_ends_only_watches_that_need_the_compacted_history() {
     let fake = Fake::new();
@@ -92,7 +94,7 @@ async fn a_compaction_ends_only_watches_that_need_the_compacted_history() {
     assert_eq!(future.recv().await.unwrap().revision.get(), 9);
 }
 
-/// The watch would otherwise have to wait until the other one has caught up.
+/// With a shared cursor, `now` would have to wait until `_past` has caught up with 5,000 revisions.
 #[tokio::test(start_paused = true)]
 async fn a_watch_does_not_share_a_cursor_that_is_far_behind() {
     let fake = Fake::new();
@@ -108,7 +110,7 @@ async fn a_watch_does_not_share_a_cursor_that_is_far_behind() {
     assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
 }
 
-/// The change fills every buffer, so all watches leave their cursor and return one after the other.
+/// The large change fills every buffer, so all watches leave their cursor. Each rejoins when its buffer is emptied.
 #[tokio::test(start_paused = true)]
 async fn watches_share_a_cursor_again_after_a_large_change() {
     let fake = Fake::new();
@@ -119,7 +121,7 @@ async fn watches_share_a_cursor_again_after_a_large_change() {
     let large = fake.put("k", &"x".repeat(100_000));
     for watch in &mut all {
         assert_eq!(watch.recv().await.unwrap().revision, large);
-        // Other watches are still paused when the first one returns, and other changes happen meanwhile.
+        // Advance the revision after each watch rejoins, while the remaining watches still have full buffers.
         fake.put("x", "v");
         fake.settle().await;
     }
@@ -131,7 +133,8 @@ async fn watches_share_a_cursor_again_after_a_large_change() {
     }
 }
 
-/// The stream breaks within a revision, of which all watches have received the same fragments.
+/// A revision is split into fragments, and the stream is lost between two of them. At that point all watches have
+/// received the same fragments.
 #[tokio::test(start_paused = true)]
 async fn watches_with_the_same_fragment_share_a_cursor_again() {
     let fake = Fake::new();
@@ -153,7 +156,8 @@ async fn watches_with_the_same_fragment_share_a_cursor_again() {
     assert_eq!(cursors, Some(1));
 }
 
-/// The cursor of the first watch has found no matching change so far, so the new watch can skip to its position.
+/// The cursor of the first watch has found no matching change so far, so the new watch can skip to the cursor's
+/// position.
 #[tokio::test(start_paused = true)]
 async fn a_watch_from_the_past_advances_to_the_position_of_its_shared_cursor() {
     let fake = Fake::new();

@@ -71,8 +71,8 @@ const LMDB_VERSION: (i32, i32, i32) = (0, 9, 70);
 /// The settings of an environment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Options {
-    /// The address space to reserve. The file grows only as it is used. The reservation cannot change while the
-    /// environment is open.
+    /// The size of LMDB's memory map: the address space to reserve. The file grows only as it is used. The reservation
+    /// cannot change while the environment is open.
     pub(crate) map_bytes: usize,
     /// The exact number of tables. A higher number would cost time, because each transaction copies one record for
     /// every possible table.
@@ -162,7 +162,7 @@ fn remove_if_there(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Opens an environment. If the process has too little address space, reserves less than was asked for.
+/// Opens an environment. If the process has too little address space, the map is smaller than `options.map_bytes`.
 fn open_mapped(folder: &Path, options: Options) -> Result<Env, Fault> {
     readers::reserve(folder, options.readers)?;
     let file = folder.join(DATA);
@@ -187,7 +187,7 @@ fn open_mapped(folder: &Path, options: Options) -> Result<Env, Fault> {
     }
 }
 
-/// Waits until no environment is open in `folder`, in this process. Returns whether that is so before the timeout.
+/// Waits until this process has no environment open in `folder`. Returns false if `CLOSE_TIMEOUT` passes first.
 fn wait_until_closed(folder: &Path) -> bool {
     closing_event(folder).is_none_or(|closing| closing.wait_timeout(CLOSE_TIMEOUT))
 }
@@ -198,8 +198,8 @@ fn closing_event(folder: &Path) -> Option<heed::EnvClosingEvent> {
     folder.canonicalize().ok().and_then(heed::env_closing_event)
 }
 
-/// Whether the environment has tables. All tables are created in one transaction, so if one of several is missing, the
-/// file is damaged, and the table must not be created again.
+/// Whether the environment has any table. All tables are created in one transaction. So if this returns true and a
+/// table is missing, the file is damaged, and the caller must not create that table again.
 pub(crate) fn has_tables(env: &Env) -> bool {
     env.unnamed_database_stat().entries > 0
 }
@@ -226,11 +226,12 @@ fn open_once(folder: &Path, options: Options) -> heed::Result<Env> {
 /// Sets the close-on-exec flag of LMDB's data file. Otherwise child processes would inherit the open file, and its disk
 /// space would stay in use after the file is removed.
 ///
-/// LMDB sets the flag for its other descriptors only, and heed does not expose this one, so the descriptor is found by
-/// its inode. A child process that starts between LMDB's `open` and this call still inherits it.
+/// LMDB sets the flag for its other files only, and heed does not expose the data file's descriptor, so this function
+/// finds the descriptor by its inode. A child process that starts between LMDB's `open` and this call still inherits
+/// the descriptor.
 #[expect(unsafe_code, reason = "a descriptor can only be borrowed by its number")]
 fn close_on_exec(env: &Env) {
-    // A simulation starts no processes, and opens thousands of environments.
+    // Skip the search in a simulation, which starts no child processes and opens thousands of environments.
     #[cfg(feature = "sim")]
     if crate::sim::world().is_some() {
         return;

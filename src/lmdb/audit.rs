@@ -20,7 +20,7 @@
 //!   both.
 //! - The nodes of a page lie within it and do not overlap. Their keys ascend, and lie between the keys of the branches
 //!   above.
-//! - A tree has the depth and the numbers of pages and entries that its record states.
+//! - A tree has the depth, the page counts and the entry count that LMDB has recorded for it.
 //! - The number of the last transaction is on the meta page where LMDB looks for it, and leaves room for more
 //!   transactions. No page was freed by a later transaction.
 //!
@@ -49,8 +49,8 @@ const DEPTH_MAX: u16 = 32;
 /// The largest number of unwritten pages at the end of a file. LMDB does not write pages that were allocated and freed
 /// again within one transaction.
 const UNWRITTEN_MAX: u64 = 1 << 16;
-/// A larger transaction number can only come from damage. LMDB adds one to the number, and it must not wrap around to
-/// 0.
+/// The largest transaction number that the check accepts; a larger number can only come from damage. LMDB increments
+/// the number for each transaction, and the number must not wrap around to 0.
 const TRANSACTION_MAX: u64 = 1 << 62;
 /// The first page after the two meta pages.
 const FIRST_PAGE: u64 = 2;
@@ -62,19 +62,19 @@ const META: u16 = 0x08;
 
 /// The flag of a leaf's node whose data is on overflow pages.
 const BIG: u16 = 0x01;
-/// The flag of a leaf's node whose data is the record of a tree.
+/// The flag of a leaf's node whose data describes a table: the root page and the counts of the table's tree.
 const TREE: u16 = 0x02;
 /// The flag of a tree whose keys are integers.
 const INTEGER_KEYS: u16 = 0x08;
-/// The root of an empty tree.
+/// The page number that LMDB stores as the root of an empty tree.
 const NO_PAGE: u64 = u64::MAX;
 
 /// How much of a file is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Depth {
-    /// The tree structure, and only if the file is small.
+    /// Checks the tree structure. A file larger than `AUDITED_BYTES` is not checked at all.
     Small,
-    /// Every page, and whether it can be read, whatever the size of the file.
+    /// Checks the tree structure of a file of any size, and also that every page in use can be read.
     All,
 }
 
@@ -103,8 +103,8 @@ fn wrong<T>(page: u64, what: &str) -> Result<T, Finding> {
     Err(Finding::Wrong(format!("page {page}: {what}")))
 }
 
-/// Checks the file at `path`. A file that does not exist passes, and so does one in another format: LMDB refuses that
-/// itself.
+/// Checks the file at `path`. A missing file passes the check. A file in another format also passes, because LMDB
+/// itself refuses to open such a file.
 pub(super) fn audit(path: &Path, depth: Depth) -> Result<(), Finding> {
     let mut file = match File::open(path) {
         Ok(file) => file,
@@ -261,7 +261,7 @@ struct Node<'page> {
     key: &'page [u8],
     flags: u16,
     data: &'page [u8],
-    /// The first overflow page, and the length of the data there.
+    /// If the data is on overflow pages: the number of the first such page, and the length of the data in bytes.
     big: Option<(u64, usize)>,
     child: u64,
 }
@@ -332,7 +332,7 @@ impl Audit {
         check_keys(at, walk.keys, &nodes, kind, lowest, below)?;
         for (index, node) in nodes.iter().enumerate() {
             if kind == BRANCH {
-                // LMDB ignores the first key of a branch: it stands for all lower keys.
+                // LMDB ignores the first key of a branch: the first child holds all keys below the second key.
                 let lowest = if index == 0 { lowest } else { Some(node.key) };
                 let below = nodes.get(index + 1).map(|next| next.key).or(below);
                 self.walk(walk, node.child, depth - 1, lowest, below)?;
@@ -346,7 +346,8 @@ impl Audit {
         Ok(())
     }
 
-    /// Checks a run of overflow pages, and returns its length in pages. It may be longer than its data needs.
+    /// Checks the consecutive overflow pages of a value of `length` bytes, and returns how many there are. There may be
+    /// more pages than the value needs.
     fn overflow(&mut self, first: u64, length: usize) -> Result<u64, Finding> {
         self.visit_used(first)?;
         let head = self.read(first, 0, PAGE_HEAD)?;
@@ -388,7 +389,7 @@ impl Audit {
         Ok(bytes)
     }
 
-    /// Fails if a table has other flags than those it was created with.
+    /// Fails unless `tree`, LMDB's record of a table, has the flags `expected` and zero padding.
     fn plain_flags(&self, page: u64, tree: &[u8], expected: u16) -> Result<(), Finding> {
         let (pad, flags) = (word(tree), short(&tree[4..]));
         if pad == 0 && flags == expected {
@@ -402,7 +403,7 @@ impl Audit {
 /// The nodes of a page, in the order of the offset list.
 fn nodes(at: u64, page: &[u8], kind: u16) -> Result<Vec<Node<'_>>, Finding> {
     let (lower, upper) = (usize::from(short(&page[12..])), usize::from(short(&page[14..])));
-    // A page of 64 KiB stores 0, because its size does not fit into 16 bits.
+    // In a page of 64 KiB, `upper` is 0 for the end of the page, because that offset does not fit into 16 bits.
     let upper = if upper == 0 { page.len() } else { upper };
     let is_sane = lower > PAGE_HEAD && lower % 2 == 0 && lower <= upper && upper <= page.len();
     if !is_sane {

@@ -37,7 +37,7 @@ pub(crate) fn disk_fault(context: String, path: &Path, error: io::Error) -> Faul
     Fault::disk(text, error)
 }
 
-/// How much space is left on the file system of a path, as the end of a sentence.
+/// Describes the free space on the file system of `path`, as text to append to an error message.
 fn free_space(path: &Path) -> String {
     // A simulation must send the same bytes in every run, but the host's free space differs between runs.
     #[cfg(feature = "sim")]
@@ -59,8 +59,8 @@ pub(crate) fn failed<T>(env: &heed::Env<T>) -> impl Fn(heed::Error) -> Fault {
     |error| lmdb_fault("write", &env.path().join(DATA), error)
 }
 
-/// The error of a callback that may fail with an error of LMDB or with a fault. [`Self::into_fault`] adds the file,
-/// which the callback does not know.
+/// The error of a callback that may fail with an error of LMDB or with a fault. The callback does not know the path of
+/// LMDB's file, so [`Self::into_fault`] adds the path afterwards.
 #[derive(Debug)]
 pub(crate) enum Failure {
     Lmdb(heed::Error),
@@ -68,7 +68,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// The fault. An error of LMDB gets the name of the environment's file.
+    /// Converts this error into a fault. For an error of LMDB, the fault names the data file of `env`.
     pub(crate) fn into_fault<T>(self, env: &heed::Env<T>) -> Fault {
         match self {
             Self::Lmdb(error) => failed(env)(error),
@@ -127,7 +127,7 @@ fn cause(path: &Path, error: io::Error) -> io::Error {
         return error;
     }
     let probe = path.with_file_name(PROBE);
-    // Some file systems do not store zeros, so zeros would not need space.
+    // Write non-zero bytes: some file systems do not store zeros, so a write of zeros could succeed on a full disk.
     let write = |mut file: File| file.write_all(&[0xa5; PROBE_BYTES]);
     let written = File::create(&probe).and_then(write);
     let _ = fs::remove_file(&probe);

@@ -4,7 +4,8 @@
 //! A process that writes beyond its limit to the size of files (`ulimit -f`) is killed by the signal SIGXFSZ, unless it
 //! ignores the signal. So no file of a member may reach the limit:
 //! - a process whose limit is too low for a file of the log cannot open the data folder ([`check_log`]);
-//! - the map of a state ends below the limit ([`map_within`]), so LMDB reports a full map instead of writing on.
+//! - LMDB's memory map is no larger than the limit ([`map_within`]), so LMDB reports a full map before its file exceeds
+//!   the limit.
 
 use super::errors::{cannot, disk_fault};
 use crate::error::Fault;
@@ -73,7 +74,8 @@ fn draft_of(path: &Path) -> PathBuf {
     path.with_extension("draft")
 }
 
-/// The first half of [`replace_file`]: writes and syncs the draft. This needs disk space, and changes nothing yet.
+/// The first half of [`replace_file`]: writes `content` to the draft, a temporary file beside `path`, and syncs the
+/// draft. This needs disk space, and does not change `path` yet.
 pub(crate) fn write_draft(path: &Path, content: &[u8]) -> Result<(), Fault> {
     let write = || -> io::Result<()> {
         let mut file = File::create(draft_of(path))?;
@@ -94,9 +96,9 @@ pub(crate) fn publish_draft(path: &Path) -> Result<(), Fault> {
     path.parent().map_or(Ok(()), sync_folder)
 }
 
-/// The size of a map is a multiple of this, which is a multiple of every page size in use.
+/// The size of LMDB's memory map is a multiple of this many bytes, and therefore of every page size in use.
 pub(crate) const MAP_STEP: usize = 1 << 20;
-/// No file of the log is as large as this.
+/// An upper bound for the size of one file of the Raft log.
 const LOG_BYTES: u64 = 64 << 20;
 
 /// The largest file that this process may write.
@@ -109,8 +111,8 @@ pub(super) fn check_log(folder: &Path) -> Result<(), Fault> {
     check(folder, LOG_BYTES, file_size_limit())
 }
 
-/// The size of the map for a state whose file has `in_file` bytes: `map_bytes`, or less if the file may not grow so
-/// large.
+/// The size of the memory map for an LMDB file that has `in_file` bytes now: `map_bytes`, or less if the file size
+/// limit of this process is lower.
 pub(super) fn map_within(path: &Path, in_file: u64, map_bytes: usize) -> Result<usize, Fault> {
     let limit = file_size_limit();
     check(path, in_file, limit)?;

@@ -12,8 +12,8 @@
 //! Invariants
 //! - Before an environment is opened, the file is rewritten if it has holes. A loss of power or an earlier version of
 //!   quorate may have left holes.
-//! - A file without holes is not written again. One of LMDB's tools may have it open. If the tool took or released a
-//!   slot between our read and our write, that change would be lost.
+//! - A file without holes is not written again, because one of LMDB's tools may have it open. If the tool took or
+//!   released a slot between this module's read and its write, that change would be lost.
 
 use super::errors::disk_fault;
 use crate::error::Fault;
@@ -44,7 +44,7 @@ pub(super) fn reserve(folder: &Path, readers: u32) -> Result<(), Fault> {
     let (path, needed) = (folder.join(TABLE), table_bytes(readers));
     let write = || -> io::Result<()> {
         let mut options = File::options();
-        // Only the owner may read it, as when LMDB creates it.
+        // Only the owner may read and write the file, as when LMDB creates the file.
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let mut file = options.open(&path)?;
         if is_allocated(&file, needed as u64)? {
@@ -70,8 +70,8 @@ pub(super) fn reserve(folder: &Path, readers: u32) -> Result<(), Fault> {
 fn is_allocated(file: &File, bytes: u64) -> io::Result<bool> {
     let found = file.metadata()?;
     let (len, on_disk) = (found.len(), found.blocks().saturating_mul(512));
-    // Neither test is enough alone: some file systems count more blocks than the content needs, and some do not report
-    // holes.
+    // Check both the block count and the holes: some file systems count more blocks than the content needs, and others
+    // do not report holes.
     Ok(len >= bytes && on_disk >= len && has_no_hole(file, len))
 }
 
@@ -132,7 +132,7 @@ mod tests {
         let more = Options { readers: 3000, ..OPTIONS };
         assert!(open_and_close(folder.path(), more) >= more.readers);
         assert_no_holes(folder.path(), more.readers);
-        // A sparse file, as an earlier version left it.
+        // Replace the table with a sparse file, such as LMDB creates on its own.
         let table = folder.path().join(TABLE);
         fs::remove_file(&table).unwrap();
         File::create(&table).unwrap().set_len(1 << 16).unwrap();
@@ -141,7 +141,7 @@ mod tests {
         assert_no_holes(folder.path(), OPTIONS.readers);
     }
 
-    /// Another process may be changing the table.
+    /// Another process may be changing the table, and a rewrite could undo that change.
     #[test]
     #[cfg(target_os = "linux")]
     fn a_reader_table_without_holes_is_not_written_again() {

@@ -1,10 +1,10 @@
 //! The marker file `WALK`: it makes a start check every page of LMDB's file if an earlier process may have crashed on a
 //! damaged page.
 //!
-//! LMDB trusts the pages of its file, so reading a damaged page can kill the process. A start therefore checks the
-//! pages first. For a large file the check takes long, so it runs only if the marker asks for it. A full scan reads
-//! every page. It sets the marker before it begins, and removes it at its end. If the process dies in between, the next
-//! start finds the marker.
+//! LMDB trusts the pages of its file, so reading a damaged page can kill the process. A starting node therefore checks
+//! the pages first. For a large file the check takes long, so it runs only if the marker asks for it. A full scan, in
+//! which the running node reads every page through LMDB, sets the marker before it begins and removes the marker when
+//! it ends. If the process dies in between, the next start finds the marker.
 //!
 //! Sending a snapshot and writing a backup read all pages too, but they do not set the marker. Both take long. If a
 //! leader was killed during one of them, its next start would check the whole file, just when another member needs its
@@ -20,11 +20,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The name of the marker file.
 const WALK: &str = "WALK";
 
-// The state of the marker is the length of its file. Changing the length needs no disk space.
+// The length of the marker file encodes one of the three states below. Changing the length needs no disk space.
 
 /// A full scan is running.
 const SCANNING: u64 = 0;
-/// A start is checking all pages, because a full scan did not end.
+/// A starting node is checking all pages, because the previous process ended during a full scan.
 const CHECKING: u64 = 1;
 /// The check of all pages at a start has found a damaged page.
 const DAMAGED: u64 = 2;
@@ -37,7 +37,7 @@ pub(super) fn check_pages(folder: &Path, file: &Path) -> Result<(), Fault> {
     let marked = fs::metadata(&marker).ok().map(|found| found.len());
     let is_suspect = matches!(marked, Some(SCANNING | DAMAGED));
     if marked == Some(SCANNING) {
-        // This check can take so long that an operator kills the process. The next start then skips the full check.
+        // This check can take so long that an operator kills the process. `CHECKING` makes the next start skip it.
         let _ = mark(CHECKING);
     }
     let depth = if is_suspect { audit::Depth::All } else { audit::Depth::Small };
@@ -79,7 +79,8 @@ pub(crate) fn mark_full_scan<T>(env: &heed::Env<T>, running: &ScanCount) -> Scan
 
 impl Drop for ScanMarker {
     fn drop(&mut self) {
-        // Hold the lock until the marker is removed. Otherwise a scan that begins now could set the marker and lose it.
+        // Hold the lock until the marker is removed. Otherwise this thread could remove the marker that a new scan has
+        // just set.
         let mut count = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         *count -= 1;
         if *count == 0 {
@@ -98,7 +99,7 @@ mod tests {
     const SMALL: Options =
         Options { map_bytes: 16 << 20, tables: 1, readers: 8, sync: Sync::LastCommitMayBeLost };
 
-    /// Otherwise a damaged page could kill the process again after each start.
+    /// Without the check of all pages, a damaged page could kill the process again after each start.
     #[test]
     fn a_crash_during_a_full_scan_makes_the_next_start_check_all_pages() {
         let folder = tempfile::tempdir().unwrap();
@@ -125,7 +126,7 @@ mod tests {
         let mut whole = vec![0; 1 << 16];
         file.read_exact_at(&mut whole, 0).unwrap();
         let at = whole.windows(5).position(|window| window == b"a key").unwrap();
-        // Damage the page head, where the size of the free part is.
+        // Damage the field of the page head that says where the page's free space begins.
         let at = at / 4096 * 4096 + 12;
         file.write_all_at(&[whole[at] ^ 0x80], at as u64).unwrap();
         let env = open(folder.path(), options).unwrap();

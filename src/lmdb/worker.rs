@@ -7,10 +7,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
 
-/// A thread that handles messages in order, in batches of all that are queued.
+/// A thread that handles messages in order. It takes all queued messages at once, as one batch.
 ///
-/// The queue has no bound of its own. The senders bound the bytes of the log entries in it. Every other message is
-/// small, and its sender waits for the answer.
+/// The queue is unbounded. The senders themselves limit how many bytes of log entries they queue. Every other message
+/// is small, and its sender waits for the answer.
 ///
 /// If the handler panics, the thread ends, and every later [`Worker::send`] fails with the cause. A dropped worker
 /// still handles the queued messages, in the background; [`Worker::join`] waits for that.

@@ -1,26 +1,28 @@
-//! Compares the states of the members. Every few seconds each member asks all others for their hash checkpoints and judges its
-//! own state.
+//! Compares the states of the members. Every few seconds each member asks all others for their hash checkpoints (the
+//! hashes of their states at certain log indexes), and judges its own state. A member that differs from a majority
+//! marks its data folder as untrusted.
 //!
 //! ```text
-//! own checkpoints ⇄ those of the others ─▶ judge ─┬─ equal
-//!                                                 ├─ another member differs: log a warning
-//!                                                 ├─ no majority agrees: log an error, and report it in `Status`
-//!                                                 └─ this member differs: mark the folder ─▶ fail ─▶ the next start repairs it
+//! checkpoints of all members ─▶ judge ─┬─ equal
+//!                                      ├─ another member differs: log a warning
+//!                                      ├─ no majority agrees: log an error, and report it in `Status`
+//!                                      └─ this member differs: mark the folder ─▶ fail ─▶ repair at next start
 //! ```
 //!
-//! Checksums find bytes that have changed on a disk. The comparison finds rows that were wrong before they got a checksum: because
-//! of a bug in applying entries, a lost write, or faulty memory.
+//! Checksums find bytes that have changed on a disk. The comparison finds rows that were wrong before they got a
+//! checksum: because of a bug in applying entries, a lost write, or faulty memory.
 //!
-//! If a checksum finds damage in the tables, the folder is marked in the same way, provided that other members have the same
-//! state. Damage of the log is different, because no other member has this member's log.
+//! If a checksum finds damage in the LMDB tables, the member marks its folder in the same way, provided that the group
+//! has another voter to fetch the state from. A damaged log is not repaired, because no other member has this member's
+//! log.
 //!
-//! A member judges only itself. It uses the connections of Raft messages, on which both ends are identified, so the answers come from
-//! its own group.
+//! A member judges only itself. It uses the connections of Raft messages, on which both ends are identified, so the
+//! answers come from its own group.
 //!
 //! Invariants
-//! - A member that differs marks its folder before it fails, so that no later start opens the state. If the disk does not answer, it
-//!   fails without the mark.
-//! - It fails like after any other fault: it applies no more entries, refuses reads, and leaves Raft.
+//! - A member that differs marks its folder before it fails, so that no later start opens the state. If the disk does
+//!   not answer, it fails without the mark.
+//! - A member that differs fails as after any other fault: it applies no more entries, refuses reads, and leaves Raft.
 
 use super::repair::DistrustReason;
 use crate::error::{Error, Fault, Reason};
@@ -60,7 +62,8 @@ pub(crate) async fn compare(context: Arc<MemberContext>) {
                 "members have different quotas: the quota of the current leader applies"
             );
         }
-        // Read after the others have answered: this member may have applied more entries by now, and has more checkpoints in common.
+        // Take this member's report after the others have answered. This member may have applied more entries
+        // meanwhile, and so has more checkpoint indexes in common with them.
         let own = context.report();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let verdict = judge(context.identity.node, &voters, &own, &reports);
@@ -73,7 +76,7 @@ pub(crate) async fn compare(context: Arc<MemberContext>) {
 }
 
 impl MemberContext {
-    /// The hash checkpoints and the quota of this member.
+    /// The hash checkpoints of this member, and the storage quota that it is configured with.
     pub(crate) fn report(&self) -> HashReport {
         let mut report = self.state.report();
         report.quota = Some(self.quota.0);
@@ -107,13 +110,14 @@ fn note_quotas(
 /// Marks the folder as untrusted and stops this member.
 async fn isolate(context: &Arc<MemberContext>, membership: &Membership, reason: Reason) {
     tracing::error!(node = context.identity.node, %reason, "the state of this member differs from the group's");
-    // If the disk stalls or fails, the member stops without the mark. The next start will then find the difference again.
+    // If the disk stalls or fails, the member stops without the mark. The next start will then find the difference
+    // again.
     mark(context, DistrustReason::Differs, membership).await;
     context.state.fail(Fault::from_reason(reason));
 }
 
-/// Marks the folder as untrusted if this member has failed because of damaged tables and other members have the same state.
-/// Returns whether the next start will repair it.
+/// Marks the folder as untrusted if this member has failed because of damaged tables and the group has another voter.
+/// Returns whether the next start will repair the state.
 pub(crate) async fn mark_damaged(context: &MemberContext) -> bool {
     if !context.state.check().is_err_and(|fault| fault.is_of_tables()) {
         return false;
@@ -178,8 +182,8 @@ impl Peers {
         let patience = context.timing.election_max();
         let asked = self.0.iter_mut().map(|(node, (peer, client))| async move {
             let answer = client.call(method::HASH_CHECKPOINTS, Bytes::new(), patience).await;
-            // Only the refusal of this call tells a learner that it was removed, because a learner never asks for
-            // votes.
+            // A removed learner finds out about its removal only when the other members refuse this call, because a
+            // learner never asks for votes.
             context.refusals.note(*node, &answer);
             context.connection_log.called(*node, peer, &answer);
             Some((*node, answer.and_then(read_answer::<HashReport>).ok()?))
@@ -187,7 +191,7 @@ impl Peers {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Updates the connections to the current members.
+    /// Keeps one connection for each other member in `membership`, and drops all other connections.
     fn follow(&mut self, context: &MemberContext, membership: &Membership) {
         let MemberContext { identity, timing, ref security, .. } = *context;
         let others = membership.nodes().filter(|(node, _)| **node != identity.node);

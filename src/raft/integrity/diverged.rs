@@ -56,8 +56,8 @@ pub(crate) fn distrust_as_damaged(folder: &Path) {
     Generations::open(folder).unwrap().distrust(&DistrustReason::IsDamaged.encode(None)).unwrap();
 }
 
-/// Repairs the state of a stopped member from one of `members`, as its start would. Returns the term of its vote and
-/// the term of its state after that.
+/// Repairs the state of a stopped member from one of `members`, as a start of that member would. Returns two terms
+/// after the repair: that of the member's vote, and that of its last applied entry.
 pub(crate) async fn repair(
     folder: &Path,
     identity: Identity,

@@ -1,10 +1,10 @@
-//! Reads all rows of this member's tables and checks them: about once a day, and when another member reports damage. The rate is low
-//! enough that requests are not affected.
+//! Reads all rows of this member's tables and checks them: about once a day, and when another member reports damage.
+//! The rate is low enough that requests are not affected.
 //!
 //! ```text
-//! a day has passed ───────────────────────────────────┐
-//! a defragmented copy does not match the hash ─────────┼─▶ open a view, read a part, pause, … ─┬─▶ all rows are correct
-//! the receiver of a snapshot reports damaged rows ────┘                                       └─▶ fail ─▶ the next start repairs
+//! a day has passed ─────────────────────────────┐
+//! a defragmented copy does not match the hash ──┼─▶ read a part, pause, … ─┬─▶ all rows are correct
+//! the receiver of a snapshot reports damage ────┘                          └─▶ damage: fail ─▶ the next start repairs
 //! ```
 //!
 //! If a page changes on the disk, rows can become unreachable. A read of such a row reports a missing key, and no
@@ -14,9 +14,11 @@
 //! Invariants
 //! - A member with damaged rows stops only if it still uses the scanned file, and if the other voters are a majority
 //!   without it ([`State::report_damage`]).
-//! - The scan's view keeps LMDB from reusing pages. If the file grows too much, the scan ends, and begins again later.
+//! - The scan reads from one view (an LMDB read transaction), which keeps LMDB from reusing pages. If the file grows
+//!   too much, the scan ends, and begins again later.
 //! - However many reports arrive, scans begin at least [`REST_MIN`] apart.
-//! - If LMDB ends the process because of a damaged page, this happens only once: the next start scans all pages first.
+//! - A damaged page can crash the process inside LMDB only once: the next start checks all pages before LMDB reads
+//!   them.
 
 use crate::error::{Fault, Reason};
 use crate::lmdb::ScanMarker;
@@ -36,7 +38,7 @@ const EVERY: Duration = Duration::from_secs(24 * 3600);
 const FIRST: Duration = Duration::from_secs(3600);
 /// The shortest pause between two scans, however many reports of damage arrive.
 const REST_MIN: Duration = Duration::from_secs(600);
-/// How much is read at once. It takes a few milliseconds of one processor.
+/// How many bytes one step of a scan reads. A step takes a few milliseconds on one processor.
 const PIECE_BYTES: usize = 256 << 10;
 /// The rate of a scan. Eight gigabytes, the largest quota by default, take four minutes. If the values are large, they
 /// take eight minutes, because large values are read twice.
@@ -100,7 +102,8 @@ pub(crate) async fn scan_periodically(context: Arc<MemberContext>) {
                 tracing::debug!(bytes, "all rows of the state are correct");
                 true
             }
-            // The new file is a defragmented copy or a snapshot, whose rows were all checked when it was written.
+            // No further scan is needed: a defragmented copy or a snapshot has replaced the file, and all rows of the
+            // new file were checked when they were written.
             Ok(ScanResult::Replaced) => true,
             Ok(ScanResult::TooLong) => {
                 tracing::warn!(
@@ -126,8 +129,8 @@ pub(crate) async fn scan_periodically(context: Arc<MemberContext>) {
     }
 }
 
-/// A scan in progress. It can be the last user of a replaced file, and closing a large file takes time, so it is dropped on a background
-/// thread.
+/// A scan in progress. The scan can be the last reader of a file that a snapshot or a defragmentation has replaced.
+/// Closing a large file takes time, so the scan is dropped on a background thread.
 #[derive(Debug)]
 struct RunningScan(Option<(ScanMarker, FullScan<View>)>);
 
@@ -148,7 +151,7 @@ impl Drop for RunningScan {
 enum ScanResult {
     /// All rows are correct. Contains their size in bytes.
     AllRows(u64),
-    /// The scanned file was replaced.
+    /// A snapshot or a defragmented copy has replaced the scanned file.
     Replaced,
     /// The scan was cancelled because the file has grown too much.
     TooLong,

@@ -1,5 +1,8 @@
-//! Repairs a state that is not trusted: replaces it with the state of another member, before the node starts. A state is not
-//! trusted if its hash differs from the group's, or if its bytes have changed on the disk.
+//! Repairs a state that is not trusted: replaces it with the state of another member, before the node starts. A state
+//! is not trusted if its hash differs from the group's, or if its bytes have changed on the disk.
+//!
+//! Two files in the data folder control the repair: `UNTRUSTED` marks the state as not trusted, and `CURRENT` names the
+//! folder of the state in use.
 //!
 //! ```text
 //! UNTRUSTED names members ─▶ ask each: at which log index is your state? ─▶ does this log continue from there?
@@ -16,7 +19,7 @@
 //! The node finds the members to ask in the marker file `UNTRUSTED`, in the log, and in the record of the founding
 //! members. All three sources can be outdated: the log may be purged beyond the entries that name members, and a
 //! damaged state may not be readable. So if no member hands out its state, the node also asks the known addresses and
-//! its seeds for the current members.
+//! its seeds (the addresses that it was started with) for the current members.
 //!
 //! The fetched state can be at any log index:
 //!
@@ -24,7 +27,7 @@
 //! before the first entry     entries would be missing: another member is asked, or the same one later
 //! at an entry of the log     the log continues from there
 //! after the last entry       openraft purges the log up to the state at the start, as after a snapshot
-//! at an index where the log  the entry here was never committed, because a state contains committed entries only. It is
+//! at an index where the log  the log's entry was never committed, because a state has committed entries only. It is
 //! has a different entry      truncated with all later ones, as the leader's next message would do
 //! ```
 //!
@@ -35,14 +38,14 @@
 //! The vote is written before the new state becomes current. If the power fails between the two, this member has a
 //! higher vote and its old log, like a member that has just heard of a new leader.
 //!
-//! The fetched state is verified like a snapshot: its rows must add up to its hash. Whether this is the hash of the group is
-//! found by the regular comparison ([`compare`](super::compare)).
+//! The fetched state is verified like a snapshot: its rows must add up to its hash. Whether this is the hash of the
+//! group is found by the regular comparison ([`compare`](super::compare)).
 //!
 //! Invariants
-//! - At every moment either `UNTRUSTED` exists or the new state is current. While `UNTRUSTED` exists, a start repairs the
-//!   state and does not open it.
-//! - A damaged state is kept until there is another one, because the other members may have lost theirs. It is opened again
-//!   only if all of its rows are correct.
+//! - At every moment either `UNTRUSTED` exists or the new state is current. While `UNTRUSTED` exists, a start repairs
+//!   the state and does not open it.
+//! - A damaged state is kept until its replacement is complete, because the other members may have lost their states.
+//!   The damaged state is opened again only if all of its rows are correct.
 //! - Only entries that were never committed are truncated from the log.
 //! - The vote is only raised, and its term is at least that of the new state before that state becomes current.
 
@@ -73,10 +76,10 @@ use tokio::time::Instant;
 /// Why a state is not trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DistrustReason {
-    /// A majority has a different state. The state is never opened again.
+    /// A majority has a different state. This member's state is never opened again.
     Differs,
-    /// Bytes have changed, or could not be read. If no other member hands out its state, and all rows turn out to be correct,
-    /// the state is opened again: the file was restored, or the disk had a temporary error.
+    /// Bytes have changed, or could not be read. If no other member hands out its state, and all rows turn out to be
+    /// correct, the state is opened again: the file was restored, or the disk had a temporary error.
     IsDamaged,
 }
 
@@ -113,11 +116,11 @@ impl DistrustReason {
 /// How long closing the tables of a damaged state may take.
 const CLOSING: Duration = Duration::from_secs(5);
 
-/// Marks the state as untrusted if a start has found damaged rows and other members have the same state, so that the next start
-/// repairs it. Returns the error for the caller.
+/// Handles a `fault` that the node has found while starting. If rows are damaged and the group has another voter, marks
+/// the state as untrusted, so that the next start repairs it. Returns the error for the caller.
 ///
-/// This helps only if the damage is in the tables and the log could be read. A member that has lost its log has also lost its
-/// promises to the group, and must not continue with the state of another one.
+/// A repair helps only if the damage is in the tables and the log could be read. A member that has lost its log has
+/// forgotten its vote and the entries that it acknowledged, and must not continue with the state of another member.
 pub(crate) async fn distrust_damaged(
     folder: &Path,
     map_bytes: usize,
@@ -158,7 +161,7 @@ async fn mark_damaged(folder: &Path, map_bytes: usize, log: &LogStore) -> Result
     Ok(true)
 }
 
-/// The members that a damaged state contains, if they can be read.
+/// The membership that is stored in the damaged state, if it can still be read.
 fn members_in(generations: &Generations, map_bytes: usize) -> Option<Membership> {
     let store = Store::open(&generations.current(), map_bytes).ok()?;
     let members = store.view().ok().and_then(|view| view.membership());
@@ -182,7 +185,7 @@ async fn members_in_log(log: &LogStore) -> Result<InLog, Fault> {
     let mut members = InLog::default();
     while next < end {
         let unread = |error| Fault::disk("cannot read the log", error);
-        // Read the log in parts, because it can have a gibibyte.
+        // Read the log in parts, because it can be as large as a gibibyte.
         let entries = log.limited_get_log_entries(next, end).await.map_err(unread)?;
         let Some(read) = entries.last() else { break };
         next = read.log_id.index + 1;
@@ -200,7 +203,7 @@ fn nodes(members: &Membership) -> impl Iterator<Item = (u64, Peer)> {
     members.nodes().map(|(node, peer)| (*node, peer.clone()))
 }
 
-/// Adds to an error about damaged bytes that a restart repairs the state.
+/// Extends an error about damaged bytes with the advice to restart the member, which repairs the state.
 pub(crate) fn with_repair_advice(error: &Error) -> Error {
     let detail = format!("{error}: start this member again, and it gets the state of another");
     Reason::Corrupt { detail }.into()
@@ -227,7 +230,7 @@ pub(crate) struct RepairClient {
 
 /// Why the state of another member was not used.
 enum Refused {
-    /// The other member cannot provide its state now. Another one may, or the same one later.
+    /// The other member cannot provide a usable state now. The repair asks the next member, and tries again later.
     Now(Error),
     /// This member's own disk failed.
     Fault(Fault),
@@ -260,11 +263,13 @@ impl StateRepair {
         Ok(Some(Self { generations, map_bytes, why, members }))
     }
 
-    /// Replaces the state with that of another member. `founders` are asked in addition to the members in the log. If no member
-    /// hands out its state within `patience`, a damaged state is trusted again if all of its rows are correct.
+    /// Replaces the state with that of another member. `founders` are asked in addition to the members in the log. If
+    /// no member hands out its state within `patience`, a damaged state is trusted again if all of its rows are
+    /// correct.
     ///
     /// # Errors
-    /// If there is no other state and this one is not correct, or if the disk fails. The repair can be tried again.
+    /// If no member hands out its state and this member's state cannot be trusted again, or if the disk fails. The
+    /// repair can be tried again.
     ///
     /// # Cancel safety
     /// If this is dropped, the next start repeats the repair.
@@ -332,8 +337,8 @@ impl StateRepair {
         }
     }
 
-    /// The members to ask, in this order: the latest known leader, the members that `UNTRUSTED` names, and all others that were
-    /// ever members. `UNTRUSTED` may not name all current members.
+    /// The members to ask, in this order: the latest known leader, the members that `UNTRUSTED` names, and all others
+    /// that were ever members. `UNTRUSTED` may not name all current members.
     async fn others(
         &self,
         log: &LogStore,
@@ -366,9 +371,10 @@ impl StateRepair {
         let transfer = new_transfer_id().map_err(Refused::Now)?;
         let said = call(&mut client, method::REPAIR_BEGIN, transfer.to_bytes()).await?;
         let at: LogId = read_answer(said).map_err(Refused::Now)?;
-        // Checked before the transfer, which can be gigabytes and slows the other member down.
+        // Check that the log can continue from `at` before the transfer, which can be gigabytes and slows the other
+        // member down.
         cut_for(log, at)?;
-        // Created only now, because it opens an LMDB environment.
+        // The draft receives the new state. Create it only after the check, because it opens an LMDB environment.
         let draft = Draft::beside(&self.generations, self.map_bytes)?;
         let loaded = pull(&mut client, transfer, draft).await?;
         if loaded.view()?.applied().map(log_id) != Some(at) {
@@ -410,7 +416,8 @@ impl RepairClient {
         let mut members: Vec<(u64, Peer)> = members
             .into_iter()
             .flatten()
-            // The list does not contain incarnations. The id is enough, because ids are never reused.
+            // The answer lacks the incarnations (the random numbers that identify the members' data folders). The node
+            // id is enough, because ids are never reused.
             .map(|member| (member.id.get(), Peer { address: member.address, incarnation: 0 }))
             .collect();
         members.retain(|(id, _)| *id != own && known.iter().all(|(node, _)| node != id));
@@ -463,8 +470,9 @@ fn cut_for(log: &LogStore, at: LogId) -> Result<Option<Cut>, Refused> {
         return Ok(None);
     }
     let kept = before(log, at.index)?;
-    // A leader has all entries that were committed before its term. So an entry of a later term cannot be at or before the index
-    // of a committed one. If there is one, the other member has applied an entry that was never committed.
+    // A leader has all entries that were committed before its term. So if `at` is committed, no log has an entry of a
+    // later term at or before that index. If this log has such an entry, the other member has applied an entry that was
+    // never committed.
     if [own, kept].into_iter().flatten().any(|id| id.leader_id > at.leader_id) {
         return Err(unfit("the own log has entries of later terms than the state of that member"));
     }
@@ -477,7 +485,7 @@ fn cut_for(log: &LogStore, at: LogId) -> Result<Option<Cut>, Refused> {
     Ok(Some(Cut { kept }))
 }
 
-/// Raises the vote to that of the leader that wrote the entry `at`, unless it is higher already.
+/// Raises this member's vote to the vote of the leader that wrote the entry `at`. A higher vote is kept.
 async fn raise_vote(log: &LogStore, at: LogId) -> Result<(), Fault> {
     let leaders = Vote { leader_id: *at.committed_leader_id(), committed: true };
     if log.vote().is_none_or(|own| own < leaders) {
@@ -503,7 +511,7 @@ fn unfit(what: &str) -> Refused {
     Refused::Now(Reason::Malformed { what: what.to_owned() }.into())
 }
 
-/// The error if no member hands out its state, with the answer of each.
+/// The error for a repair in which no member has handed out its state. `refused` holds each member's answer.
 fn no_repair_source(refused: &[String]) -> Error {
     let why = if refused.is_empty() { "there is none".to_owned() } else { refused.join("; ") };
     let detail = format!(

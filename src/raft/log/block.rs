@@ -2,9 +2,9 @@
 //! has changed since.
 //!
 //! A disk writes a sector of 512 bytes whole or not at all, but makes no such promise about several sectors. So each
-//! write, a *batch*, is cut into blocks of that size, and each block carries its segment, its batch and its checksum.
-//! If the power is lost before the sync, any blocks of the batch can be missing. A block that is present but has a
-//! wrong checksum was changed after the write: that is damage, even in the last batch.
+//! write, a *batch*, is cut into blocks of that size. Each block carries the number of its segment (its log file), the
+//! number of its batch, and a checksum. If the power is lost before the sync, any blocks of the batch can be missing. A
+//! block that is present but has a wrong checksum was changed after the write: that is damage, even in the last batch.
 //!
 //! ```text
 //! block   crc32c: u32 ++ segment: u32 ++ batch: u32 ++ length: u16 ++ edges: u8 ++ 0 ++ length bytes ++ zeros
@@ -52,7 +52,7 @@ pub(super) fn count(bytes: usize) -> usize {
     bytes.div_ceil(CONTENT_BYTES).max(1)
 }
 
-/// Appends the blocks of a batch to `out`. `number` is the number of the first one in its file.
+/// Appends the blocks of a batch to `out`. `number` is the position of the first block in the file, counted in blocks.
 pub(super) fn write(segment: u32, batch: u32, number: u32, content: &[u8], out: &mut Vec<u8>) {
     let count = count(content.len());
     out.reserve(count * BLOCK_BYTES);

@@ -1,5 +1,9 @@
 //! The log's files: replayed at the start, and appended to from then on.
 //!
+//! Each file is a *segment*, and consists of blocks of 512 bytes. A *batch* is the data of one write and one sync. A
+//! batch is *torn* if only a part of it has reached the disk. The group's *level* says which formats the members may
+//! use.
+//!
 //! ```text
 //! log-00000003   begin: next entry 20 ++ vote, identity, … ++ 20 21 22 ++ truncate 22 ++ 22 23 …
 //! log-00000004   begin: next entry 40, 812 valid blocks in the previous file ++ vote, identity, … ++ 40 41 …
@@ -33,7 +37,7 @@ use std::sync::Arc;
 
 /// How many blocks a new file grows by at a time, so that most writes need not extend it: 256 KiB.
 const GROWTH_BLOCKS: u32 = 512;
-/// The most entries that one read takes in advance.
+/// The maximum number of entries that one read from a file fetches ahead.
 const AHEAD_MAX: usize = 4096;
 /// The minimum size of a file in blocks, so that entries fit in after the values that each file repeats at its start.
 const SEGMENT_BLOCKS_MIN: u64 = 16;
@@ -41,7 +45,7 @@ const SEGMENT_BLOCKS_MIN: u64 = 16;
 /// The values that are stored beside the entries.
 pub(super) type StoredValues = BTreeMap<Meta, Bytes>;
 
-/// The writer's view of the log's files.
+/// The log's files, as the writer thread appends to them.
 #[derive(Debug)]
 pub(super) struct Disk {
     folder: PathBuf,
@@ -51,7 +55,7 @@ pub(super) struct Disk {
     values: StoredValues,
     /// The index of the next entry.
     next: u64,
-    /// Whether an old file is kept for reuse.
+    /// Whether an old file is waiting to be reused as the next segment.
     has_spare: bool,
     /// The highest level to which a log entry has raised the group. It decides the format number of new files.
     level: Level,
@@ -61,7 +65,7 @@ pub(super) struct Disk {
 #[derive(Debug)]
 struct Newest {
     segment: Arc<Segment>,
-    /// The first block of the next batch, and the number of that batch.
+    /// The block at which the next batch will begin. `batch` is the number that the next batch will get.
     block: u32,
     batch: u32,
     /// The size of the file in blocks, used or not.
@@ -173,7 +177,7 @@ impl Disk {
     }
 
     /// Writes a batch, and returns when it is on the disk. The caller must then apply the returned changes to the
-    /// index.
+    /// `LogIndex`, which holds the position of each entry.
     pub(super) fn write(&mut self, writing: Writing) -> Result<Vec<IndexChange>, Fault> {
         #[cfg(test)]
         super::tests::seam::before_write(&self.folder)?;
@@ -233,10 +237,10 @@ impl Disk {
     /// open.
     pub(super) fn remove(&mut self, released: Vec<Arc<Segment>>) -> Result<(), Fault> {
         for segment in released {
-            // The index no longer refers to this segment, so no new reader can open it.
+            // The `LogIndex` no longer refers to this segment, so its reference count cannot grow after this check.
             if self.has_spare || Arc::strong_count(&segment) > 1 {
                 segment.remove()?;
-                // Sync after each removal, so that a crash never leaves a gap in the numbers.
+                // Sync after each removal, so that a crash never leaves a gap in the numbers of the files.
                 lmdb::sync_folder(&self.folder)?;
             } else {
                 segment.recycle(&self.folder)?;
@@ -247,7 +251,7 @@ impl Disk {
     }
 }
 
-/// Creates the file after `before`, with all values repeated in its first batch.
+/// Creates the file after `before`. Its first batch repeats all stored values, such as the vote.
 fn begin(
     folder: &Path,
     before: Option<&Newest>,
@@ -267,7 +271,7 @@ fn begin(
     Ok(Newest { segment, block: 1 + block::count(content.len()) as u32, batch: 2, size })
 }
 
-/// Checks that the files are numbered without a gap, and refuses a log of format 1.
+/// Checks that the files are numbered without a gap. Refuses a log of format 1, which is an LMDB file.
 fn check_names(folder: &Path, numbers: &[u32]) -> Result<(), Fault> {
     if folder.join("data.mdb").exists() {
         let folder = folder.display();
@@ -302,7 +306,7 @@ struct End {
     newest: Newest,
     /// The first block of the last batch.
     last: u32,
-    /// Whether a torn batch follows.
+    /// Whether a torn batch follows the last complete batch.
     is_torn: bool,
 }
 

@@ -7,17 +7,18 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The segments of the log, and the positions of its entries in them.
+/// The segments (the files of the log), and the position of each entry in them.
 #[derive(Debug, Default)]
 pub(super) struct LogIndex {
-    /// Oldest first, without a gap.
+    /// The segments, oldest first. Their numbers are consecutive.
     segments: VecDeque<Held>,
     /// The index of the first entry in `positions`; if that is empty, of the next entry.
     first: u64,
     positions: VecDeque<EntryPosition>,
 }
 
-/// A segment, and the end of its entries. It can be removed when all entries before `end` are purged or truncated.
+/// A segment that the log still uses. The segment can be removed when all entries before the log index `end` are purged
+/// or truncated.
 #[derive(Debug)]
 struct Held {
     segment: Arc<Segment>,
@@ -26,7 +27,8 @@ struct Held {
     blocks: u32,
 }
 
-/// The position of an entry in a segment. `at` counts only the contents of the blocks, without their headers.
+/// The position of an entry in a segment. A segment consists of blocks, each with a header. `at` is a byte offset that
+/// counts only the contents of the blocks, without their headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EntryPosition {
     pub(super) segment: u32,
@@ -49,7 +51,7 @@ pub(super) struct LocatedEntry {
     pub(super) position: EntryPosition,
 }
 
-/// A change of the index. Changes are applied in the order in which they were written.
+/// A change of the `LogIndex`. Changes are applied in the order in which they were written to the disk.
 #[derive(Debug)]
 pub(super) enum IndexChange {
     /// A new segment was begun.

@@ -64,7 +64,7 @@ const TAIL_BYTES_KEPT: usize = 8 << 20;
 /// How many bytes of entries may wait for the disk. At this limit `append` waits, so that a stalled disk does not fill
 /// the memory.
 const STAGED_BYTES_MAX: usize = 64 << 20;
-/// The maximum size of the entries in one message to a follower, in bytes.
+/// The maximum total size of the entries in one message to a follower, in bytes.
 const READ_BYTES_MAX: usize = 1 << 20;
 
 /// The log of one member. Clones share the same log.
@@ -112,7 +112,7 @@ impl Health {
     }
 }
 
-/// The log as submitted by openraft, ahead of the disk.
+/// The log as openraft has submitted it, including the changes that are not on the disk yet.
 #[derive(Default)]
 struct SharedLog {
     vote: Option<Vote>,
@@ -238,12 +238,12 @@ impl LogStore {
         Ok(self.read(index, end, usize::MAX)?.first().map(|entry| entry.log_id))
     }
 
-    /// Reads a value of this member, such as its identity.
+    /// Reads a value that the log stores beside its entries, such as this member's identity.
     pub(crate) fn read_meta(&self, name: Meta) -> Option<Bytes> {
         self.shared().values.get(&name).cloned()
     }
 
-    /// Writes a value of this member, and returns when it is on the disk.
+    /// Stores a value beside the log's entries, and returns when the value is on the disk.
     pub(crate) async fn write_meta(&self, name: Meta, value: Bytes) -> Result<(), Fault> {
         let (done, written) = oneshot::channel();
         self.submit(&mut self.shared(), |_| LogJob::Value { name, value, done })?;
@@ -316,7 +316,7 @@ impl LogStore {
     }
 
     fn shared(&self) -> MutexGuard<'_, SharedLog> {
-        // Nothing panics while this lock is held. Should that change, the data is still consistent, so poisoning is
+        // No code panics while it holds this lock, and a panic would leave the data consistent. So poisoning is
         // ignored.
         self.inner.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -415,7 +415,8 @@ impl SharedLog {
                     let last = last.index;
                     return Err(Fault::assertion(format!("entry {index} after entry {last}")));
                 }
-                // openraft's conformance suite does not begin at index 0, unlike openraft itself.
+                // Let the first entry have any index in tests: openraft's conformance suite does not begin at index 0,
+                // unlike openraft itself.
                 None if cfg!(test) => self.index.begin(index),
                 _ => {}
             }

@@ -9,7 +9,7 @@
 //!                                                     how many blocks of the previous segment are valid
 //! ```
 //!
-//! Records have no checksums of their own: the blocks around them have.
+//! Records have no checksums of their own. A segment (a file of the log) stores them in blocks that have checksums.
 
 use crate::codec::layout::{Input, Layout, Malformed, write_length};
 use crate::raft::{Entry, LogId};
@@ -24,7 +24,7 @@ pub(crate) enum Meta {
     Purged = 3,
     /// The incarnation of this data folder: a random number drawn when the folder was made.
     Identity = 4,
-    /// The record of the founding members, on a member that is one of them.
+    /// The founding record, which lists the members that created the group. Only those members store this value.
     Founding = 5,
     /// The node id and address of a member that joined later, with the group's founding record.
     Joined = 6,
@@ -46,8 +46,8 @@ const HEAD: usize = 4 + 1;
 /// A parsed record.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LogRecord {
-    /// The index of an entry, and the position of its bytes in the batch. The entry itself is parsed only when it is
-    /// needed.
+    /// The log index of an entry, and the position of its bytes in the buffer that was parsed. The entry itself is
+    /// parsed only when it is needed.
     Entry {
         index: u64,
         at: usize,

@@ -1,12 +1,14 @@
-//! A segment: one file of the log. It has a header, and after it batches of blocks.
+//! A segment: one file of the log. It has a header, followed by batches. A batch is the data of one write, cut into
+//! blocks of 512 bytes.
 //!
 //! ```text
 //! file     header ++ blocks, numbered from 1
 //! header   "QLOG" ++ format: u16 ++ segment: u32 ++ crc32c of these: u32, and zeros up to the first block
 //! ```
 //!
-//! A batch is written only after the previous batch is on the disk, so only the last batch can be torn. The blocks
-//! after the last complete batch tell a torn batch from damage:
+//! A batch is written only after the previous batch is on the disk, so only the last batch can be torn (written only in
+//! part). The blocks after the last complete batch distinguish a torn batch from damage. Below, each block shows the
+//! number of its batch, or a dot if it is unwritten:
 //!
 //! ```text
 //! │ 1 │ 2 │ 2 │ 3 │ . │ . │      nothing more was written
@@ -42,7 +44,7 @@ const HEAD_BYTES: usize = 4 + 2 + 4 + 4;
 const DRAFT: &str = "draft";
 const PREFIX: &str = "log-";
 
-/// The most blocks that one read takes in advance.
+/// The maximum number of blocks that a read fetches when it reads ahead.
 const WINDOW_BLOCKS: u32 = 512;
 
 /// An open file of the log.
@@ -58,8 +60,8 @@ impl Segment {
         self.number
     }
 
-    /// Creates a segment with its first batch, atomically. Reuses the draft file if there is one. `level` is the highest
-    /// level of the group in the log.
+    /// Creates a segment with its first batch, atomically. Reuses the file `draft` if it exists. `level` is the highest
+    /// format level to which a log entry has raised the group.
     pub(super) fn make(
         folder: &Path,
         number: u32,
@@ -82,8 +84,8 @@ impl Segment {
         Ok(Self { number, path, file })
     }
 
-    /// Opens a segment and syncs it. The process that wrote it may have ended before its own sync, and the content
-    /// counts as durable from here on.
+    /// Opens a segment and syncs it. The process that wrote the file may have ended before it could sync, and this
+    /// process will treat everything in the file as durable.
     pub(super) fn open(folder: &Path, number: u32) -> Result<Self, Fault> {
         let path = folder.join(name(number));
         let tried = lmdb::cannot("open", &path);
@@ -186,7 +188,7 @@ impl Segment {
 pub(super) enum SegmentError {
     /// The content is damaged.
     Wrong { block: u32, what: &'static str },
-    /// The file has the format of another version.
+    /// The header has this format number, which this version of quorate does not support.
     Format(u16),
 }
 
@@ -254,12 +256,12 @@ fn content(
     Ok(content.into())
 }
 
-/// The format of a log whose highest level is `level`.
+/// The format number in a segment's header when the group has reached the format level `level`.
 fn format_of(level: Level) -> u16 {
     FIRST_FORMAT + level.get() - Level::FIRST.get()
 }
 
-/// The level of a log with this format, if this version supports it.
+/// The inverse of `format_of`. Returns `None` if this version of quorate does not support the format.
 fn level_of(format: u16) -> Option<Level> {
     let level = Level::new(format.checked_sub(FIRST_FORMAT)? + Level::FIRST.get());
     (level <= Level::NEWEST).then_some(level)
@@ -285,12 +287,12 @@ pub(super) struct LogBatch {
 /// Reads the batches of a file in order.
 pub(super) struct LogBatches<'a> {
     segment: u32,
-    /// The level in this file's header: the highest level that the group has reached in this file or an earlier one.
+    /// The format level in this file's header: the highest that the group has reached in this file or an earlier file.
     pub(super) level: Level,
     blocks: &'a [[u8; BLOCK_BYTES]],
     /// Whether the length of the file is not a multiple of the block size.
     is_cut: bool,
-    /// The first block of the next batch, and the number of that batch.
+    /// The block at which the next batch begins. `batch` is the number that the next batch must have.
     pub(super) block: u32,
     pub(super) batch: u32,
 }
@@ -365,7 +367,7 @@ pub(super) fn name(number: u32) -> String {
     format!("{PREFIX}{number:08}")
 }
 
-/// Removes a draft that was left behind.
+/// Removes the file `draft`, if an earlier process has left it behind.
 pub(super) fn remove_draft(folder: &Path) -> Result<(), Fault> {
     let draft = folder.join(DRAFT);
     match fs::remove_file(&draft) {

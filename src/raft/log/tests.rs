@@ -1,5 +1,5 @@
-//! Tests of the log beyond openraft's conformance suite: reopening, crashes, the order of jobs, and the time of
-//! callbacks.
+//! Tests of the log beyond openraft's conformance suite: reopening, crashes, the order of the writer thread's jobs, and
+//! when callbacks are called.
 
 use super::*;
 use crate::mvcc::LogPosition;
@@ -203,7 +203,7 @@ async fn a_crash_loses_only_entries_that_were_not_acknowledged() {
 
 #[tokio::test]
 async fn a_crash_leaves_a_prefix_of_the_submitted_jobs() {
-    // A crash at any point between the jobs must leave a prefix of them, never a later one without an earlier one.
+    // Crash after each number of written jobs. The disk must never hold a job without all earlier jobs.
     for written in 0..6 {
         let folder = tempfile::tempdir().unwrap();
         let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
@@ -451,7 +451,8 @@ async fn a_torn_last_batch_is_ignored_and_never_overwritten() {
     }
 }
 
-/// A block is missing although later batches exist, so it was on the disk once.
+/// The test erases a block that later writes follow. Those writes prove that the block was on the disk, so its absence
+/// is damage and not an interrupted write.
 #[tokio::test]
 async fn opening_fails_if_a_written_block_is_missing() {
     let folder = tempfile::tempdir().unwrap();
@@ -484,7 +485,7 @@ async fn files_of_purged_entries_are_reused() {
             log.purge(at(1, index - 5)).await.unwrap();
         }
         if index % 250 == 249 {
-            // A purge is written together with the next job that has a waiting caller.
+            // Flush, because the writer thread defers a purge until the next job for which a caller waits.
             log.flush().await.unwrap();
             log = reopen(log, &folder);
             let kept: Vec<_> = (index - 4..=index).map(|index| (1, index)).collect();
@@ -518,7 +519,8 @@ async fn opening_fails_if_a_file_is_missing() {
     }
 }
 
-/// The entries on the disk can fill a message, although a small entry from memory would still fit.
+/// If the next entry on the disk exceeds the size limit of a read, the read must end there, even if a later, small
+/// entry from memory would still fit.
 #[tokio::test]
 async fn a_read_has_no_gap_between_disk_and_memory() {
     let folder = tempfile::tempdir().unwrap();

@@ -94,10 +94,10 @@ impl LogJob {
     }
 }
 
-/// Dropped when the thread ends, which disconnects the receiver.
+/// A sender that the writer thread drops when it ends. `LogStore::close` waits until the channel is disconnected.
 pub(super) type Alive = mpsc::Sender<Infallible>;
 
-/// Values that live until the thread ends. They are dropped in this order.
+/// Values that live until the writer thread ends. The fields are dropped in the order of their declaration.
 struct Held {
     what: Vec<Arc<dyn Send + Sync>>,
     _alive: Alive,
@@ -172,7 +172,8 @@ fn last_append(jobs: &[LogJob]) -> Option<u64> {
     })
 }
 
-/// For [`Bug::AcknowledgeBeforeSync`]: reports entries to openraft that are not on the disk.
+/// For the injected bug [`Bug::AcknowledgeBeforeSync`]: tells openraft that entries are durable before they are
+/// written.
 fn acknowledge_too_early(jobs: &mut [LogJob]) {
     for job in jobs {
         if let LogJob::Append { flushed, .. } = job {
@@ -181,7 +182,8 @@ fn acknowledge_too_early(jobs: &mut [LogJob]) {
     }
 }
 
-/// Writes all jobs, and records them in the index. A panic counts as a failed write, so that all callers get an answer.
+/// Writes all jobs, and records the positions of their entries in the shared log. A panic counts as a failed write, so
+/// that all callers get an answer.
 fn write(disk: &mut Disk, shared: &Mutex<SharedLog>, jobs: &[LogJob]) -> Result<(), Fault> {
     let write = || {
         let (mut writing, mut begin) = (Writing::default(), 0);
@@ -202,7 +204,8 @@ fn write(disk: &mut Disk, shared: &Mutex<SharedLog>, jobs: &[LogJob]) -> Result<
         .unwrap_or_else(|panic| Err(Fault::assertion(lmdb::panic_text(&*panic))))
 }
 
-/// Answers all callers. openraft treats the newest callback as valid for all earlier ones, so only that one is called.
+/// Answers all callers. Of the `IOFlushed::Notify` callbacks only the newest is called, because openraft concludes from
+/// it that all earlier appends are durable too.
 fn answer(jobs: Vec<LogJob>, written: &Result<(), Fault>) {
     let io = || written.clone().map_err(super::io_error);
     let mut newest = None;

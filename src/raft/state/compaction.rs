@@ -1,5 +1,7 @@
 //! Physical compaction: removes compacted history from the tables in small steps, with a pause after each.
 //!
+//! The steps run on the flush thread, which also flushes (writes) applied entries into the LMDB tables.
+//!
 //! ```text
 //! step ─ pause ──────── step ─ pause ──────── …       one transaction each; flushes run in between
 //! ```
@@ -11,7 +13,8 @@
 //!
 //! No progress is stored. Compacted history is at the front of the tables, and each start looks for it there.
 //!
-//! Invariant: a step with a pause after it occupies the flush thread for a few milliseconds only, whatever the rows contain.
+//! Invariant: a step with a pause after it occupies the flush thread for a few milliseconds only, whatever the rows
+//! contain.
 
 use super::State;
 use super::threads::{FlushJob, replying};
@@ -28,7 +31,7 @@ use tokio::time::{Instant, sleep};
 const STEP: Duration = Duration::from_millis(3);
 /// The smallest and largest number of rows that a step removes.
 const ROWS: RangeInclusive<usize> = 50..=2000;
-/// The length of a pause, as a multiple of the step before it.
+/// The length of a pause, as a multiple of the duration of the step before it.
 const RESTS: u32 = 8;
 
 /// The size of the steps and the length of the pauses.
@@ -43,9 +46,9 @@ impl StepSize {
         Self { rows: 200, rests: RESTS }
     }
 
-    /// Returns the pause after a step that took `took`, and adapts the next step to the intended duration. Without
-    /// pauses each step is larger than the previous one: on a slow disk the number of syncs decides how fast space is
-    /// freed.
+    /// Returns the pause after a step that took `took`, and adapts the next step to the intended duration.
+    /// `is_waited_for` means that writes are rejected for lack of space, which ends the pauses. Without pauses the
+    /// steps double up to their maximum size, because on a slow disk fewer syncs free the space sooner.
     fn after(&mut self, took: Duration, is_waited_for: bool) -> Duration {
         if is_waited_for {
             self.rests = 0;
@@ -72,7 +75,7 @@ pub(crate) async fn compact_in_steps(state: Arc<State>) {
         let mut requested = *requests.borrow_and_update();
         let mut step_size = StepSize::new();
         loop {
-            // The failed operation has reported the fault itself.
+            // An error needs no report here: the operation that failed has already reported its fault.
             let Ok((is_done, took)) = state.compact_step(step_size.rows).await else { return };
             if is_done {
                 break;
@@ -84,7 +87,7 @@ pub(crate) async fn compact_in_steps(state: Arc<State>) {
             let is_waited_for = state.version().is_ok_and(|version| version.is_short_of_room());
             sleep(step_size.after(took, is_waited_for)).await;
         }
-        // `Release`: a reader that sees this also sees the sizes that were measured after the last step.
+        // `Release`: a thread that sees the new `completed` also sees the sizes of the tables after the last step.
         state.compaction.completed.store(requested, Ordering::Release);
         if requests.changed().await.is_err() {
             return;
@@ -93,7 +96,8 @@ pub(crate) async fn compact_in_steps(state: Arc<State>) {
 }
 
 impl State {
-    /// Removes up to `rows` rows of compacted history on the flush thread. Returns whether none are left, and how long the step took.
+    /// Removes up to `rows` rows of compacted history on the flush thread. Returns whether none are left, and how long
+    /// the step took.
     pub(super) async fn compact_step(
         self: &Arc<Self>,
         rows: usize,
@@ -139,7 +143,7 @@ mod tests {
         assert_eq!(step_size.rows, *ROWS.end());
         (0..3).for_each(|_| step_size.hurry());
         assert_eq!(step_size.after(STEP, false), STEP);
-        // On a slow disk a step should remove as much as possible for its sync.
+        // Without pauses the steps grow to their maximum size, so that each sync of a slow disk frees the most space.
         let slow = Duration::from_millis(50);
         let mut waited_for = StepSize::new();
         ten_steps(&mut waited_for, Duration::from_millis(1));

@@ -19,10 +19,11 @@ use crate::raft::Membership;
 use std::collections::BTreeSet;
 
 impl State {
-    /// Handles a fault that was found while all rows were read. The member fails, unless the fault is damage of rows
-    /// and the voters other than `without` are not a majority. `without` includes this member.
+    /// Handles a fault that was found while all rows were read. `without` lists the members that the group would have
+    /// to do without, including this member. If rows are damaged and the remaining voters are not a majority, this
+    /// member goes on. Otherwise it fails.
     ///
-    /// The current membership decides, because the view that was read can be old, from a time when the group had more
+    /// The current membership decides, because the rows that were read can be from a time when the group had more
     /// voters.
     pub(crate) fn report_damage(&self, fault: Fault, without: &[u64]) -> Error {
         let is_spared = || {
@@ -61,7 +62,7 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    /// Members 1 to 9. For each number in `configs`, the voters are the members from 1 up to it.
+    /// A membership of the nodes 1 to 9. Each number n in `configs` adds a voter set with the nodes 1 to n.
     fn members(configs: &[u64]) -> Membership {
         let peer = |id: u64| (id, Peer { address: format!("a:{id}"), incarnation: id });
         let nodes = (1..=9).map(peer).collect::<std::collections::BTreeMap<_, _>>();

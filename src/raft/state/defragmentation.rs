@@ -1,5 +1,8 @@
 //! Defragmentation: replaces the file of the tables with a smaller copy, while reads and writes go on.
 //!
+//! The tables hold the applied state in LMDB. Applied entries first change the memtable, in memory. A *flush* writes
+//! the memtable into the tables, on the flush thread.
+//!
 //! LMDB reuses free pages, and never returns them to the file system. So when most of a large file is free, or when the
 //! quota is used up by half-empty pages, the member copies all rows into a new file, in the format of a snapshot.
 //! Meanwhile the member records the flushes into the tables, and afterwards replays them on the copy until the copy has
@@ -13,22 +16,23 @@
 //!           └ in chunks, at a limited rate            └ flushes pause, applying and reading go on
 //! ```
 //!
-//! The result of a flush depends only on the tables and on the applied entries. So the copy of T with the flushes since T has the same
-//! rows as the tables, except for compacted history that was not copied. This is also checked: the rows of T add up to the hash of T,
-//! each flush continues where the previous one ended, and in the end both files have the same head, the same number of rows and the
-//! same newest change. Readers change to the copy with the next published version, as after a snapshot. The old file is removed when
-//! its last reader has ended.
+//! The result of a flush depends only on the tables and on the applied entries. Let T be the tables when the copy
+//! begins. The copy of T with the flushes since T has the same rows as the tables, except for compacted history that
+//! was not copied. The member checks this: the rows of T add up to the hash of T, each flush continues where the
+//! previous one ended, and in the end both files have the same metadata (such as the revision), the same number of rows
+//! and the same newest change. Readers switch to the copy with the next published version of the state, as after a
+//! snapshot. The old file is removed when its last reader has ended.
 //!
-//! If anything fails before the copy is named, only the copy is lost.
+//! If anything fails before `CURRENT` names the copy, only the copy is lost.
 //!
 //! Invariants
 //! - No flush is missing in the copy: recording begins on the flush thread, between two flushes.
 //! - No flush is in progress when the tables are replaced, so the memtable continues on top of the copy.
-//! - The copy is on the disk before it is named, because the log may be purged up to it. It is not ahead of the log, because each of
-//!   its flushes has waited for the log.
-//! - If naming the copy fails, either file may be the current one, and the member stops.
-//! - Recorded flushes take at most [`TAIL_BYTES`]. If the group writes faster than the copy is made, the copy is given up, and writes are
-//!   not delayed.
+//! - The copy is on the disk before `CURRENT` names it, because the log may be purged up to the copy's last entry. The
+//!   copy is not ahead of the log, because each flush has waited until the log had its entries on the disk.
+//! - If replacing `CURRENT` fails, it may name either file, and the member stops.
+//! - Recorded flushes take at most [`TAIL_BYTES`]. If the group writes faster than the copy is made, the copy is given
+//!   up, and writes are not delayed.
 
 use super::State;
 use super::draft::{Draft, DraftFolder, Loaded};
@@ -53,12 +57,12 @@ mod tests;
 const FREE_PERCENT: u64 = 50;
 /// A file with at most this many free bytes is not defragmented, because the copy would cost more than it saves.
 const FREE_BYTES: u64 = 64 << 20;
-/// How much of the copy is written and synced at once. A sync of the log, for which every write waits, is delayed by one such chunk at
-/// most.
+/// How much of the copy is written and synced at once. A sync of the log, for which every write waits, is delayed by
+/// one such chunk at most.
 const PIECE_BYTES: usize = 1 << 20;
-/// The rate of the copy, which is low, because it is not urgent.
+/// The rate at which rows are copied. The rate is low, because defragmentation is not urgent.
 const BYTES_PER_SECOND: NonZeroU64 = NonZeroU64::new(16 << 20).expect("it is more than nothing");
-/// The largest size of recorded flushes in memory.
+/// How many bytes of memory the recorded flushes may take in total. Beyond that, the copy is given up.
 const TAIL_BYTES: usize = 128 << 20;
 /// The space that a copy must leave on the disk for the log.
 const SPARE_BYTES: u64 = 512 << 20;
@@ -69,8 +73,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The shortest time between two copies. It doubles, up to [`REST_MAX`], after each copy that was given up or that has
 /// saved little space.
 const REST: Duration = Duration::from_secs(300);
-/// The pause between two copies stops doubling at this length. A group that writes too fast for a copy during the day
-/// is probably quieter at some hour.
+/// The pause between two copies stops doubling at this length, so that the member tries several times a day. A group
+/// that writes too fast for a copy now is probably quieter at another hour.
 const REST_MAX: Duration = Duration::from_secs(2 * 3600);
 /// The copy is given up if it has not caught up after this many rounds of writing the recorded flushes to it. Each
 /// round is shorter than the previous one, unless the flushes alone keep the disk busy.
@@ -88,7 +92,7 @@ pub(crate) struct DefragmentLimits {
     look_every: Duration,
     rest: Duration,
     rest_max: Duration,
-    /// The map size of the copy, if it is not that of the tables.
+    /// The size of the copy's LMDB memory map; `None` for the same size as that of the tables.
     pub(super) map_bytes: Option<usize>,
     /// Returns the free bytes of the disk, if they are known.
     disk_left: fn(&Generations) -> Option<u64>,
@@ -125,7 +129,8 @@ impl DefragmentLimits {
         disk_left: Generations::free_bytes,
     };
 
-    /// For tests that kill processes every few seconds. They have a real disk and more rows to copy.
+    /// Limits for tests that kill processes every few seconds. Unlike a simulation, those tests use a real disk and
+    /// have more rows to copy.
     #[cfg(feature = "sim")]
     const EARLY: Self = Self {
         piece_bytes: 64 << 10,
@@ -155,7 +160,7 @@ impl DefragmentLimits {
         Self::NORMAL
     }
 
-    /// Whether a file of `bytes` with `free` unused ones should be defragmented.
+    /// Whether a file should be defragmented, given its size (`bytes`) and its unused bytes (`free`).
     fn are_passed(&self, (bytes, free): (u64, u64)) -> bool {
         free > self.free_bytes
             && u128::from(free) * 100 > u128::from(bytes) * u128::from(self.free_percent)
@@ -216,14 +221,14 @@ impl Copying {
         let Some(chunk) = chunk else { return Ok((self, 0)) };
         match self.draft.push(&chunk) {
             Ok(()) => Ok((self, chunk.len())),
-            // The chunk was just read from the tables, so the damage is there.
+            // The chunk was just read from the tables, so a malformed chunk means that the tables are damaged.
             Err(LoadError::Malformed(_)) => Err(DAMAGED),
             Err(LoadError::Fault(fault)) => Err(DefragmentError::Disk(fault)),
         }
     }
 }
 
-/// Stops the member because of a fault of the state itself.
+/// Stops the member because of a fault that concerns the current state, and not only the copy.
 fn ended(state: &State, fault: Fault) -> DefragmentError {
     state.fail(fault);
     DefragmentError::Ended
@@ -241,7 +246,8 @@ fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, Defr
         store.force_sync().map_err(DefragmentError::Disk)?;
     }
     point(Point::ShrinkSynced);
-    // Damage of the copy does not mean that the tables are damaged.
+    // The comparison reads both files, so damage that it finds may be in the copy. `elsewhere` keeps such a fault from
+    // counting as damage of the tables.
     let is_same = store.has_state_of(source);
     let is_same = is_same.map_err(|fault| ended(state, fault.elsewhere()))?;
     if !is_same && !bug(Bug::ShrinkWithoutTail) {
@@ -250,7 +256,7 @@ fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, Defr
     let _mine = state.lock_for_publish().map_err(|_| DefragmentError::Ended)?;
     let prepared = state.generations.prepare(&folder.path).map_err(DefragmentError::Disk)?;
     point(Point::ShrinkAnnounced);
-    // From here on the copy can be the current state, even after an error.
+    // Keep the copy's folder: even if `publish` fails, `CURRENT` may already name the copy.
     folder.keep();
     prepared.publish().map_err(|fault| ended(state, fault))?;
     point(Point::ShrinkPublished);
@@ -302,7 +308,7 @@ pub(crate) async fn defragment_when_needed(state: Arc<State>) {
 struct Schedule {
     limits: DefragmentLimits,
     rest: Duration,
-    /// The earliest time of the next copy: a pause after the last one, and the random time.
+    /// The earliest time of the next copy: after the pause that follows the previous copy, plus the random delay.
     due: Option<Instant>,
 }
 
@@ -322,7 +328,8 @@ impl Schedule {
         now >= *self.due.get_or_insert_with(|| now + random_part_of(self.rest))
     }
 
-    /// Plans the next copy after one was completed or given up.
+    /// Schedules the next copy when a copy has ended. `is_made` is false if the copy was given up or has saved little
+    /// space; the pause then doubles.
     fn has_ended(&mut self, now: Instant, is_made: bool) {
         let DefragmentLimits { rest, rest_max, .. } = self.limits;
         self.rest = if is_made { rest } else { (self.rest * 2).min(rest_max) };
@@ -331,14 +338,15 @@ impl Schedule {
 }
 
 impl State {
-    /// Whether the quota is exceeded although there is no history to remove. The pages can be half empty, because LMDB merges only
-    /// pages that are nearly empty. In a copy all pages are full.
+    /// Whether writes are rejected for lack of space although no compacted history is left to remove. A copy may help:
+    /// the pages can be half empty, because LMDB merges only pages that are nearly empty, and in a copy all pages are
+    /// full.
     fn has_deleted_in_vain(&self) -> bool {
         !self.has_history_to_remove()
             && self.version().is_ok_and(|version| version.is_short_of_room())
     }
 
-    /// Whether a copy is in progress, whose space will be free again soon.
+    /// Whether a copy is in progress. The extra disk space that the copy takes will be free again soon.
     pub(crate) fn is_copying(&self) -> bool {
         self.flush_recorder.with_tail(|tail| tail.is_some())
     }
@@ -431,8 +439,9 @@ impl State {
         let (bytes, free) = source.free().map_err(DefragmentError::Disk)?;
         self.check_disk_space(limits, bytes.saturating_sub(free))?;
         let folder = DraftFolder { path: self.generations.draft(), _receiving: None };
-        // Look for a snapshot in progress only after the folder of the copy has its number. A snapshot that this check
-        // misses therefore gets a higher folder number, which it needs in order to replace this copy.
+        // Folders of states are numbered, and a state can only replace a state with a lower number. So check for an
+        // incoming snapshot only now that the copy's folder has its number: a snapshot that this check misses gets a
+        // higher number, and can still replace the copy.
         self.check_copy(source)?;
         let map_bytes = limits.map_bytes.unwrap_or(self.map_bytes);
         let store = source.clone();
@@ -464,7 +473,7 @@ impl State {
         }
         let Copying { _walk, reader, draft } = copying;
         let finish = move || {
-            // Verifying takes a while, and does not need the read transaction, which keeps pages from being reused.
+            // End the read transaction first: it keeps LMDB from reusing pages, and verifying the copy takes a while.
             drop((_walk, reader));
             Ok(draft.finish()?)
         };
@@ -484,13 +493,13 @@ impl State {
         })
     }
 
-    /// Fails if the disk has no space for `bytes` more and for the log.
+    /// Fails if writing `bytes` more would leave less disk space than `limits.spare_bytes`, the reserve for the log.
     fn check_disk_space(
         &self,
         limits: &DefragmentLimits,
         bytes: u64,
     ) -> Result<(), DefragmentError> {
-        // The new file also has free pages, and grows in steps.
+        // Add a quarter as a margin, because the new file also has free pages, and grows in steps.
         let wanted = limits.spare_bytes.saturating_add(bytes).saturating_add(bytes / 4);
         match (limits.disk_left)(&self.generations) {
             Some(room) if room < wanted && limits.spare_bytes > 0 => {
@@ -522,7 +531,7 @@ impl State {
         Ok(flushes)
     }
 
-    /// Has the two threads of the state replace the tables with the copy.
+    /// Asks the apply thread and the flush thread to replace the tables with the copy, and waits for the result.
     async fn put_in_place(
         self: &Arc<Self>,
         source: Store,
@@ -537,7 +546,7 @@ impl State {
         result.await.map_err(|_| DefragmentError::Ended)?
     }
 
-    /// Removes replaced files without readers.
+    /// Removes the files of replaced states that no reader has open any more.
     async fn remove_older(self: &Arc<Self>) {
         let state = Arc::clone(self);
         // If this fails, the files take up space until the next start removes them.

@@ -1,4 +1,5 @@
-//! A new state beside the current one: a snapshot that is received, a repair, or a defragmented copy.
+//! A draft: a new state that is built beside the current state, from a received snapshot, for a repair, or as a
+//! defragmented copy. The file `CURRENT` names the folder of the state in use.
 //!
 //! ```text
 //! Draft: chunks ─▶ checked rows ─▶ Loaded: complete, verified, on the disk ─▶ CURRENT names it
@@ -19,7 +20,7 @@ const LOAD_BYTES: usize = 256 << 10;
 /// How long closing a state without readers may take.
 pub(super) const CLOSING: Duration = Duration::from_secs(10);
 
-/// A snapshot that is being received.
+/// A new state that is being loaded from chunks in the format of a snapshot.
 #[derive(Debug)]
 pub(crate) struct Draft {
     pub(super) loader: SnapshotLoader,

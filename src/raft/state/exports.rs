@@ -1,9 +1,11 @@
-//! Copies of the state that leave this member: repair sources for other members ([`crate::raft::integrity::repair`]), and
-//! backups.
+//! Copies of the state that leave this member: backups and repair sources. A repair source is the copy with which
+//! another member replaces its damaged or diverged state ([`crate::raft::integrity::repair`]).
 //!
-//! A repair source has the format of a snapshot. The repairing member pulls it in chunks, from any member. The leader cannot
-//! push it like a snapshot, because the repairing member takes no part in Raft before it has a state. The chunks count
-//! towards the rate limit of snapshots ([`super::rate_limit`]).
+//! A repair source has the format of a snapshot. The repairing member pulls it in chunks, from any member. The leader
+//! cannot push it like a snapshot, because the repairing member takes no part in Raft before it has a state. The chunks
+//! count towards the rate limit of snapshots ([`super::rate_limit`]).
+//!
+//! The requests of a transfer with the number 7, and their answers:
 //!
 //! ```text
 //! begin 7 ─▶ "my state is at index 90" ─▶ next 7, 0 ─▶ chunk ─▶ next 7, 512 Ki ─▶ chunk ─▶ … ─▶ empty: the end
@@ -16,7 +18,8 @@
 //!
 //! Invariants
 //! - There is at most one repair source for each repairing member. A new transfer to that member drops the old source.
-//! - The repairing member gives each transfer a number. A request with another number, delayed or duplicated, has no effect.
+//! - The repairing member gives each transfer a number. A request with another number, delayed or duplicated, has no
+//!   effect.
 //! - Each chunk is sent once. If the response is lost, the member begins a new transfer.
 
 use super::rate_limit::{CHUNK_BYTES, CountGuard, RateLimiter, TransferLimit};
@@ -29,7 +32,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How many members can repair their state from this one at the same time.
+/// How many members can pull a repair source from this member at the same time.
 const SOURCES_MAX: usize = 2;
 /// A repair source is dropped if it is not pulled for this time.
 const REST_MAX: Duration = Duration::from_secs(30);
@@ -101,8 +104,8 @@ impl RepairSources {
         (source.transfer == transfer).then(|| work(source))
     }
 
-    /// Returns the chunk at `offset`, which is empty after the last one. Reads from the disk, so it must not run on an async
-    /// thread.
+    /// Returns the chunk at `offset`, or an empty chunk at the end of the state. This function reads from the disk, so
+    /// it must not run on an async thread.
     pub(crate) fn next(
         &self,
         to: u64,
@@ -122,7 +125,7 @@ impl RepairSources {
         };
         let (mut reader, may_go_on) = self.with(to, transfer, take).flatten().ok_or(NOT_NEXT)?;
         let piece = may_go_on.and_then(|()| reader.next_chunk(CHUNK_BYTES));
-        // The member may have begun a new transfer in the meantime.
+        // The repairing member may have begun a new transfer while the chunk was read.
         let is_it = self.with(to, transfer, |source| {
             if let Ok(Some(piece)) = &piece {
                 source.reader = Some(reader);
@@ -202,8 +205,8 @@ impl Backups {
         all.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Cancels backups for which the state's file has grown too much. A backup that is reading from the disk at this moment
-    /// checks the size itself afterwards.
+    /// Cancels backups for which the state's file has grown too much. A backup that is reading from the disk at this
+    /// moment checks the size itself afterwards.
     pub(crate) fn drop_too_large(&self) {
         for reading in self.all() {
             if let Ok(mut reader) = reading.reader.try_lock() {
@@ -282,7 +285,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let state = filled(folder.path());
         state.begin_repair_source(2, 7).await.unwrap();
-        // A request that reads from the disk has taken the reader.
+        // Take the reader out, as a request does while it reads from the disk.
         let taken = state.repair_sources.with(2, 7, |source| source.reader.take()).flatten();
         assert!(taken.is_some());
         state.begin_repair_source(2, 8).await.unwrap();
@@ -311,13 +314,13 @@ mod tests {
         assert!(!state.sending.is_any() && is_malformed(&next(&state, 2, 7, 0)), "it is gone");
     }
 
-    /// Otherwise writes could fill the disk, because LMDB reuses no pages during the transfer.
+    /// LMDB reuses no pages during a transfer, so writes could fill the disk if the transfer were not cancelled.
     #[tokio::test]
     async fn a_transfer_is_cancelled_when_the_file_grows_too_much_and_its_pages_are_reused() {
         let folder = tempfile::tempdir().unwrap();
         let state = filled(folder.path());
         *state.pretended.lock().unwrap() = Some(DiskSpace { all: 1 << 30, left: 4 << 20 });
-        // Writes the same amount for each transfer.
+        // Begins a transfer, makes 100 writes, and returns whether the transfer was cancelled.
         let given_up = async |transfer: u64| {
             state.begin_repair_source(2, transfer).await.unwrap();
             state.rewrite_for_test(100);

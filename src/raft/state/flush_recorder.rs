@@ -1,4 +1,6 @@
-//! Records flushes during a defragmentation ([`super::defragmentation`]), which has to write them into the copy as well.
+//! Records flushes (writes of applied entries into the LMDB tables) during a defragmentation
+//! ([`super::defragmentation`]). The defragmentation copies the tables into a new file, and has to write these flushes
+//! into the copy as well.
 
 use super::rate_limit::{CountGuard, Counter};
 use crate::error::{Error, Fault};
@@ -11,7 +13,8 @@ use std::sync::{Mutex, PoisonError};
 /// Why a defragmentation has failed. The old file stays in use.
 #[derive(Clone, Debug)]
 pub(crate) enum DefragmentError {
-    /// The recorded flushes have exceeded their limit.
+    /// The copy cannot catch up with the writes: the recorded flushes take too much memory, or new flushes keep
+    /// arriving.
     Overtaken,
     /// A snapshot has replaced the tables, or is being received and needs the disk.
     Snapshot,
@@ -21,7 +24,7 @@ pub(crate) enum DefragmentError {
     NoDiskSpace,
     /// The copy differs from the tables.
     Differs(&'static str),
-    /// The process has no address space for a second map of this size.
+    /// The process has too little address space to give the copy as large a memory map as the tables have.
     NoAddressSpace,
     /// This member was shut down or has failed.
     Ended,
@@ -84,7 +87,7 @@ impl RecordedFlushes {
 }
 
 impl FlushRecorder {
-    /// Counts a snapshot until the guard is dropped.
+    /// Counts a snapshot as being received until the guard is dropped.
     pub(super) fn receiving(&self) -> CountGuard {
         self.receiving.begin()
     }
@@ -93,7 +96,7 @@ impl FlushRecorder {
         look(&mut self.tail.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Called by the flush thread after each flush.
+    /// Records a flush if its tables are being copied. The flush thread calls this after each flush.
     pub(super) fn note(&self, flush: Box<Flush>) {
         // Flushes that are not recorded are dropped outside of the lock, because freeing them takes time.
         let _old = self.with_tail(|tail| {
@@ -109,7 +112,7 @@ impl FlushRecorder {
         });
     }
 
-    /// Takes the next flush for the copy, and returns how many are left.
+    /// Removes the oldest recorded flush, and returns it with the number of flushes that remain.
     pub(super) fn next(&self) -> Result<Option<(Box<Flush>, usize)>, DefragmentError> {
         self.with_tail(|tail| {
             let tail = tail.as_mut().ok_or(DefragmentError::Ended)?;

@@ -1,7 +1,7 @@
 //! Hash checkpoints: the hashes of a member's state at certain log indexes, and the rule that finds a diverged member.
 //!
 //! ```text
-//! applying ─▶ every 16th index ─▶ fine    the last 64: for members that are almost equally far
+//! applying ─▶ every 16th index ─▶ fine    the last 64: for members at almost the same log index
 //!                              └▶ coarse  every 1024th index, the last 64: for a member that lags behind a busy group
 //! now ─────────────────────────▶ report   both, and the current index and hash: for an idle group
 //! ```
@@ -19,7 +19,7 @@ use crate::codec::layout::{Input, Layout, Malformed, read_list};
 use crate::mvcc::{HASH_CHECKPOINT_INTERVAL, HASH_FORMAT, HashCheckpoint};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// How many checkpoints of each kind are kept.
+/// How many fine checkpoints are kept, and how many coarse checkpoints.
 const KEPT: usize = 64;
 /// The distance between coarse checkpoints, in log entries.
 const COARSE: u64 = 1024;
@@ -50,7 +50,7 @@ impl HashCheckpoints {
         *self = Self::default();
     }
 
-    /// All checkpoints, with the current position `now`.
+    /// A report of all checkpoints and of `now`, the hash at the last applied index.
     pub(crate) fn report(&self, now: Option<HashCheckpoint>) -> HashReport {
         let checkpoints = self.coarse.iter().chain(&self.fine).copied().chain(now).collect();
         HashReport { format: HASH_FORMAT, checkpoints, quota: None }
@@ -68,10 +68,10 @@ fn keep(ring: &mut VecDeque<HashCheckpoint>, mark: HashCheckpoint) {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HashReport {
     pub(crate) format: u8,
-    /// In no order; an index can occur twice.
+    /// The checkpoints, in no particular order. A log index can occur more than once.
     pub(crate) checkpoints: Vec<HashCheckpoint>,
-    /// The quota that this member would set as the leader, in bytes. It is the last field, because reports of older
-    /// versions end before it.
+    /// The storage quota that this member would set as the leader, in bytes. It must be encoded last, because older
+    /// versions of quorate send reports without it.
     pub(crate) quota: Option<u64>,
 }
 
@@ -136,7 +136,7 @@ pub(crate) fn judge(
     worst
 }
 
-/// Compares the hashes at one index. `sides` holds the members by hash.
+/// Compares the hashes at one index. `sides` maps each hash to the members that have it.
 fn judge_at(
     index: u64,
     own: u128,
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn the_bytes_of_a_report_are_golden() {
         let golden: &[u8] = &[
-            4, 0, 0, 0, 1, // format, one mark
+            4, 0, 0, 0, 1, // format, one checkpoint
             0, 0, 0, 0, 0, 0, 0, 16, // index
             0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2, // hash
         ];

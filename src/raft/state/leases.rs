@@ -4,6 +4,8 @@
 //! clock. When a lease is due, the leader *proposes* its expiry. The proposal is valid only in the term in which the
 //! leader made it.
 //!
+//! A *session* is a client's handle that holds a lease and renews it in the background.
+//!
 //! ```text
 //! granted, ended (applied) ─▶ ┌ leadership term 7 ─────────────┐
 //! renewed (quorum round)   ─▶ │ lease 12  ttl 5 s  due at 41.2 │ ─ due ─▶ Expire { deciding term 7, leases } ─▶ log
@@ -12,8 +14,9 @@
 //!
 //! Invariants
 //! - A lease never ends before its time to live has passed since its last acknowledged renewal, whichever leader
-//!   acknowledged it, unless it belongs to a session whose process has ended. So a new leader gives every lease its full time
-//!   to live. For sessions, that time counts from the last moment at which an earlier leader can have renewed them.
+//!   acknowledged it, unless it belongs to a session whose process has ended. So a new leader gives every lease its
+//!   full time to live. For sessions, that time counts from the last moment at which an earlier leader can have renewed
+//!   them.
 //! - A renewal is acknowledged only after a quorum has confirmed this leader, in a round that began after the renewal
 //!   arrived.
 //! - Once a lease is due, it cannot be renewed, even if the proposal of its expiry fails.
@@ -43,8 +46,8 @@ pub(crate) struct Lessor {
 pub(crate) struct EarlierRenewals<F> {
     /// At least this much time has passed since an earlier leader last acknowledged a renewal.
     pub(crate) none_for: Duration,
-    /// Whether a lease belongs to a session. A session relies on its lease only for the time to live after the last
-    /// renewal, so the new leader may subtract `none_for`.
+    /// A function that tells whether a lease belongs to a session. A session relies on its lease only for the time to
+    /// live after the last renewal, so the new leader may subtract `none_for` from the time that it gives such a lease.
     pub(crate) is_session: F,
 }
 
@@ -59,13 +62,14 @@ pub(crate) struct Remaining {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Binding {
     pub(crate) connection: u64,
-    /// Grows with each renewal that the client sends.
+    /// The sequence number of the renewal that carries this request. It grows with each renewal that the client sends.
     pub(crate) number: u64,
     /// The latest term that the client knew when it sent the renewal.
     pub(crate) term: u64,
 }
 
-/// A new leader subtracts the time without renewals from the time to live of a session, but at most this much.
+/// The most that a new leader subtracts from a session's time to live for the time in which no leader has acknowledged
+/// renewals (`EarlierRenewals::none_for`).
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -82,7 +86,7 @@ struct Deadline {
     due: Instant,
     /// The lease ends when this connection of a remote client closes.
     connection: Option<u64>,
-    /// The highest [`Binding::number`] so far.
+    /// The highest [`Binding::number`] among the renewals of this lease in this term.
     renewal: u64,
     expiring: bool,
 }
@@ -171,8 +175,8 @@ impl Lessor {
         Some(ids.iter().map(|id| term_leases.renew(*id, binding, now)).collect())
     }
 
-    /// The remaining time of the leases in `only`, or of all. Returns `None` if this member does not hold the
-    /// deadlines.
+    /// The remaining time of the leases in `only`, or of all leases. Returns `None` if this member is not the leader,
+    /// or does not know the leases yet.
     pub(crate) fn remaining(
         &self,
         only: Option<&[LeaseId]>,
@@ -192,7 +196,7 @@ impl Lessor {
         Some(all.iter().map(|id| (*id, remaining(id))).collect())
     }
 
-    /// Whether any of the leases is due, so that its expiry is already proposed.
+    /// Whether any of the leases is due, which means that the leader has proposed its expiry or is about to.
     pub(crate) fn any_due(&self, ids: &[LeaseId]) -> bool {
         let term_leases = self.term_leases();
         let Some(term_leases) = term_leases.as_ref() else { return false };
@@ -200,8 +204,8 @@ impl Lessor {
         ids.iter().any(|id| term_leases.leases.get(id).is_some_and(|lease| !lease.is_alive(now)))
     }
 
-    /// Makes the leases due for which `has_ended` is true. Returns `false` if this member is not the leader of `term`, or
-    /// does not know the leases yet.
+    /// Makes each lease due now if `has_ended` is true for it. Returns `false` if this member is not the leader of
+    /// `term`, or does not know the leases yet.
     pub(crate) fn end_early(&self, term: u64, has_ended: impl Fn(LeaseId) -> bool) -> bool {
         let mut term_leases = self.term_leases();
         let of_term = term_leases.as_mut().filter(|term_leases| term_leases.term == term);
@@ -211,8 +215,8 @@ impl Lessor {
         true
     }
 
-    /// Makes the leases due that are bound to one of these connections. Returns `false` if this member does not
-    /// hold the deadlines.
+    /// Makes each lease due now if it is bound to one of `connections`. Returns `false` if this member is not the
+    /// leader, or does not know the leases yet.
     pub(crate) fn end_bound_to(&self, connections: &BTreeSet<u64>) -> bool {
         let mut term_leases = self.term_leases();
         let Some(term_leases) = term_leases.as_mut() else { return false };
@@ -222,7 +226,7 @@ impl Lessor {
         true
     }
 
-    /// Waits until leases are due, and returns them with the term in which this was decided.
+    /// Waits until leases are due, and returns them with the term in which this leader found them due.
     ///
     /// # Cancel safety
     /// If the future is dropped, no lease is lost. Leases that were returned are returned again only after
@@ -278,7 +282,8 @@ impl Deadline {
         !self.expiring && now < self.due
     }
 
-    /// Records the connection of a renewal that the leader of `term` acknowledges.
+    /// Binds the lease to the connection of a renewal, so that the lease ends when that connection closes. `term` is
+    /// this leader's term.
     fn bind(&mut self, binding: Option<Binding>, term: u64) {
         match binding {
             _ if self.connection.is_some() && bug(Bug::OldConnectionCounts) => {}
@@ -304,7 +309,7 @@ impl TermLeases {
         self.due.insert((due, id));
     }
 
-    /// Makes the leases due for which `has_ended` is true.
+    /// Makes each lease due now if `has_ended` is true for it.
     fn end_early(&mut self, has_ended: impl Fn(LeaseId, &Deadline) -> bool) {
         let now = Instant::now();
         let alive = self.leases.iter_mut().filter(|(_, lease)| lease.is_alive(now));
@@ -371,7 +376,7 @@ mod tests {
         LeaseId::from(number)
     }
 
-    /// Begins a term after earlier leaders that may just have renewed leases.
+    /// Begins a term as if an earlier leader had just renewed all leases, so that each gets its full time to live.
     fn begin(lessor: &Lessor, term: u64, leases: Vec<(LeaseId, Duration)>) {
         let earlier = EarlierRenewals { none_for: Duration::ZERO, is_session: |_| true };
         lessor.begin(term, leases, &earlier);
@@ -401,7 +406,8 @@ mod tests {
         lessor.renew(7, &[id(1), id(2), id(3), id(6)], over(70, 1, 7));
         lessor.renew(7, &[id(2), id(4)], over(71, 3, 7));
         lessor.renew(7, &[id(3)], None);
-        // The renewal of lease 4 was overtaken, and those of leases 5 and 6 were meant for an earlier leader.
+        // Neither renewal binds connection 70: the first is older than the last renewal of lease 4, and the second
+        // names an earlier term.
         lessor.renew(7, &[id(4)], over(70, 2, 7));
         lessor.renew(7, &[id(5), id(6)], over(70, 4, 6));
         assert!(lessor.end_bound_to(&BTreeSet::from([70, 72])));
@@ -445,7 +451,8 @@ mod tests {
         assert!(!lessor.any_due(&[id(1)]));
     }
 
-    /// The proposal that seemed to have failed was committed, and then a client granted a new lease with the same id.
+    /// In this test a proposal to expire a lease seems to fail but is committed. A client is then granted a new lease
+    /// with the same id, which the retry of the proposal must not expire.
     #[tokio::test(start_paused = true)]
     async fn a_lease_granted_again_has_its_full_ttl() {
         let lessor = Lessor::default();

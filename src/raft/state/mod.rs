@@ -1,5 +1,5 @@
-//! The applied state of a member: keys, leases and history. One thread applies committed entries in memory, another one
-//! flushes the result into the tables on the disk.
+//! The applied state of a member: keys, leases and history. The apply thread applies committed entries to the memtable,
+//! in memory. The flush thread writes (flushes) the memtable into the LMDB tables on the disk.
 //!
 //! ```text
 //! state machine ── batches of entries ──▶ queue ─▶ apply thread: memtable ─▶ StateVersion ─▶ responses, watches
@@ -122,22 +122,22 @@ pub(crate) struct State {
     generations: Generations,
     flush_recorder: FlushRecorder,
     compaction: CompactionSignal,
-    /// Starts a full scan, because another member or a defragmentation has found signs of damaged rows.
+    /// Wakes the task that checks all rows, when another member or a defragmentation has found signs of damaged rows.
     pub(super) scan_requested: Notify,
     map_bytes: usize,
     /// The apply thread and the flush thread.
     applier: Mutex<Option<Worker<ApplyJob>>>,
     flusher: Mutex<Option<Worker<FlushJob>>>,
-    /// Marks the pages as not scanned until all entries that the log had at the start are applied and flushed. If LMDB
-    /// ends the process because of a damaged page meanwhile, the next start finds the mark and scans all pages first.
-    /// Otherwise it would apply the same entries, read the same page, and end again.
+    /// Keeps a marker file on the disk until all entries that the log had at the start are applied and flushed. If a
+    /// damaged page crashes the process meanwhile, the next start finds the marker and checks all pages first. Without
+    /// the marker, that start would apply the same entries, read the same page, and crash again.
     starting: Mutex<Option<ScanMarker>>,
     /// The lock of the data folder, for as long as this node may still replace the current state in it.
     held: Mutex<Option<Arc<FolderLock>>>,
     /// The log that the applied entries come from. They are flushed into the tables only after the log has them on the
     /// disk.
     log: Mutex<Option<LogStore>>,
-    /// The free kilobytes of the queue.
+    /// One permit for each free kilobyte of the apply thread's queue.
     queue_permits: Arc<Semaphore>,
     /// The bytes of the tables' file that are in use, and those that are free.
     used: AtomicU64,
@@ -190,7 +190,7 @@ impl State {
         if is_verified {
             store.view()?.verify()?;
         }
-        // `verify` has read all pages of a small file.
+        // A verified file needs no marker for a page check at the next start: `verify` has just read all its pages.
         let starting = (!is_verified).then_some(starting);
         let (used, (_, free)) = (store.bytes_in_use()?, store.free()?);
         let core = Core::new(store, seed()?)?;
@@ -250,8 +250,8 @@ impl State {
     /// thread of a dropped node could replace the state after another node has opened the folder.
     fn lock_for_publish(&self) -> Result<Option<Arc<FolderLock>>, Fault> {
         let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        // Clone the lock before checking that the state is open. `take_apart` closes the state before it takes the lock
-        // away, so if the check passes, the lock had not been taken away yet.
+        // Clone the lock before checking that the state is open. `take_apart` closes the state before it empties
+        // `self.held`, so if the state is still open here, the clone was made in time.
         self.store().map(|_| held)
     }
 
@@ -282,7 +282,7 @@ impl State {
         View::open(|| self.version())
     }
 
-    /// The watches of one client.
+    /// Creates an empty set of watch streams for one client.
     pub(crate) fn watch_streams(self: &Arc<Self>) -> WatchStreams {
         let state: Arc<dyn WatchedState> = Arc::<Self>::clone(self);
         WatchStreams::new(Arc::clone(&self.watches), state)
@@ -298,11 +298,11 @@ impl State {
         self.first.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Waits until the entries that the log had at the start are applied and flushed. The next start will not apply them
-    /// again, so it does not have to scan the pages first.
+    /// Waits until the entries up to `last`, which the log had at the start, are applied and flushed. Then removes the
+    /// marker that makes the next start check all pages, because that start will not apply these entries again.
     pub(super) async fn started(self: &Arc<Self>, last: Option<u64>) {
         if self.starting.lock().unwrap_or_else(PoisonError::into_inner).is_none() {
-            // Without the marker there is no reason for a flush.
+            // There is no marker to remove, so no flush is needed.
             return;
         }
         let is_applied =
@@ -316,7 +316,7 @@ impl State {
         drop(self.starting.lock().unwrap_or_else(PoisonError::into_inner).take());
     }
 
-    /// The revision, the log index and the hash of one version. The hash is 0 after the shutdown.
+    /// The revision, the log index and the hash of the newest version, read together. The hash is 0 after the shutdown.
     pub(crate) fn summary(&self) -> (StateProgress, u128) {
         let version = self.version.load();
         version
@@ -324,7 +324,7 @@ impl State {
             .map_or((self.progress(), 0), |version| (StateProgress::of(version), version.hash()))
     }
 
-    /// The hash checkpoints and the current hash, for the comparison with other members.
+    /// The hashes of the state at earlier log indexes and at the current index, for the comparison with other members.
     pub(super) fn report(&self) -> HashReport {
         let (progress, hash) = self.summary();
         let now = progress.applied.map(|index| HashCheckpoint { index, hash });
@@ -386,12 +386,12 @@ impl State {
         *self.progress.borrow()
     }
 
-    /// The progress and its changes.
+    /// Subscribes to how far this member has applied the log.
     pub(crate) fn progress_changes(&self) -> watch::Receiver<StateProgress> {
         self.progress.subscribe()
     }
 
-    /// The first fault that openraft does not report itself, such as a damaged row.
+    /// Subscribes to the first fault that openraft does not report itself, such as a damaged row.
     pub(crate) fn fault(&self) -> watch::Receiver<Option<Error>> {
         self.fault.subscribe()
     }
@@ -403,7 +403,7 @@ impl State {
         if error.kind() == ErrorKind::Storage { self.end_with(fault) } else { error }
     }
 
-    /// Stops the node because of any fault, and returns the error.
+    /// Stops the node, whatever the kind of `fault` is, and returns the fault as an error.
     pub(crate) fn end_with(&self, fault: Fault) -> Error {
         let error = Error::from(fault.clone());
         let _ = self.first.set(fault);
@@ -452,12 +452,13 @@ impl State {
         });
     }
 
-    /// The largest size of the tables, in bytes.
+    /// The size of LMDB's memory map in bytes, beyond which the tables cannot grow.
     pub(crate) fn map_bytes(&self) -> Result<u64, Fault> {
         Ok(self.store()?.map_bytes())
     }
 
-    /// The space on the disk of the tables, if it is known, and the free bytes inside their file.
+    /// The total and free space of the disk that holds the tables, and the free bytes inside the tables' file. `None`
+    /// if the disk space is unknown.
     pub(crate) fn disk(&self) -> Option<(lmdb::DiskSpace, u64)> {
         let free = self.free.load(Ordering::Relaxed);
         #[cfg(test)]
@@ -480,25 +481,26 @@ impl State {
         measured.map_or_else(|_| self.used(), |(bytes, free)| bytes - free)
     }
 
-    /// By how much the file of a store with `bytes` may grow while a long reader keeps LMDB from reusing pages: by a quarter
-    /// of the space that is left on the disk and in the map. The rest is for the log and for later readers.
+    /// By how many bytes the file of `store`, whose size is `bytes`, may grow while a long read, such as a backup,
+    /// keeps LMDB from reusing pages. The limit is a quarter of the space that is left on the disk or in LMDB's map,
+    /// whichever is less. The rest is for the log and for later reads.
     pub(super) fn growth_max(&self, store: &Store, bytes: u64) -> u64 {
         let left = self.disk().map_or(u64::MAX, |(disk, _)| disk.left);
         left.min(store.map_bytes().saturating_sub(bytes)) / 4
     }
 
-    /// How large the file of a store may become for a long reader that begins now.
+    /// The size that the file of `store` may reach before a long read that begins now is cancelled.
     pub(super) fn file_max(&self, store: &Store) -> Result<u64, Fault> {
         let bytes = store.bytes()?;
         Ok(bytes.saturating_add(self.growth_max(store, bytes)))
     }
 
-    /// The limits of a transfer that begins to send what `reader` reads.
+    /// The limits on duration and file growth for sending the state in `reader` to another member, from now on.
     pub(super) fn transfer(&self, reader: &SnapshotReader) -> Result<TransferLimit, Fault> {
         Ok(TransferLimit::begin(self.file_max(&reader.store())?))
     }
 
-    /// Updates the sizes after the tables have changed.
+    /// Updates `used` and `free` after the tables have changed.
     fn measure(&self) -> Result<(), Fault> {
         let store = self.store()?;
         self.used.store(store.bytes_in_use()?, Ordering::Relaxed);
@@ -511,8 +513,8 @@ impl State {
         self.draft_in(self.begin_receiving())
     }
 
-    /// Removes older states to free their space. A defragmentation in progress stops at its next step, and none begins, until
-    /// the returned guard is dropped.
+    /// Prepares to receive a snapshot, and removes replaced states to free their space. While the returned guard lives,
+    /// a running defragmentation stops at its next step, and no new defragmentation begins.
     pub(crate) fn begin_receiving(&self) -> CountGuard {
         // Take the guard before the snapshot's folder is created: a defragmentation that creates its folder later sees
         // the guard and stops.
@@ -529,7 +531,8 @@ impl State {
         Draft::new(folder, self.map_bytes)
     }
 
-    /// Begins to send this state to member `to`, and returns the log id of its last entry; `None` if nothing was applied yet.
+    /// Begins to send this state to member `to`, which repairs its own state with it. Returns the log id of the last
+    /// applied entry, or `None` if nothing was applied yet.
     pub(super) async fn begin_repair_source(
         self: &Arc<Self>,
         to: u64,
@@ -581,8 +584,8 @@ impl State {
         Ok(core)
     }
 
-    /// Ends the threads, then closes the tables. Returns whether the tables were closed within `limit`; a reader can keep
-    /// them open for longer.
+    /// Ends the threads, then closes the tables. Returns whether the tables were closed within `limit`; a reader can
+    /// keep them open for longer.
     pub(crate) fn close(&self, limit: Duration) -> bool {
         let (applier, flusher, store) = self.take_apart();
         // Join the apply thread first, because it sends jobs to the flush thread. The flush thread's last replies may
@@ -592,7 +595,8 @@ impl State {
         store.is_none_or(|store| store.close(limit))
     }
 
-    /// Like [`Self::close`], but does not wait: the threads end after their last job, and the last reader closes the tables.
+    /// Like [`Self::close`], but does not wait: the threads end after their last job, and the last reader closes the
+    /// tables.
     pub(crate) fn abandon(&self) {
         drop(self.take_apart());
     }
@@ -609,8 +613,8 @@ impl State {
         let version = self.version.swap(None);
         let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some((flusher, lock)) = flusher.as_ref().zip(held) {
-            // Earlier jobs of the flush thread may still write. If the lock were released now, another node could open the
-            // folder before they are done.
+            // Earlier jobs of the flush thread may still write. If the lock were released now, another node could open
+            // the folder before they are done.
             drop(flusher.send(FlushJob::Free(lock)));
         }
         (applier, flusher, version.map(|version| version.store()))
@@ -627,7 +631,8 @@ impl WatchedState for State {
     }
 }
 
-/// Whether a fault means that the state is not the group's, or no longer is. After other faults the state can still be read.
+/// Whether a fault means that this state has diverged, or that the group has removed this member. After other faults
+/// the state can still be read.
 fn is_wrong(fault: &Fault) -> bool {
     matches!(fault.reason(), Reason::StateDiffers { .. } | Reason::MemberRemoved { .. })
 }

@@ -6,10 +6,11 @@
 //!
 //! Lost time is not made up for: if a slow disk delays a chunk, a burst afterwards would slow the disk down further.
 //!
-//! A transfer also has limits ([`TransferLimit`]). While a member sends its state, LMDB cannot reuse the pages of that
-//! version, and the log is not purged. So a transfer that stays far below its share of the rate is cancelled. It is
-//! also cancelled if the file of the state has grown too much, because the disk or the map could fill up. During the
-//! next transfer LMDB can reuse the pages that the cancelled transfer held, so the file reaches its limit later.
+//! A transfer also has limits ([`TransferLimit`]). While a member sends its state, LMDB cannot reuse the pages that are
+//! being sent, and the log is not purged. So a transfer that stays far below its share of the rate is cancelled. A
+//! transfer is also cancelled if the file of the state has grown too much, because the disk or LMDB's memory map could
+//! fill up. The next transfer has more time: LMDB reuses the pages that the cancelled transfer held before the file
+//! grows again.
 
 use crate::error::Reason;
 use std::num::NonZeroU64;
@@ -20,13 +21,13 @@ use tokio::time::{Instant, sleep_until};
 
 /// The size of the chunks in which a state is sent.
 pub(crate) const CHUNK_BYTES: usize = 512 << 10;
-/// The lowest rate that can be configured. A chunk then takes half a second, so that even several transfers at once do not exceed the
-/// timeout of a call.
+/// The lowest rate that can be configured, in bytes per second. At this rate a chunk takes half a second, so the call
+/// for a chunk does not time out even if several transfers share the rate.
 pub(crate) const RATE_MIN: u64 = 1 << 20;
 /// No transfer is cancelled for being slow before this time has passed.
 const FLOOR: Duration = Duration::from_secs(600);
-/// A transfer may take [`FLOOR`] plus this multiple of the time that its bytes need at its share of the rate. The
-/// margin allows for a busy receiver.
+/// How many times slower than its share of the rate a transfer may be, to allow for a busy receiver. The transfer gets
+/// [`FLOOR`] in addition to the resulting time.
 const SLACK: u32 = 8;
 /// The longest wait after one chunk. It also keeps the due time within the range of the clock if the rate is very low.
 const LONGEST: Duration = Duration::from_secs(60);
@@ -94,7 +95,7 @@ impl Counter {
 pub(crate) struct CountGuard(Arc<AtomicUsize>);
 
 impl CountGuard {
-    /// The number of operations in progress, with this one.
+    /// The number of operations in progress, including the operation of this guard.
     pub(crate) fn all(&self) -> usize {
         self.0.load(Ordering::SeqCst)
     }
@@ -121,8 +122,8 @@ impl TransferLimit {
         Self { begun: Instant::now(), shared_by: 1, file_max }
     }
 
-    /// Fails if the transfer is too slow or the sender's file is too large. `bytes` were sent so far, `file` is the size of the
-    /// file, and `sharing` is the number of transfers that share the rate.
+    /// Fails if the transfer is too slow or the sender's file is too large. `bytes` were sent so far, `file` is the
+    /// size of the file, and `sharing` is the number of transfers that share the rate.
     pub(crate) fn check(
         &mut self,
         rate_limiter: &RateLimiter,
@@ -178,7 +179,7 @@ mod tests {
             let mut transfer = TransferLimit::begin(0);
             for pieces in 1..=20_000 {
                 tokio::time::advance(each).await;
-                // The other transfers end before this one.
+                // Let the other transfers end halfway, so that this transfer no longer shares the rate.
                 let sharing = if pieces < 10_000 { sharing } else { 1 };
                 transfer.check(&rate_limiter, (pieces * PIECE, 0), sharing)?;
             }

@@ -1,4 +1,7 @@
 //! Tests of the applied state: when entries become visible, when they are flushed, and what happens after a failure.
+//!
+//! The apply thread applies entries to the memtable, in memory. The flush thread writes (flushes) the memtable into the
+//! LMDB tables.
 
 use super::compaction::compact_in_steps;
 use super::draft::CLOSING;
@@ -130,9 +133,9 @@ async fn entries_are_applied_and_read_during_a_slow_flush() {
     view.verify().unwrap();
 }
 
-/// A damaged page can end the process, and the next start would apply the same entries and read the same page. So the
-/// scan marker exists until the log is applied. A small state needs no marker, because all its pages are read when it
-/// is opened.
+/// A damaged page can crash the process, and the next start would apply the same entries and read the same page. So the
+/// marker file `WALK`, which makes the next start check all pages, exists until the log is applied. A small state needs
+/// no marker, because all its pages are read when it is opened.
 #[tokio::test]
 async fn the_scan_marker_exists_until_the_log_of_the_start_is_applied() {
     let folder = tempfile::tempdir().unwrap();
@@ -165,7 +168,8 @@ async fn the_scan_marker_exists_until_the_log_of_the_start_is_applied() {
     assert!(!walk.exists(), "an orderly end removes the marker");
 }
 
-/// A start verifies a small state. Here the file is too short, so reading its last page kills the process.
+/// Opening a small state verifies all its rows. The test shortens the file in a child process, so that reading the last
+/// page kills that process.
 #[test]
 fn a_crash_while_a_start_verifies_makes_the_next_start_scan_all_pages() {
     const DIES_IN: &str = "QUORATE_DIES_IN";
@@ -184,7 +188,7 @@ fn a_crash_while_a_start_verifies_makes_the_next_start_scan_all_pages() {
     }
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
-    // Makes free pages, so that the value is the last thing in the file.
+    // Create free pages for the small rows, so that the large value below ends up at the end of the file.
     state.rewrite_for_test(20);
     let command = Command::Txn(TxnOp::single(Op::put("k", vec![7; 1 << 20]).0));
     let position = mvcc::LogPosition { term: 1, node: 1, index: 20 };
@@ -211,7 +215,8 @@ async fn memory_is_bounded_however_slow_the_disk_is() {
         let position = mvcc::LogPosition { term: 1, node: 1, index };
         mvcc::CommittedEntry { position, body: EntryBody::Command(Arc::new(command.into())) }
     };
-    // Each of the two memtables can exceed its size by the whole queue, because the queue is applied at once.
+    // The bound is two memtables and a full queue, in entries of 1 MiB. Each memtable can exceed `FLUSH_BYTES` by the
+    // size of the queue, because the apply thread can apply the whole queue at once.
     let queue = u64::from(QUEUE_UNITS) >> 10;
     let most = 2 * ((FLUSH_BYTES >> 20) as u64 + queue) + queue;
     const ENTRIES: u64 = 170;
@@ -223,7 +228,7 @@ async fn memory_is_bounded_however_slow_the_disk_is() {
         }
     };
     let full = async {
-        // Two memtables, and the queue.
+        // Wait until both memtables and the queue are full.
         let all = 2 * (FLUSH_BYTES >> 20) as u64;
         state.progress_changes().wait_for(|head| head.applied >= Some(all - 1)).await.unwrap();
         while state.queue_permits.available_permits() > value.len() / 1024 {
@@ -300,7 +305,7 @@ async fn callers_that_wait_for_a_flush_share_it() {
     assert_eq!(view.applied().map(|at| at.index), Some(9));
 }
 
-/// A batch can have more entries than are applied at once.
+/// A submitted batch can have more entries than the apply thread applies at once, so the thread has to split it.
 #[tokio::test]
 async fn a_large_batch_is_applied_completely() {
     let folder = tempfile::tempdir().unwrap();
@@ -326,7 +331,8 @@ async fn other_jobs_see_the_entries_that_were_submitted_before_them() {
     assert_eq!(after.applied().map(|at| at.index), Some(1));
 }
 
-/// Large values have a table of their own, and the tables can contain a key that is already deleted in memory.
+/// Covers two special cases: a large value, which is stored in a separate table, and a key that is deleted in memory
+/// but still in the tables.
 #[tokio::test]
 async fn a_read_returns_the_newest_value_before_and_after_a_flush() {
     let folder = tempfile::tempdir().unwrap();
@@ -419,7 +425,8 @@ async fn a_state_that_may_be_current_after_an_error_is_not_removed() {
     let folder = tempfile::tempdir().unwrap();
     let (state, loaded) = state_and_loaded(folder.path());
     let draft = loaded.folder.path.clone();
-    // After an error the old or the new state can be current. Here it is the old one.
+    // After a failed swap, the file `CURRENT` can name the old or the new state, so the new state must be kept. This
+    // test makes the swap fail before `CURRENT` names the new state.
     let current = folder.path().join("CURRENT");
     std::fs::remove_file(&current).unwrap();
     std::fs::create_dir_all(current.join("in the way")).unwrap();
@@ -457,7 +464,8 @@ async fn the_folder_stays_locked_until_the_last_flush() {
     }
 }
 
-/// The threads of a dropped node finish their jobs. Another node may use the folder by then, and has chosen its current state.
+/// The threads of a dropped node still finish their jobs. Another node may have opened the folder meanwhile, so those
+/// jobs must not change which state the file `CURRENT` names.
 #[tokio::test]
 async fn a_dropped_node_does_not_replace_the_current_state() {
     let folder = tempfile::tempdir().unwrap();
@@ -497,7 +505,8 @@ async fn hash_checkpoints_do_not_depend_on_batches() {
     assert_eq!(other.report(), report);
 }
 
-/// The old hash checkpoints belong to the replaced state.
+/// Hash checkpoints are the hashes of a state at earlier log indexes. They say nothing about the state that replaces
+/// it.
 #[tokio::test]
 async fn a_replaced_state_clears_its_hash_checkpoints() {
     let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
@@ -533,8 +542,9 @@ async fn a_state_that_differs_from_the_group_is_not_readable() {
     assert!(state.close(Duration::from_secs(10)));
 }
 
-/// The mark of an untrusted state tells the next start whether the state may be trusted again. Damage that is found
-/// later must not change that answer. A failed member must still be able to write the mark.
+/// The mark of an untrusted state holds the reason: a damaged state may be trusted again, but a state that differs from
+/// the group's may not. So damage that is found later must not overwrite the reason. A failed member must still be able
+/// to write the mark.
 #[tokio::test]
 async fn the_mark_of_a_differing_state_is_not_replaced_by_that_of_a_damaged_one() {
     let [differs, damaged] =

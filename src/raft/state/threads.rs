@@ -1,4 +1,6 @@
-//! The two threads that change the state: the apply thread, and the flush thread.
+//! The two threads that change the state. The apply thread applies committed entries to the memtable, in memory. For a
+//! flush it *freezes* the memtable (stops changing it) and begins a new one. The flush thread writes the frozen
+//! memtable into the LMDB tables.
 //!
 //! ```text
 //! apply thread   batch batch batch … freeze ─┐ batch batch batch … │ waits if the next memtable is full
@@ -12,8 +14,8 @@
 //! Invariants
 //! - Only one memtable is flushed at a time. The next one is frozen when the flush is done.
 //! - Defragmentation replaces the tables between two flushes, and no snapshot is installed meanwhile.
-//! - A callback that waits for a flush runs after it, on the flush thread. After a failure all callbacks run at once and
-//!   get the fault.
+//! - A callback that waits for a flush runs after it, on the flush thread. After a failure all callbacks run at once
+//!   and get the fault.
 //! - The threads own no reference to the [`State`]; each job brings one. Otherwise the state would never be freed: the
 //!   threads would keep it alive, and they end only when the state is dropped.
 
@@ -144,8 +146,8 @@ impl State {
         self.when_flushed(|state| state.sync_tables())
     }
 
-    /// A view of the tables as they are, after a sync. Unlike [`Self::durable_view`] this does not wait for a flush, which
-    /// would wait for the log.
+    /// Syncs the tables and returns a view of them, without the entries that are only in the memtable. Unlike
+    /// [`Self::durable_view`] this does not wait for a flush, which would wait until the log is on the disk.
     pub(crate) async fn durable_now(self: &Arc<Self>) -> Result<View, Fault> {
         let (done, result) = oneshot::channel();
         let work = |state: &Arc<Self>| state.check().and_then(|()| state.sync_tables());
@@ -175,8 +177,8 @@ impl State {
         self.when_flushed(|_| Ok(()))
     }
 
-    /// Runs `work` on the flush thread, after all entries that were submitted before this call are flushed. The job is sent at
-    /// once; the future only waits for the result.
+    /// Runs `work` on the flush thread, after all entries that were submitted before this call are flushed. The job is
+    /// sent at once; the future only waits for the result.
     pub(super) fn when_flushed<T, W>(
         self: &Arc<Self>,
         work: W,
@@ -221,7 +223,7 @@ impl State {
         }))
     }
 
-    /// Applies entries and waits for that.
+    /// Submits entries, and blocks until they are applied.
     #[cfg(test)]
     pub(crate) fn apply_for_test(self: &Arc<Self>, entries: &[mvcc::CommittedEntry]) {
         let (state, entries) = (Arc::clone(self), entries.to_vec());
@@ -267,7 +269,8 @@ pub(super) fn replying<T: Send + 'static>(
 /// The state of the apply thread.
 pub(super) struct Applier {
     core: Core,
-    /// Counts the installed snapshots, so that the end of a flush into replaced tables is ignored.
+    /// Counts the installed snapshots. Each flush carries this number, so that the apply thread can ignore a finished
+    /// flush whose tables a snapshot has replaced meanwhile.
     generation: u64,
     queue: VecDeque<ApplyJob>,
     /// Callbacks that wait for the next flush.
@@ -432,8 +435,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Freezes the memtable and sends it to the flush thread, together with the callbacks that wait for it. Does nothing while
-    /// the flush thread is busy. After a failure only the callbacks are sent.
+    /// Freezes the memtable and sends it to the flush thread, together with the callbacks that wait for it. Does
+    /// nothing while the flush thread is busy. After a failure only the callbacks are sent.
     fn freeze(&mut self, state: &Arc<State>) {
         let is_well = state.check().is_ok();
         if is_well && self.is_busy() {
@@ -463,7 +466,8 @@ impl Applier {
         }
     }
 
-    /// Drops the flushed memtable, whose rows are in the tables now. After a failure it stays, for the remaining readers.
+    /// Drops the flushed memtable, whose rows are in the tables now. After a failure the memtable is kept, because
+    /// readers still need its rows.
     fn flushed(&mut self, state: &Arc<State>, generation: u64, recent: RecentFlushes) {
         if state.check().is_err() {
             self.switch = TableSwitch::No;
@@ -502,7 +506,7 @@ impl Applier {
         // If a defragmented copy is waiting, it was made of the tables that the snapshot has just replaced.
         // `begin_switch` rejects such a copy.
         self.begin_switch(state);
-        // The caller may no longer wait.
+        // The caller may have stopped waiting.
         let _ = done.send(swapped);
     }
 
@@ -530,7 +534,8 @@ impl Applier {
         }
     }
 
-    /// Continues with the copy if it has replaced the tables.
+    /// Handles the flush thread's `result` of replacing the tables. On success, the apply thread and the readers switch
+    /// to the defragmented copy.
     fn end_switch(
         &mut self,
         state: &Arc<State>,
@@ -547,7 +552,7 @@ impl Applier {
             let moved = self.core.move_to(store).and_then(|()| {
                 state.show(self.core.state_version());
                 point(Point::ShrinkShown);
-                // The copy can contain history that was already removed from the old tables.
+                // Wake the compaction task: the copy can contain history that was already removed from the old tables.
                 state.compaction.note();
                 state.measure()
             });
@@ -556,15 +561,16 @@ impl Applier {
                 DefragmentError::Ended
             })
         });
-        // The caller may no longer wait.
+        // The caller may have stopped waiting.
         let _ = answer.send(moved);
         self.go_on(state);
     }
 }
 
-/// A group of entries that are applied at once has space for `left` more. Returns how many of `entries` join the group,
-/// and the space that remains. A wide entry, which deletes a range or the keys of leases, ends the group: it can change
-/// as many rows as a whole group of other entries, and a hundred wide entries at once could exhaust the memory.
+/// Returns how many of `entries` join the group that is applied at once, and how many more may join afterwards. The
+/// group has space for `left` entries now. A wide entry, which deletes a range or the keys of leases, ends the group:
+/// it can change as many rows as a whole group of other entries, and a hundred wide entries at once could exhaust the
+/// memory.
 fn fill(entries: &[mvcc::CommittedEntry], left: usize) -> (usize, usize) {
     let count = entries.len().min(left);
     match entries[..count].iter().position(mvcc::CommittedEntry::is_wide) {

@@ -101,8 +101,8 @@ async fn a_state_from_which_the_log_cannot_continue_is_refused() {
     );
 }
 
-/// openraft accepts entries from a leader whose vote is not lower than its own. After the repair, the vote must be high
-/// enough to reject leaders whose term is lower than that of the state.
+/// openraft accepts entries from any leader whose vote is at least this member's vote. After the repair, this member's
+/// vote must be high enough to reject leaders whose term is lower than that of the state.
 #[tokio::test]
 async fn the_vote_is_raised_to_the_term_of_the_state_and_never_lowered() {
     let vote = |term: u64, node: u64, committed| Vote {
@@ -113,7 +113,7 @@ async fn the_vote_is_raised_to_the_term_of_the_state_and_never_lowered() {
     let raised = [
         // No vote yet.
         (None, vote(5, 5, true)),
-        // Votes for an earlier leader, for the state's leader, for a later one in the same term, and in later terms.
+        // Votes for an earlier leader, for the state's leader, for a higher node id in its term, and in later terms.
         (Some(vote(3, 1, true)), vote(5, 5, true)),
         (Some(vote(5, 2, false)), vote(5, 5, true)),
         (Some(vote(5, 5, false)), vote(5, 5, true)),
@@ -164,9 +164,9 @@ fn a_mark_is_valid_with_and_without_members() {
     assert_eq!(DistrustReason::read(changed), (DistrustReason::Differs, None));
 }
 
-/// A member that announces the log index of its state, and counts the requests for its content.
+/// A fake member that announces the log index of its state, and counts the requests for the state's content.
 struct Seeder {
-    /// Its id. Connections for another id are refused.
+    /// The node id of the fake member. It refuses connections that are meant for another id.
     node: u64,
     stands: Mutex<LogId>,
     address: OnceLock<String>,
@@ -181,7 +181,7 @@ impl Handler for Peers {
         Welcome { status: PreambleStatus::Ok, callee: Endpoint::new(1, self.0.node) }
     }
 
-    /// Answers that it is the only member of the group.
+    /// Answers with a member list that contains only the fake member.
     fn service(
         &self,
         _: bool,
@@ -218,7 +218,7 @@ impl Handler for Peers {
     }
 }
 
-/// Starts a member whose state is at `stands`.
+/// Starts a fake member that announces `stands` as its last applied entry.
 async fn seeder(node: u64, stands: LogId) -> (Arc<Seeder>, Server) {
     let (stands, address) = (Mutex::new(stands), OnceLock::new());
     let seeder = Arc::new(Seeder { node, stands, address, begun: 0.into(), pulled: 0.into() });
@@ -237,14 +237,15 @@ fn requester(seeds: Vec<String>) -> RepairClient {
     }
 }
 
-/// The founders have left, the membership entries of the log are purged, and the file `UNTRUSTED` is damaged.
+/// In this test the founding members have left the group, the log has no membership entries, and the marker file
+/// `UNTRUSTED`, which should name the members, is damaged.
 #[tokio::test]
 async fn a_member_without_known_members_asks_for_the_current_ones() {
     let (seeder, _server) = seeder(1030, id(1, 2)).await;
     let address = seeder.address.get().unwrap().clone();
     let founder = Peer { address: address.clone(), incarnation: 2 };
     let nobody = Peer { address: "127.0.0.1:1".into(), incarnation: 2 };
-    // Another member has the address of a founder, or only the seeds lead to the group.
+    // Two cases: a current member listens at the address of a founding member, or only at a seed address.
     for (founder, seeds) in [(founder, vec![]), (nobody, vec![address])] {
         let folder = tempfile::tempdir().unwrap();
         let log = log(&folder.path().join("raft"), &[0, 1, 1]).await;

@@ -1,4 +1,7 @@
 //! Tests that defragmentation loses nothing, whatever happens while it runs.
+//!
+//! Defragmentation copies the LMDB tables into a new file, and then replaces the tables with the copy. A flush writes
+//! applied entries from memory into the tables.
 
 use super::*;
 use crate::api::Command;
@@ -29,8 +32,8 @@ fn entry(index: u64, command: Command) -> mvcc::CommittedEntry {
     mvcc::CommittedEntry { position, body: EntryBody::Command(Arc::new(command.into())) }
 }
 
-/// Generates the log entry at an index. The log has small and large values, deletes and compactions, and most of its
-/// rows are removed in the end.
+/// Generates the log entry at an index. The entries put small and large values, delete keys, and compact the history.
+/// By entry 1999 they have removed most of the rows that they wrote.
 fn nth(index: u64) -> mvcc::CommittedEntry {
     let dice = index.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(23);
     match index {
@@ -69,7 +72,7 @@ async fn with_free_pages(folder: &Path) -> Arc<State> {
     state
 }
 
-/// The content of a state that was never defragmented.
+/// The content of a state that has applied the entries before `upto` and was never defragmented.
 async fn expected(upto: u64) -> Content {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
@@ -153,7 +156,7 @@ async fn defragmentation_shrinks_the_file_while_entries_are_applied() {
     assert!(!state.generations.remove_older().unwrap());
     assert_eq!((reader.hash(), reader.recompute_hash().unwrap()), (hash, hash));
     drop(reader);
-    // The flush thread drops its reference a moment later.
+    // Retry, because the flush thread may keep the old file open for a moment longer.
     while !state.generations.remove_older().unwrap() {
         tokio::task::yield_now().await;
     }
@@ -186,7 +189,7 @@ async fn entries_that_are_applied_during_defragmentation_are_kept() {
         assert_eq!(state.catch_up(&mut copy, &source).await.unwrap(), 3);
         apply(&state, from + 150..from + 200);
         state.flush().await.unwrap();
-        // These are flushed only after the tables are replaced.
+        // These entries are flushed only after the tables are replaced.
         apply(&state, from + 200..from + 300);
         state.put_in_place(source, copy.take().unwrap()).await.unwrap();
         drop(recording);
@@ -198,7 +201,7 @@ async fn entries_that_are_applied_during_defragmentation_are_kept() {
     check(folder.path(), state, 2900).await;
 }
 
-/// Only flushes wait for the replacement.
+/// While the copy replaces the tables, flushes wait, but the apply thread goes on.
 #[tokio::test]
 async fn entries_are_applied_while_the_tables_are_replaced() {
     let folder = tempfile::tempdir().unwrap();
@@ -258,7 +261,7 @@ async fn a_full_disk_ends_the_defragmentation_but_not_the_member() {
     assert_eq!(files(folder.path()), ["state-000001"]);
     assert!(state.check().is_ok());
 
-    // Publishing the copy needs space too.
+    // Naming the copy in the file `CURRENT` needs disk space too. A folder in the way makes that write fail.
     std::fs::create_dir(folder.path().join("CURRENT.draft")).unwrap();
     apply(&state, 2000..2100);
     let error = state.defragment(&FAST).await.unwrap_err();
@@ -270,7 +273,7 @@ async fn a_full_disk_ends_the_defragmentation_but_not_the_member() {
     check(folder.path(), state, 2200).await;
 }
 
-/// Otherwise the log could find the disk full, and every write waits for the log.
+/// A copy that filled the disk would leave no space for the Raft log, which every write needs.
 #[tokio::test]
 async fn defragmentation_stops_when_the_free_disk_space_is_low() {
     let folder = tempfile::tempdir().unwrap();
@@ -307,7 +310,7 @@ async fn defragmentation_stops_when_the_free_disk_space_is_low() {
     check(folder.path(), state, 2100).await;
 }
 
-/// A batch may be applied only in part, so no version of the state may be published after a failure.
+/// After a failure, a batch of entries may be applied only in part, so readers must not get a new version of the state.
 #[tokio::test]
 async fn no_version_is_published_after_a_failure_during_the_replacement() {
     let folder = tempfile::tempdir().unwrap();
@@ -413,7 +416,7 @@ async fn defragmentation_does_not_change_a_snapshot_that_is_being_sent() {
     check(folder.path(), state, 2100).await;
 }
 
-/// At each step, dropping the future leaves either the old file or the new one.
+/// Whenever the future of the defragmentation is dropped, either the old file or the new file remains.
 #[tokio::test]
 async fn defragmentation_can_be_cancelled_at_any_step() {
     let folder = tempfile::tempdir().unwrap();
@@ -492,7 +495,7 @@ fn members_that_pass_the_limits_together_begin_at_different_times() {
         assert!(early < 50 && all == 100, "round {round}: {early} of {all}");
         now += limits.rest;
         members.iter_mut().for_each(|when| when.has_ended(now, true));
-        // For a month the files are below the limits.
+        // Simulate a month in which no file needs a defragmentation.
         for _ in 0..30 {
             now += Duration::from_secs(24 * 3600);
             assert!(members.iter_mut().all(|when| !when.is_it(now, false)));
@@ -521,7 +524,7 @@ fn the_pause_between_defragmentations_doubles_after_each_failure() {
     assert!(when.is_it(now + limits.rest * 2, true));
 }
 
-/// Every second key is deleted. So all pages are half empty, but no page is free.
+/// The test deletes every second key, so that all pages are half empty but no page is free.
 #[tokio::test]
 async fn defragmentation_frees_half_empty_pages_when_the_quota_is_used_up() {
     let folder = tempfile::tempdir().unwrap();
@@ -566,8 +569,8 @@ async fn defragmentation_frees_half_empty_pages_when_the_quota_is_used_up() {
     state.store().unwrap().view().unwrap().verify().unwrap();
 }
 
-/// A defragmentation must not stop the member because of damaged rows. The full scan decides whether the group can do
-/// without the member.
+/// A defragmentation must not stop the member because of damaged rows. A separate scan of all rows makes that decision,
+/// and considers whether the group can do without the member.
 #[tokio::test]
 async fn damaged_rows_end_the_defragmentation_but_not_the_member() {
     use std::os::unix::fs::FileExt;

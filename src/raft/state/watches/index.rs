@@ -1,4 +1,5 @@
-//! Finds the cursors whose range contains a touched key.
+//! Finds the cursors whose range contains a changed key. A cursor is the key range of one watch, with the watch's
+//! position in the history.
 //!
 //! ```text
 //! key jobs/7 ─┬─ keys      jobs/7           one lookup
@@ -6,15 +7,16 @@
 //!             └─ others    jobs/ ─ 5..8     the same, by the common prefix of a range's keys; then a comparison
 //! ```
 //!
-//! Invariant: the cost of a key depends on the number of different prefix lengths, and on the ranges that share a
-//! prefix with the key. It does not depend on the number of cursors with other ranges.
+//! Invariant: the cost of looking up a key depends on the number of different prefix lengths, and on the ranges that
+//! share a prefix with the key. It does not depend on the number of cursors with other ranges.
 
 use crate::api::CursorId;
 use crate::types::KeyRange;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// Identifies a cursor on this member: the number of its stream, and its id there.
+/// Identifies a cursor on this member: the number of its stream (one client's set of cursors), and its id in that
+/// stream.
 pub(super) type Waiter = (u64, CursorId);
 
 #[derive(Debug, Default)]
@@ -58,7 +60,7 @@ impl WatchIndex {
         others.for_each(|(waiter, _)| wake(*waiter));
     }
 
-    /// The ranges that have to be compared with `key`.
+    /// The ranges in `others` that may contain `key`, because `key` begins with their common prefix.
     fn candidates<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a Waiter, &'a KeyRange)> {
         self.others.of(key).flatten()
     }
@@ -101,7 +103,7 @@ impl<'a> RangeKind<'a> {
     }
 }
 
-/// A map by prefix. It finds all entries whose prefix a key begins with.
+/// A map from prefixes to values. For a given key, it finds the values of all prefixes of that key.
 #[derive(Debug)]
 struct ByPrefix<T> {
     entries: HashMap<Bytes, T>,

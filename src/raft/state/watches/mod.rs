@@ -1,20 +1,22 @@
 //! Watches on this member: cursors that wait for changes, and an index that wakes the cursors whose range a commit has
 //! touched.
 //!
-//! A watch is a range and a position, not a queue. The index carries no events, so it cannot lose any: a woken cursor
-//! reads its events from history.
+//! This member keeps no queue for a watch, only a *cursor*: a key range and a position in the history. The index
+//! carries no events, so it cannot lose any: a woken cursor becomes *ready*, and reads its events from history. A
+//! *stream* is the set of cursors of one caller, which polls the stream with numbered calls. A call is *outdated* once
+//! a later call has arrived.
 //!
 //! ```text
 //!             register, then read ┌─────────────── Stream (a caller's cursors) ───────────────┐
 //! WatchRequest ─────────────────▶ │ cursor 1  jobs/…  next 41     ready: {1}                  │ ─▶ history ─▶ updates
 //!                                 │ cursor 2  config  next 38                                 │
 //!                                 └──────▲────────────────────────────────────────────────────┘
-//! state thread: make the commit visible, then wake(touched keys) ┘ then set `woken` to its revision
+//! apply thread: publish the commit, wake ┘ the cursors of the touched keys, then set `woken` to its revision
 //! ```
 //!
 //! Invariants
-//! - No event can be missed. A cursor is in the index before its history is read, a commit is visible before its
-//!   cursors are woken, and the view is opened after the woken cursors are taken.
+//! - No event can be missed. A cursor is in the index before its history is read, and a commit is visible before its
+//!   cursors are woken. A call takes the ready cursors first, and only then opens the view of the state that it reads.
 //! - A cursor that is not ready has seen all revisions up to `woken`.
 //! - A commit that touches no key in a cursor's range neither wakes that cursor nor costs it anything.
 //! - Each call names the last answer that the caller has received. If it names the answer before the newest one, the
@@ -47,16 +49,16 @@ const ANSWER_BYTES_MAX: usize = 4 << 20;
 const READ_AT_ONCE: Duration = Duration::from_millis(5);
 /// The maximum number of cursors that are read before the task yields. One commit can wake a million cursors.
 const CURSORS_AT_ONCE: usize = 1024;
-/// About how many bytes an update adds to an answer: `UPDATE_BYTES` in addition to its changes, and `ENDED_BYTES` if it
-/// reports the end of a cursor, with the error text.
+/// About how many bytes the update for one cursor adds to an answer. An update with changes takes `UPDATE_BYTES` plus
+/// the size of the changes. An update that ends the cursor takes `ENDED_BYTES`, including the error text.
 const UPDATE_BYTES: usize = 32;
 const ENDED_BYTES: usize = 128;
 /// The maximum number of cursors of one stream.
 const CURSORS_MAX: usize = 1 << 20;
-/// The maximum number of streams of one caller. A caller needs one, and begins another if it cannot tell whether the
-/// member still knows the first.
+/// The maximum number of streams of one caller. A caller needs only one stream, but begins a second if it cannot tell
+/// whether the member still knows the first.
 const STREAMS_MAX: usize = 2;
-/// The `last_call` of a dropped stream. All later calls on it are outdated.
+/// The value of `Cursors::last_call` in a removed stream. No call has a higher number, so every call is outdated.
 const FORGOTTEN: u64 = u64::MAX;
 
 /// The state whose history watches read.
@@ -120,7 +122,7 @@ impl WatchRegistry {
         self.woken.store(head.get(), Ordering::Release);
     }
 
-    /// Wakes every cursor. Needed when the state has changed otherwise than by commands, such as by a snapshot.
+    /// Wakes every cursor. Needed when the changed keys are unknown, such as after a snapshot has replaced the state.
     pub(crate) fn wake_all(&self, head: Revision) {
         let ranges = self.ranges();
         let seen = Position::start_of(self.woken().next());
@@ -132,14 +134,14 @@ impl WatchRegistry {
         self.woken.store(head.get(), Ordering::Release);
     }
 
-    /// Ends all waiting calls with an error, and all later ones.
+    /// Makes all waiting calls and all later calls fail.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.wake_calls();
     }
 
-    /// Ends calls with `cause` once they have received all existing events. This member applies nothing any more, so
-    /// they would wait for ever.
+    /// Makes calls fail with `cause` once their callers have received all existing events. This member applies no more
+    /// entries, so the callers would otherwise wait for ever.
     pub(crate) fn end(&self, cause: Error) {
         let _ = self.ended.set(cause);
         self.wake_calls();
@@ -174,7 +176,7 @@ struct Stream {
 #[derive(Debug, Default)]
 struct Cursors {
     waiting: BTreeMap<CursorId, Cursor>,
-    /// The size of the bounds of all ranges, in bytes.
+    /// The total size of the start keys and end keys of all cursors, in bytes.
     range_bytes: usize,
     /// The cursors that may have events to read.
     ready: BTreeSet<CursorId>,
@@ -209,7 +211,8 @@ impl Stream {
         }
     }
 
-    /// The answer to an outdated call. Passes its wake-up on, which may have been meant for the caller's newer call.
+    /// Returns the answer to an outdated call. That call may have consumed a wake-up that was meant for the caller's
+    /// newer call, so the stream is notified again.
     fn outdated_call(&self) -> WatchResponse {
         self.woken.notify_one();
         WatchResponse::UnknownStream
@@ -355,8 +358,8 @@ impl WatchStreams {
         Ok(Some(cursors.last_call))
     }
 
-    /// Reads the ready cursors and returns an answer if there are events, or if `idle` allows an empty one. Returns
-    /// `UnknownStream` if the call is outdated.
+    /// Reads the ready cursors and returns an answer with their events. Without events, returns an empty answer if
+    /// `idle` is true, and `None` otherwise. Returns `UnknownStream` if the call is outdated.
     fn answer(
         &self,
         number: u64,
@@ -365,7 +368,8 @@ impl WatchStreams {
         bytes_max: usize,
         idle: bool,
     ) -> Result<Option<WatchResponse>, Error> {
-        // Read this before taking the ready cursors: then all other cursors have seen everything up to this revision.
+        // Read `woken` before taking the ready cursors, so that every cursor that is not ready has seen all events up
+        // to `progress`.
         let progress = self.watches.woken();
         let Some(reading) = stream.cursors().take_ready(call) else {
             return Ok(Some(stream.outdated_call()));
@@ -527,8 +531,8 @@ impl Cursors {
                     if more || !changes.is_empty() {
                         updates.push((id, CursorUpdate::Changes { changes, next, fragment }));
                     }
-                    // Keep the oldest position since the last answer: a read without events has moved the cursor as
-                    // well.
+                    // For undoing the next answer, keep the position that the cursor had at the last answer. An earlier
+                    // read without events may already have saved that position and moved the cursor.
                     self.before.entry(id).or_insert(was);
                 }
                 Read::Ended(reason) => {
@@ -560,7 +564,7 @@ enum Read {
     Postponed,
 }
 
-/// Reads the events of the cursors, up to `bytes_max` in total, but of at least one cursor.
+/// Reads the events of the cursors, up to `bytes_max` in total. The first cursor is always read.
 fn read(
     view: &View,
     cursors: Vec<(CursorId, Cursor)>,

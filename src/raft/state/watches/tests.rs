@@ -1,4 +1,7 @@
 //! Tests calls of watch streams against a real state: no event is lost, however callers and commits interleave.
+//!
+//! A cursor is the key range of one watch, with a position in the history. A stream is one caller's set of cursors. The
+//! caller polls the stream with numbered calls, and a call is outdated once a later call has arrived.
 
 use super::*;
 use crate::api::{Command, Proposal};
@@ -29,7 +32,7 @@ fn step(after: u64, added: Vec<(CursorId, Cursor)>, wait: Duration) -> WatchRequ
     WatchRequest { stream: 1, call, after, added, removed: vec![], wait, bytes_max: 1 << 20 }
 }
 
-/// The number of an answer, its progress, and the revisions of its events.
+/// The number of an answer, the revision up to which all cursors have seen everything, and the revisions of its events.
 fn taken(followed: WatchResponse) -> (u64, u64, Vec<u64>) {
     let WatchResponse::Step { number, progress, updates } = followed else {
         panic!("{followed:?}")
@@ -44,8 +47,9 @@ fn taken(followed: WatchResponse) -> (u64, u64, Vec<u64>) {
 const NOW: Duration = Duration::ZERO;
 const LONG: Duration = Duration::from_secs(60);
 
-/// The woken cursors must be taken before the view is opened. In the opposite order a commit between the two steps
-/// would be lost: the view would not contain it, and its wake-up would find the cursor already ready.
+/// A call must take the woken cursors before it opens its view of the state. In the opposite order a commit between the
+/// two steps would be lost: the view would not contain the commit, and waking a cursor that is already woken has no
+/// effect.
 #[test]
 fn no_event_is_lost_or_repeated_under_concurrent_commits() {
     let commits = if std::env::var_os("THOROUGH").is_some() { 20_000 } else { 5000 };
@@ -75,7 +79,7 @@ fn no_event_is_lost_or_repeated_under_concurrent_commits() {
     follower.join().unwrap();
 }
 
-/// The ranges of a caller take a limited amount of memory, and removed ranges free it again.
+/// The member limits the memory for the key ranges of a caller. The ranges of removed cursors no longer count.
 #[tokio::test]
 async fn the_memory_for_the_ranges_of_a_caller_is_limited() {
     let folder = tempfile::tempdir().unwrap();
@@ -116,7 +120,7 @@ async fn a_cursor_is_woken_without_a_flush() {
     submit(1, "k1").await;
     let (number, progress, revisions) = taken(step.await.unwrap());
     assert_eq!((number, revisions), (1, vec![3]));
-    // Progress is reported only after all cursors of the commit are woken.
+    // The progress may lag behind the event, because it advances only after all cursors of the commit are woken.
     assert!(progress <= 3, "{progress}");
 
     // A cursor also gets events that were committed before it was added.
@@ -140,7 +144,7 @@ async fn a_lost_answer_is_repeated() {
     commit(&state, 3..5, |_| "k".into());
     let answer = taken(watch_streams.follow(step(1, vec![], NOW)).await.unwrap());
     assert_eq!(answer, (2, 6, vec![5, 6]));
-    // The caller has not received the last answer, and asks again with the number of the first one.
+    // Act as if answer 2 was lost: the caller names answer 1 again as the last that it has received.
     assert_eq!(taken(watch_streams.follow(step(1, vec![], NOW)).await.unwrap()), answer);
     assert_eq!(taken(watch_streams.follow(step(2, vec![], NOW)).await.unwrap()), (3, 6, vec![]));
     // A caller that is two answers behind cannot be served.
@@ -357,7 +361,8 @@ async fn shutdown_ends_waiting_calls() {
     assert_eq!(*next.unwrap_err().reason(), Reason::Closed);
 }
 
-/// No more events will come, so callers must go to another member. They first receive the events that are left.
+/// A failed member gets no more events, so its callers must go to another member. They first receive the remaining
+/// events.
 #[tokio::test]
 async fn a_failed_member_ends_calls_after_their_last_event() {
     let folder = tempfile::tempdir().unwrap();
@@ -384,8 +389,8 @@ async fn a_failed_member_ends_calls_after_their_last_event() {
     assert_eq!(*ended.reason(), cause, "the first cause is kept after a shutdown");
 }
 
-/// The updates that report ended cursors can also be too large for one answer, for example if a snapshot lacks the
-/// history that the cursors need.
+/// Many cursors can end at once, for example if a snapshot lacks the history that they need. The updates that report
+/// this can be too large for one answer.
 #[tokio::test]
 async fn ends_of_cursors_count_towards_the_size_of_an_answer() {
     let folder = tempfile::tempdir().unwrap();

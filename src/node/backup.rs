@@ -27,8 +27,8 @@ use tokio::time::sleep;
 
 /// How much of a backup is in memory at the same time.
 const CHUNK_BYTES: usize = 512 << 10;
-/// The longest time that a writer may take for one chunk. Meanwhile the state's file cannot reuse its old pages, and
-/// grows.
+/// How long the destination of a backup may take to accept one chunk. The time is limited because the state's file
+/// cannot reuse its old pages during a backup, and grows.
 const WRITE_PATIENCE: Duration = Duration::from_secs(60);
 
 impl Node {
@@ -40,21 +40,21 @@ impl Node {
     /// acknowledged until now.
     ///
     /// A backup delays neither writes nor heartbeats. But while it runs, the state's file grows by what the group
-    /// writes. So write the backup to a local file first, and not to a slow connection. It takes about a megabyte of
-    /// memory, and the size of the largest value.
+    /// writes. So write the backup to a local file first, and not to a slow connection. A backup needs about a megabyte
+    /// of memory plus the size of the largest value.
     ///
     /// All data is verified on the way, so a backup of damaged data fails. The writer is flushed at the end, but not
     /// synced: call `sync_all` if the file has to survive a loss of power.
     ///
     /// # Errors
     ///
-    /// - The error of the writer, as the source.
+    /// - If `writer` fails. Its error is the source of the returned error.
     /// - If the writer takes more than a minute for half a mebibyte.
     /// - If the state's file has grown by a quarter of the free disk space since the backup began.
     /// - If this member has failed, or fails now.
     /// - [`ErrorKind::Overloaded`](crate::ErrorKind::Overloaded) if the state already has a thousand readers.
     ///
-    /// The written part is then incomplete, and cannot be restored.
+    /// After an error, the written backup is incomplete, and cannot be restored.
     ///
     /// # Cancel safety
     ///
@@ -138,8 +138,8 @@ fn not_written(error: io::Error) -> Error {
 /// The new group has an id and a log of its own. It has all keys with their values, revisions, versions and leases. The
 /// leases get their full time to live when the group has its first leader.
 ///
-/// It has no history. Its first revision is above all revisions of the old group, and a read or watch from an earlier
-/// one fails with [`Compacted`](crate::Reason::Compacted).
+/// The new group has no history. Its first revision is above all revisions of the old group, and a read or watch from
+/// an earlier revision fails with [`Compacted`](crate::Reason::Compacted).
 ///
 /// ```
 /// # #[tokio::main]
@@ -172,9 +172,9 @@ pub struct Backup;
 impl Backup {
     /// The default distance between the last revision in the backup and the first one of the new group.
     ///
-    /// It has to be larger than the number of revisions that the old group has made since the backup. Then no watch
-    /// position and no fencing token of that time can be confused with one of the new group. A billion is enough for a
-    /// thousand writes a second for eleven days.
+    /// The distance has to be larger than the number of revisions that the old group has made since the backup.
+    /// Otherwise a watch position or fencing token of the old group could be confused with one of the new group. A
+    /// billion is enough for a thousand writes a second for eleven days.
     ///
     /// ```
     /// assert_eq!(quorate::Backup::REVISION_BUMP, 1_000_000_000);
@@ -269,8 +269,8 @@ impl Backup {
         Self::restore_with(path, folder, Self::REVISION_BUMP).await
     }
 
-    /// Like [`restore`](Self::restore), with another distance between the old and new revisions. It has to be the same
-    /// on all founders, and at least 1.
+    /// Like [`restore`](Self::restore), with `bump` as the distance between the old and new revisions. `bump` has to be
+    /// the same on all founders, and at least 1.
     ///
     /// # Errors
     ///

@@ -130,8 +130,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Encrypts all connections, and authenticates members and clients by certificates. All members need it. Needs the
-    /// feature `tls`.
+    /// Encrypts all connections, and authenticates members and clients by certificates. Set this option on all members.
+    /// Needs the feature `tls`.
     ///
     /// ```
     /// use quorate::{Node, Tls};
@@ -187,20 +187,20 @@ impl NodeBuilder {
         self
     }
 
-    /// The most bytes of snapshots that this node sends in a second, to all members together: 16 MiB by default, and at
-    /// least 1 MiB. The limit also holds for the state that a member gets for repair, because its own
+    /// The maximum rate at which this node sends snapshots, to all members together: 16 MiB per second by default, and
+    /// at least 1 MiB. The limit also applies when this node sends its state to repair a member whose own state
     /// [differs](Reason::StateDiffers) or is [damaged](Reason::Corrupt).
     ///
-    /// A snapshot must not delay the writes of the group, with which it shares disk and network. But the log is kept
-    /// while it is sent, up to a gibibyte, or an eighth of a small disk. If the group writes more than that meanwhile,
-    /// the member needs another snapshot. So choose a higher rate if the group writes much. At the default rate a state
-    /// of a gibibyte takes a minute.
+    /// A snapshot must not delay the writes of the group, with which it shares disk and network. But during a transfer
+    /// the sender keeps its log only up to a gibibyte, or an eighth of a small disk. If the group writes more
+    /// meanwhile, the receiver needs another snapshot. So choose a higher rate if the group writes much. At the default
+    /// rate a state of a gibibyte takes a minute.
     ///
     /// A transfer that is much too slow is given up with a warning and [`Reason::TransferTooSlow`], and starts again,
     /// because the sender's file grows meanwhile:
     ///
-    /// - If it has reached less than an eighth of its share of the rate after ten minutes, the connection is slower
-    ///   than the rate says: lower the rate.
+    /// - If the transfer has reached less than an eighth of its share of the rate after ten minutes, the connection is
+    ///   too slow for the rate: lower the rate.
     /// - If the sender's file has grown by a quarter of the free space, the group writes too much during the transfer:
     ///   raise the rate, or give the file more space.
     ///
@@ -214,8 +214,8 @@ impl NodeBuilder {
         self
     }
 
-    /// The most bytes of keys, history and leases: 8 GiB by default. It is limited to three quarters of the
-    /// [`map_size`](Self::map_size), or half of a small one, and should be the same on all members.
+    /// The maximum total size of keys, history and leases: 8 GiB by default. The quota is limited to three quarters of
+    /// the [`map_size`](Self::map_size), or half of a small map, and should be the same on all members.
     ///
     /// When the quota is used up, the group refuses writes that need space, with [`Reason::NoSpace`]. It still deletes
     /// keys, compacts history, ends leases and answers reads. When a tenth of the quota is free again, it accepts all
@@ -270,8 +270,9 @@ impl NodeBuilder {
     }
 
     /// How long a start waits for other nodes: five minutes by default. [`form`](Self::form) waits for the other
-    /// founders when the group is founded, and [`join`](Self::join) for a member that accepts this one. Every start
-    /// waits for another member's state if its own [differs](Reason::StateDiffers) or is [damaged](Reason::Corrupt).
+    /// founders when the group is founded, and [`join`](Self::join) for a member that accepts this node. If the node's
+    /// state [differs](Reason::StateDiffers) or is [damaged](Reason::Corrupt), any start waits for a copy from another
+    /// member.
     pub fn patience(mut self, others: Duration) -> Self {
         self.patience = others;
         self
@@ -279,10 +280,10 @@ impl NodeBuilder {
 
     /// Whether the group reacts at once when the process of a member ends: yes by default.
     ///
-    /// When a process ends, its system closes its connections, and its port refuses new ones. So the other members know
-    /// of it within milliseconds. If it was the leader, they elect another one without waiting for the election
-    /// timeout. The [sessions](crate::Client::session) of the process end after two heartbeats without a sign of life,
-    /// so that others can take its locks and leaderships.
+    /// When a process ends, the operating system closes its connections, and its port refuses new ones. So the other
+    /// members notice the exit within milliseconds. If the process was the leader, they elect a new leader without
+    /// waiting for the election timeout. The [sessions](crate::Client::session) of the process end after two heartbeats
+    /// without a sign of life, so that other clients can take its locks and leaderships.
     ///
     /// Turn this off on all members if a firewall, a sidecar proxy or the like between them can refuse connections to a
     /// running process. If such a process also cannot reach the leader for two heartbeats, its sessions end, and two
@@ -298,8 +299,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Keeps the [level](crate::Status::format_level) of the group's formats as it is, so that the members can go back
-    /// to the version that they had before an upgrade.
+    /// Keeps the group's format [level](crate::Status::format_level) from rising, so that the members can go back to
+    /// the version that they had before an upgrade. The level says which formats of data and messages the group uses.
     ///
     /// Without this, a group uses the formats of a new version as soon as all its members have that version. To try a
     /// version for some days, set this on the first member that you upgrade, and restart that member without the option
@@ -315,7 +316,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Lets the member behave as a version that supports no higher level, for a simulation.
+    /// For a simulation: makes the member behave like an older version, which supports format levels only up to
+    /// `level`.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     pub fn highest_format_level(mut self, level: u16) -> Self {
@@ -422,12 +424,12 @@ impl NodeBuilder {
     /// it with an empty folder in this way, and let it replace the old member.
     ///
     /// `seeds` are the addresses of members, written as for [`form`](Self::form). The address of this node may be among
-    /// them. If the folder already belongs to a member, the seeds are asked only if its state needs repair and all
-    /// members that it knows have been replaced. That also holds for a founder.
+    /// them. If the folder already belongs to a member, founder or not, the node asks the seeds only if its state needs
+    /// repair and all members that it knows have been replaced.
     ///
-    /// The node needs the same [`heartbeat`](Self::heartbeat) as the group. If it has a
-    /// [`group_name`](Self::group_name), the group needs the same. Before the leader accepts the node, it connects to
-    /// its advertised address to check it.
+    /// The node needs the same [`heartbeat`](Self::heartbeat) as the group. If the node has a
+    /// [`group_name`](Self::group_name), the group must have that name. Before the leader accepts the node, the leader
+    /// checks that it can connect to the node's advertised address.
     ///
     /// # Errors
     ///

@@ -4,8 +4,8 @@
 //! Joining ──▶ Bootstrapping ──▶ Serving ──▶ Closed
 //! ```
 //!
-//! The port is open before the node is a member of a group, because other founders, or the leader of the group that it
-//! joins, connect to it then. Only in the phase `Serving` does it answer clients.
+//! The port is open before the node is a member of a group, because the other founders, or the leader of the group that
+//! the node joins, must be able to connect. The node answers clients only in the phase `Serving`.
 
 use crate::api::{Call, Request, Response};
 use crate::error::{Error, Reason};
@@ -36,8 +36,9 @@ pub(super) struct NodeHandler {
 
 #[derive(Clone, Debug)]
 enum Phase {
-    /// The node has no member id yet, and refuses all calls. It reports the incarnation of its data folder: the leader
-    /// compares that with the one in the request to join, and so checks that the advertised address leads to this node.
+    /// The node has no member id yet, and refuses all calls. It reports its incarnation, the random number that
+    /// identifies its data folder. The leader compares this number with the one in the request to join, and so checks
+    /// that the advertised address leads to this node.
     Joining {
         incarnation: u64,
     },
@@ -82,7 +83,7 @@ impl Handler for NodeHandler {
     fn welcome(&self, preamble: &Preamble) -> Welcome {
         let welcome = |status, group, node| Welcome { status, callee: Endpoint::new(group, node) };
         match self.phase() {
-            // Other founders do not know the id of the group yet. A caller that names a group is no founder.
+            // Accept only callers that send group id 0. Founders send 0, because they do not know the group's id yet.
             Phase::Bootstrapping(_)
                 if preamble.kind == ConnectionKind::Rpc && preamble.caller.group == 0 =>
             {
@@ -98,7 +99,8 @@ impl Handler for NodeHandler {
                     }
                     status => status,
                 };
-                // A client may be older than the group, but a member has to read all entries and messages of the group.
+                // Require the group's current formats only of other members, which have to read all entries and
+                // messages. A client may run an older version.
                 let callee = match preamble.kind {
                     ConnectionKind::Rpc => Endpoint::new(own.group, own.node),
                     ConnectionKind::Peer(_) => shared.level.endpoint(own),

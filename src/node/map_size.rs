@@ -4,7 +4,8 @@
 //! an old one that a reader still uses. On 64-bit systems there is enough address space for any size.
 //!
 //! On 32-bit systems a process has 2 to 4 GiB in total. So the default leaves space for three maps beside the
-//! application, and the maximum is 1 GiB. If the system has less, `lmdb` tries half of it, and then half again.
+//! application, and the maximum is 1 GiB. If the system cannot reserve the requested size, `lmdb` tries half of the
+//! size, and then half again.
 
 use crate::lmdb::MAP_STEP;
 
@@ -22,8 +23,8 @@ const fn max_with(pointer_bits: u32) -> u64 {
     if pointer_bits < 64 { 1 << 30 } else { 64 << 40 }
 }
 
-/// Returns the size to reserve if the application asks for `asked` bytes. It is a multiple of the page size, and fits
-/// into a pointer.
+/// Returns the size to reserve if the application asks for `asked` bytes. The result is a multiple of the page size,
+/// and fits into a `usize`.
 pub(super) fn to_reserve(asked: u64) -> usize {
     let bytes = to_reserve_with(usize::BITS, asked);
     usize::try_from(bytes).expect("the most that is reserved fits a pointer")

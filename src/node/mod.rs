@@ -54,7 +54,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tower::util::BoxCloneSyncService;
 
-/// The timeout of calls of this node's own clients, if they do not set another.
+/// The default timeout for the calls of clients from `Node::client`.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a shutdown waits for calls that are under way, and then for the files of the state and of the log to close.
 const GRACE: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 5000 });
@@ -81,19 +81,19 @@ pub struct Node {
     running: Option<RunningNode>,
     /// The runtime that the clients of this node use. It ends before `runtime` does.
     client_runtime: RuntimeHandle,
-    /// The request ids of all clients of this node. They share one client id, because the group remembers a limited
-    /// number of them.
+    /// Issues the request ids for all clients of this node. The clients share one client id, because the group
+    /// remembers only a limited number of client ids.
     request_ids: Arc<RequestIds>,
     runtime: PrivateRuntime,
 }
 
-/// The parts of a running node, which a shutdown takes apart.
+/// The parts of a running node. A shutdown consumes them.
 struct RunningNode {
     member: RaftMember,
     server: Option<Server>,
     handler: NodeHandler,
     lock: Arc<FolderLock>,
-    /// See [`sessions`].
+    /// The tasks that tie sessions to the life of their process: see [`sessions`].
     session_tasks: JoinSet<()>,
 }
 
@@ -143,8 +143,8 @@ impl Node {
         NodeId::from(self.shared().identity.node)
     }
 
-    /// The address on which the node listens, if it does. If it was started with port 0, this has the port that the
-    /// system has chosen.
+    /// The address on which the node listens, or `None` if it does not listen. If the node was started with port 0, the
+    /// address has the port that the system has chosen.
     ///
     /// ```
     /// # #[tokio::main]
@@ -183,7 +183,7 @@ impl Node {
     /// - The reason of the other members, if so many of them refuse this node that it cannot take part. For example,
     ///   its folder belongs to another group, or its [`heartbeat`](NodeBuilder::heartbeat) is different.
     ///
-    /// Otherwise this has no time limit. If the group has lost its majority, it waits until that is back.
+    /// The call has no time limit. If the group has lost its majority, the call waits until a majority is back.
     ///
     /// # Cancel safety
     ///
@@ -254,10 +254,11 @@ impl Node {
     /// Shuts the node down: finishes the writes that are under way, transfers the leadership to another member, and
     /// closes all sockets and files.
     ///
-    /// Sessions, locks and registrations that the node's clients have dropped are released first. If the group confirms
-    /// none of these releases for ten heartbeats, the unreleased ones stay until the other members notice that this
-    /// node has ended. Those that the application still holds stay just as long, although the application loses them at
-    /// once: drop them, or [`close`](crate::Session::close) their session, before the shutdown.
+    /// The shutdown first releases the sessions, locks and registrations that the node's clients have dropped. If the
+    /// group confirms no release for ten heartbeats, the rest stay in the group until the other members notice that
+    /// this node has ended. Sessions, locks and registrations that the application still holds also stay until then,
+    /// although the application loses them at once. So drop them, or [`close`](crate::Session::close) their session,
+    /// before the shutdown.
     ///
     /// # Errors
     ///
@@ -303,7 +304,7 @@ impl Node {
         self.running().member.peek()
     }
 
-    /// The committed history from a revision on, and the revision after it, for a simulation.
+    /// For a simulation: the committed changes from revision `from` on, and the revision that follows the last of them.
     ///
     /// # Errors
     /// If the history was compacted, or cannot be read.
@@ -348,8 +349,8 @@ impl Drop for Node {
     }
 }
 
-/// Closes the state when it is dropped. Clients may outlive a node, and must not keep its folder open. No effect if the
-/// state was closed before.
+/// A guard that closes the state when the guard is dropped. Clients may outlive a node, and must not keep its folder
+/// open. No effect if the state was closed before.
 struct ReleaseState(Arc<State>);
 
 impl Drop for ReleaseState {
@@ -361,8 +362,8 @@ impl Drop for ReleaseState {
 impl RunningNode {
     async fn shutdown(self, client_runtime: RuntimeHandle) -> Result<()> {
         let Self { member, server, handler, lock, session_tasks } = self;
-        // To release locks and sessions, the node's clients write. So wait for that before the leadership is
-        // transferred: afterwards the node accepts no writes.
+        // Releasing dropped locks and sessions takes writes. Wait for these writes before the leadership is
+        // transferred, because afterwards the node accepts no writes.
         let patience = member.context.timing.patience();
         let cleanups_done = async {
             client_runtime.cleanups_done_or_stalled(patience).await;
@@ -376,7 +377,8 @@ impl RunningNode {
         drop(session_tasks);
         handler.close();
         member.context.client_exits.turn_off();
-        // Otherwise remote watches would wait for events until the grace period ends.
+        // End the watches first. Otherwise remote watches would wait for events, and delay the server's shutdown by
+        // `GRACE`.
         member.context.state.watches.close();
         if let Some(server) = server {
             server.shutdown(GRACE).await;
@@ -403,7 +405,7 @@ impl RunningNode {
 /// The node's own tokio runtime. Unlike a [`Runtime`], it may be dropped inside another runtime.
 struct PrivateRuntime {
     handle: Handle,
-    /// `None` after the end, and in a simulation, which provides the runtime.
+    /// `None` after `end` was called, and in a simulation, which provides the runtime.
     own: Option<Runtime>,
 }
 
@@ -414,8 +416,8 @@ impl PrivateRuntime {
         if crate::sim::world().is_some() {
             return Ok(Self { handle: Handle::current(), own: None });
         }
-        // All tasks are short, so two threads are enough. With one or two processors a second thread costs more for the
-        // wake-ups between the two than it gains.
+        // All tasks are short, so two threads are enough. With one or two processors use a single thread: wake-ups
+        // between two threads would cost more than the second thread gains.
         let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(if processors <= 2 { 1 } else { 2 })

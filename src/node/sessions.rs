@@ -96,7 +96,7 @@ fn connect_to_all(context: &Arc<MemberContext>, connections: &mut JoinSet<()>) {
 async fn revoke_earlier_sessions(context: Arc<MemberContext>, client: Client) {
     while let Err(error) = try_to_revoke(&context, &client).await {
         if !error.is_retryable() {
-            // The node has failed or was shut down. The leases expire.
+            // The node has failed or was shut down. The remaining leases expire after their time to live.
             return;
         }
         sleep(context.timing.heartbeat / 4).await;

@@ -83,7 +83,8 @@ impl NodeBuilder {
         log.hold(Arc::clone(&lock) as Arc<_>)?;
         point(Point::StartLogOpen);
         let map_bytes = map_size::to_reserve(self.map_bytes);
-        // A state that needs repair is not opened. It is replaced below, when the member knows its id.
+        // Do not open a state that is marked as damaged or diverged. The repair below replaces it with the state of
+        // another member, once this member knows its id.
         let repair = StateRepair::find(&self.folder, map_bytes)?;
         let open = || self.open_state(map_bytes, &log);
         let state = match repair {
@@ -158,12 +159,12 @@ impl NodeBuilder {
         Ok(RunningNode { member, server, handler, lock, session_tasks: JoinSet::new() })
     }
 
-    /// Opens the state. Fails if there is a state without the log that led to it.
+    /// Opens the state. Fails if the state has applied entries but the Raft log was lost.
     fn open_state(&self, map_bytes: usize, log: &LogStore) -> Result<Arc<State>, Fault> {
         let state = State::open(&self.folder, map_bytes)?;
         if log.is_pristine() && state.progress_changes().borrow().applied.is_some() {
-            // With a new log, this would become another group with the same data, or a member that has forgotten its
-            // votes.
+            // With an empty log, this node would found another group with the same data, or return as a member that has
+            // forgotten its votes.
             let folder = self.folder.display();
             let lost = format!("{folder} has a state, and has lost the log that led to it");
             return Err(Fault::corrupt(lost));
@@ -193,7 +194,7 @@ impl NodeBuilder {
         wire::bind(address, self.security.clone()).await.map(Some)
     }
 
-    /// Asks the seeds to accept this node as a member, and stores the id that it gets.
+    /// Asks the members at the addresses `seeds` to add this node to the group, and stores the assigned member id.
     async fn request_join(
         &self,
         records: &mut Records,
@@ -218,7 +219,8 @@ impl NodeBuilder {
         Ok(records.join(log, joined).await?)
     }
 
-    /// The founders according to the folder, for a node that joins.
+    /// The group's founders as recorded in the data folder, for a node that was started with `join`. Fails if the
+    /// builder names another group.
     fn founders_of(&self, founding: &BootstrapRecord, own: String) -> Result<Founders> {
         if !self.name.is_empty() && self.name != founding.name {
             let detail = format!("the group is named {:?}, not {:?}", founding.name, self.name);

@@ -35,8 +35,8 @@ fn is_the_disk(error: &Error) -> bool {
     matches!(error.reason(), Reason::DiskFailed { .. })
 }
 
-/// Applications await these futures inside of their own ones, and often on the stack of the main thread, so a large
-/// future could overflow it.
+/// An application awaits a start inside its own futures, which are often on the stack of the main thread. A large
+/// future could overflow that stack.
 #[test]
 fn the_future_that_starts_a_node_is_small() {
     let builder = || Node::builder("never-started");
@@ -96,7 +96,8 @@ async fn all_clients_of_a_node_share_one_client_id() {
     node.shutdown().await.unwrap();
 }
 
-/// openraft logs why it has ended, except after a failed assertion of its own.
+/// openraft records why it has ended, but not after a panic such as a failed assertion. The node must keep the panic's
+/// message itself.
 #[tokio::test]
 async fn a_panic_in_openraft_is_reported_as_the_cause_of_the_failure() {
     let folder = tempfile::tempdir().unwrap();
@@ -137,7 +138,7 @@ async fn ready_fails_when_the_disk_fails_instead_of_waiting() {
     for node in &nodes {
         timeout(LONG, node.ready()).await.unwrap().unwrap();
     }
-    // With the disks of both followers stalled there is no quorum. Then the disk of the leader fails.
+    // With the disks of both followers stalled there is no quorum. Later the disk of one follower fails.
     let leader = nodes.iter().position(|node| node.status().leader == Some(node.id())).unwrap();
     let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
     disk(folders[slow].path()).set(Disk::Holds);
@@ -155,7 +156,8 @@ async fn ready_fails_when_the_disk_fails_instead_of_waiting() {
     write.await.unwrap();
 }
 
-/// Applied compactions are in memory first, while history is read from the file.
+/// An applied compaction is only in memory until the next flush. A watch reads history from the file, and must respect
+/// the compaction anyway.
 #[tokio::test]
 async fn a_read_after_an_acknowledged_compaction_sees_it() {
     let folder = tempfile::tempdir().unwrap();
@@ -177,8 +179,8 @@ async fn a_read_after_an_acknowledged_compaction_sees_it() {
     }
 }
 
-/// The leases are revoked in several calls. On this slow disk all calls together take longer than a shutdown waits
-/// without progress.
+/// The shutdown revokes the leases in several calls, and gives up if no call completes within `patience`. The test
+/// slows the disk so that all calls together take longer than `patience`.
 #[tokio::test]
 async fn a_shutdown_revokes_the_leases_of_dropped_sessions() {
     let folder = tempfile::tempdir().unwrap();
@@ -242,7 +244,7 @@ async fn the_largest_durations_mean_no_time_limit() {
     node.shutdown().await.unwrap();
 }
 
-/// The disk operation neither completes nor fails.
+/// A stalled disk neither completes a write nor reports an error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shutdown_gives_up_waiting_for_a_stalled_disk() {
     let folder = tempfile::tempdir().unwrap();
@@ -269,7 +271,7 @@ async fn a_shutdown_gives_up_waiting_for_a_stalled_disk() {
     timeout(LONG, free).await.expect("it stays locked").shutdown().await.unwrap();
 }
 
-/// openraft counts entries and would compact this log much too late.
+/// openraft limits only the number of entries in the log, so it would compact a log of large entries much too late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_of_large_entries_is_compacted_by_its_size() {
     let folder = tempfile::tempdir().unwrap();
@@ -293,7 +295,7 @@ async fn a_log_of_large_entries_is_compacted_by_its_size() {
     node.shutdown().await.unwrap();
 }
 
-/// Both by age and by number of revisions.
+/// Covers both limits of history: its age, and its number of revisions.
 #[tokio::test]
 async fn old_history_is_compacted_automatically() {
     let second = Duration::from_secs(1);
@@ -333,8 +335,8 @@ async fn old_history_is_compacted_automatically() {
     }
 }
 
-/// One entry deletes a limited number of keys, so the leases end in several entries. They must follow each other
-/// without any other event.
+/// One log entry deletes a limited number of keys, so the expiry of these leases needs several entries. The leader must
+/// propose them all, although no other event wakes it.
 #[tokio::test]
 async fn expired_leases_with_many_keys_end_in_several_entries() {
     let folder = tempfile::tempdir().unwrap();
@@ -370,7 +372,8 @@ async fn expired_leases_with_many_keys_end_in_several_entries() {
     node.shutdown().await.unwrap();
 }
 
-/// The requests hold permits for writes and reads. They must release them although the application does not poll them.
+/// Running writes and reads take part of the member's limited capacity. If the application stops polling them, other
+/// requests must still get capacity.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_are_never_polled_again_do_not_block_others() {
     let folder = tempfile::tempdir().unwrap();
@@ -397,7 +400,7 @@ async fn requests_that_are_never_polled_again_do_not_block_others() {
     let mut reads: Vec<_> = (0..10_000).map(|_| client.get("k").into_future()).collect();
     for some in reads.chunks_mut(50) {
         some.iter_mut().for_each(|read| assert!(read.now_or_never().is_none()));
-        // Without this tokio would stop polling the task after a number of requests.
+        // Yield to reset tokio's cooperative budget. With the budget used up, further reads would make no progress.
         tokio::task::yield_now().await;
     }
     drop(end);
@@ -417,7 +420,7 @@ async fn requests_that_are_never_polled_again_do_not_block_others() {
     node.shutdown().await.unwrap();
 }
 
-/// Synchronous code that a task calls may block on an executor of its own.
+/// A tokio task may call synchronous code that runs requests with the `block_on` of another executor.
 #[test]
 fn requests_work_on_a_nested_executor() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
@@ -442,7 +445,7 @@ fn requests_work_on_a_nested_executor() {
     drop(node);
 }
 
-/// An entry that is not committed may be replaced by one that gives the id to another node.
+/// A membership entry that is not committed may be replaced by an entry that gives the same member id to another node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_is_identified_by_the_committed_membership_only() {
     let folder = tempfile::tempdir().unwrap();
@@ -503,7 +506,7 @@ async fn a_member_recovers_after_its_disk_stalled_for_long() {
     let leader = nodes.iter().find(|node| free_space::is_leader(node)).unwrap();
     leader.shared().raft.trigger().transfer_leader(other.id().get()).await.unwrap();
     free_space::until("another leads", || free_space::is_leader(other)).await;
-    // The timer ticks five times per heartbeat.
+    // openraft's timer ticks five times per heartbeat, so this wait is long enough to fill the channel's 400 slots.
     tokio::time::sleep(HEARTBEAT * 130).await;
     disk.set(Disk::Works);
     let revision = other.client().put("k", "v").await.unwrap();
@@ -513,7 +516,7 @@ async fn a_member_recovers_after_its_disk_stalled_for_long() {
     }
 }
 
-/// The state's file grows during a backup, so a stalled writer must not keep it open.
+/// The state's file grows while a backup runs, so a stalled destination must not keep the backup running.
 #[tokio::test]
 async fn a_backup_is_given_up_when_its_writer_stalls() {
     let folder = tempfile::tempdir().unwrap();
@@ -574,8 +577,8 @@ async fn a_mostly_free_file_becomes_smaller_automatically() {
     node.shutdown().await.unwrap();
 }
 
-/// Between the two steps of a change the group needs majorities of the old and of the new voters. If the leader fails
-/// there, the next one has to complete the change.
+/// During joint consensus the group needs majorities of the old and of the new voters. If the leader fails in that
+/// phase, the next leader has to complete the change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_leader_completes_an_interrupted_change_of_the_members() {
     let folders: Vec<_> = (0..4).map(|_| tempfile::tempdir().unwrap()).collect();
@@ -595,7 +598,8 @@ async fn a_new_leader_completes_an_interrupted_change_of_the_members() {
     let leader = nodes.remove(nodes.iter().position(leads).unwrap());
     let [goes, stays] = <[Node; 2]>::try_from(nodes).unwrap();
 
-    // With all disks stalled the first step cannot complete, so no member begins the second one.
+    // Stall the disks of the two other voters. The joint membership cannot be committed, so the leader does not begin
+    // the second step of the change.
     let disk_of = |id: NodeId| {
         let members = leader.status().members;
         let address = members.into_iter().find(|(it, _)| *it == id).unwrap().1;

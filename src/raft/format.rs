@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 type LeaderId = openraft::alias::LeaderIdOf<Types>;
 
-/// The version of votes, memberships and entries.
+/// The version byte that begins each encoded vote, membership and entry.
 const VERSION: u8 = 1;
 
 /// The largest valid term or index. No real group reaches it. openraft adds one to terms and indexes, and would panic
@@ -34,7 +34,7 @@ fn read_count(input: &mut Input) -> Result<u64, Malformed> {
     if count <= COUNT_MAX { Ok(count) } else { Err(Malformed) }
 }
 
-/// Reads the version of a record. This build supports only one.
+/// Reads the version byte of a record, and fails unless it is `VERSION`.
 fn read_version(input: &mut Input) -> Result<(), Malformed> {
     if u8::read(input)? == VERSION { Ok(()) } else { Err(Malformed) }
 }
@@ -270,7 +270,8 @@ mod tests {
         assert_eq!(Entry::from_bytes(golden.into()).unwrap(), command);
     }
 
-    /// If small entries were counted by their encoded size, they would take twice the memory limit.
+    /// If the memory limit counted only the encoded size of small entries, the decoded entries would take twice that
+    /// limit.
     #[test]
     fn the_memory_of_a_small_entry_is_not_underestimated() {
         let put = crate::types::Op::put("a-key-of-usual-length", vec![7; 100]);
@@ -347,7 +348,8 @@ mod tests {
         bytes.into()
     }
 
-    /// Every set of members is a majority of no voters, so any single member could decide alone.
+    /// If a set of voters were empty, every set of members would count as its majority, and a single member could
+    /// decide alone.
     #[test]
     fn a_membership_without_voters_is_malformed_unless_it_is_empty() {
         assert!(Membership::from_bytes(membership_of(&[&[1]])).is_ok());

@@ -25,8 +25,8 @@
 //! reach a disk or a socket, and never appear in the public API. So a new version of openraft is not a breaking change.
 //!
 //! Invariants
-//! - A leader that restarts never resumes its term ([`consensus::config`]). It would issue the ids of entries that had
-//!   not reached its disk again, for other entries, and followers compare only ids.
+//! - A leader that restarts never resumes its term ([`consensus::config`]). Otherwise it would give new entries the log
+//!   ids of entries that had not reached its disk. Followers compare only ids, and would not notice the difference.
 //! - The state never becomes durable ahead of the log ([`consensus::state_machine`]).
 //! - No function here returns `Err` to openraft unless this node must stop.
 
@@ -86,7 +86,8 @@ pub(crate) type ApplyResult = Option<Result<Applied, Reason>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) address: String,
-    /// A random number from the creation of the data folder. With it, a replaced folder cannot pass for the old one.
+    /// A random number, drawn when the member's data folder was created. A new folder gets another number, so the group
+    /// notices if the member has lost its data.
     pub(crate) incarnation: u64,
 }
 
@@ -201,8 +202,8 @@ pub(crate) fn drop_in_background<T: Send + 'static>(old: T) {
     drop(tokio::task::spawn_blocking(move || drop(old)));
 }
 
-/// A random duration below `time`, so that the members do not all begin a task at once. Zero if there are no random
-/// numbers.
+/// A random duration below `time`, so that the members do not all begin a task at once. Zero if the system's random
+/// number generator fails.
 pub(crate) fn random_part_of(time: Duration) -> Duration {
     let part = (getrandom::u64().unwrap_or(0) % 1024) as u32;
     time / 1024 * part

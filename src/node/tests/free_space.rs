@@ -18,7 +18,7 @@ fn bytes_of_log(folder: &Path) -> u64 {
     files.filter_map(|file| file.metadata().ok()).map(|data| data.len()).sum()
 }
 
-/// Waits until writes are refused, or until they are accepted again.
+/// Repeats a write until it is refused for lack of space if `refused` is set, and otherwise until it is accepted.
 async fn until_it_is(client: &Client, refused: bool) {
     let put = async {
         loop {
@@ -32,8 +32,8 @@ async fn until_it_is(client: &Client, refused: bool) {
     timeout(LONG, put).await.expect("it stays as it was");
 }
 
-/// The group refuses writes before the disk is full, and accepts them when there is space again. Until then it removes
-/// only what frees space.
+/// The group refuses writes before the disk is full, and accepts them when there is space again. Meanwhile it compacts
+/// the log or the history only if the compaction frees the space that is lacking.
 #[tokio::test]
 async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
     let folder = tempfile::tempdir().unwrap();
@@ -47,7 +47,7 @@ async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
     }
     assert_eq!(node.shared().purged(), None, "the log has enough space");
 
-    // Less than the log needs. Compacting the log frees that space, compacting history does not.
+    // Leave less free disk space than the log needs. Compacting the log frees disk space; compacting history does not.
     pretend(&node, 100);
     until_it_is(&client, true).await;
     assert!(node.status().is_short_of_room);
@@ -62,7 +62,7 @@ async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
     assert_eq!(client.delete("large").await.unwrap(), 1, "a delete is accepted");
     assert!(client.get("first").at(first).await.unwrap().is_some());
 
-    // Enough for the log, but not for the tables.
+    // Leave enough free disk space for the log, but not for the state's tables. Now compacting history helps.
     pretend(&node, 200);
     let history_goes = async {
         loop {
@@ -82,7 +82,7 @@ async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
     node.shutdown().await.unwrap();
 }
 
-/// The file cannot reuse its old pages while a backup reads them, so it grows by all that is written.
+/// The state's file cannot reuse its old pages while a backup reads them, so every write makes the file grow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_is_given_up_when_the_file_grows_too_much() {
     let folder = tempfile::tempdir().unwrap();
@@ -160,7 +160,7 @@ async fn the_log_is_compacted_although_a_slow_member_needs_it() {
     seam::of(&log).set(Disk::Slow(Duration::from_millis(150)));
     let leader = nodes.iter().find(|node| is_leader(node)).unwrap();
     let (client, value) = (leader.client(), vec![7; 512 << 10]);
-    // All at once, so that the group is faster than the slow member also on a busy machine.
+    // Send all writes at once, so that the slow member falls behind even on a busy test machine.
     let puts = (0..64).map(|number| client.put(format!("k{number}"), value.clone()).into_future());
     try_join_all(puts).await.unwrap();
     let applied = |node: &Node| node.status().applied_index.unwrap_or(0);
@@ -189,7 +189,7 @@ async fn a_member_without_space_for_a_snapshot_goes_on_with_its_old_state() {
     let last = leader.status().applied_index;
     until("the log is cut", || leader.shared().purged() > Some(20)).await;
     seam::of(&log).set(Disk::Works);
-    // The leader offers it several snapshots meanwhile.
+    // The member must not fail during this wait, in which the leader offers it snapshots.
     let failed = timeout(HEARTBEAT * 20, nodes[away].failed()).await;
     assert!(failed.is_err(), "{failed:?}");
     assert!(nodes[away].status().applied_index < last);
@@ -213,7 +213,8 @@ async fn a_used_up_quota_stops_writes_until_there_is_space() {
         match client.put(format!("k{written}"), value.clone()).await {
             Ok(_) => written += 1,
             Err(error) if node.status().bytes_in_use >= node.status().quota => break error,
-            // Data in memory counts with a higher size than it will have in the tables.
+            // A write can be refused before the quota is reached, because the size of unflushed data is overestimated.
+            // Retry after a pause.
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
         assert!(written < 2000, "nothing stops it");
@@ -250,7 +251,7 @@ async fn history_is_compacted_early_when_space_is_needed() {
     let value = "v".repeat(64 << 10);
     let writes = async {
         let mut refused = 0;
-        // All but the last revision is history.
+        // Overwrite one key, so that all values but the last are history that the leader can compact.
         for _ in 0..80 {
             while let Err(error) = client.put("k", value.clone()).await {
                 assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}");
@@ -265,8 +266,8 @@ async fn history_is_compacted_early_when_space_is_needed() {
     node.shutdown().await.unwrap();
 }
 
-/// The application compacts up to the position of its slowest reader. That must not prevent the automatic compaction of
-/// the rest.
+/// An application may compact history itself, for example up to the revision of its slowest reader. The leader must
+/// still compact the later history automatically.
 #[tokio::test]
 async fn history_is_compacted_automatically_although_the_application_compacts_too() {
     let folder = tempfile::tempdir().unwrap();
@@ -278,7 +279,7 @@ async fn history_is_compacted_automatically_although_the_application_compacts_to
     for revision in 2.. {
         assert!(revision < 500, "the rest stays");
         tokio::time::sleep(Duration::from_millis(20)).await;
-        // The application has compacted further than the automatic compaction.
+        // The call fails once the automatic compaction has overtaken the application's.
         if client.compact(Revision::from(revision)).await.is_err() {
             break;
         }
@@ -286,7 +287,8 @@ async fn history_is_compacted_automatically_although_the_application_compacts_to
     node.shutdown().await.unwrap();
 }
 
-/// The time that a leader has measured counts, even if it loses the leadership early.
+/// History ages by the time for which members have led. A member keeps its measured time when it loses the leadership,
+/// so short terms add up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_compacted_although_the_leader_changes_often() {
     let folder = tempfile::tempdir().unwrap();
@@ -296,7 +298,8 @@ async fn history_is_compacted_although_the_leader_changes_often() {
     client.put("k", "new").await.unwrap();
     let is_gone = async {
         for next in nodes.iter().cycle() {
-            // Less than one tick, but more than half of one.
+            // The leader ages history in intervals of 200 ms, a tenth of the retention time. Let each member lead for
+            // less than one interval, but more than half of one.
             tokio::time::sleep(Duration::from_millis(150)).await;
             if let Some(leader) = nodes.iter().find(|it| is_leader(it)) {
                 let _ = leader.shared().raft.trigger().transfer_leader(next.id().get()).await;

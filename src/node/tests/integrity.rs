@@ -72,13 +72,14 @@ impl Group {
         nodes.map(leads).position(|leads| !leads).expect("not all of them lead")
     }
 
-    /// Stops a member, writes to the group, and makes the member apply something else at that log index.
+    /// Stops a member, writes a key through another member, and applies a different value to the stopped member's state
+    /// at the same log index. Restarts the member afterwards.
     async fn make_state_differ(&mut self, index: usize) {
         self.stop(index).await;
         let other = self.node((index + 1) % self.nodes.len());
         let client = other.client();
         client.put("split", "right").await.unwrap();
-        // Wait until it has applied that entry, whichever member leads.
+        // The linearizable read waits until `other` has applied the write, whichever member leads.
         client.get("split").await.unwrap();
         let position = diverged::applied(&other.shared().state);
         diverged::apply(&self.data(index), position, Some(("split", "wrong")));
@@ -103,7 +104,7 @@ async fn local(node: &Node, key: String) -> Result<Option<String>> {
     Ok(read.map(|kv| String::from_utf8(kv.value.to_vec()).unwrap()))
 }
 
-/// Writes on and on, and counts what was acknowledged.
+/// Writes new keys until `stop` is set, and counts the acknowledged writes in `written`.
 async fn write(client: Client, stop: Arc<AtomicBool>, written: Arc<AtomicU64>) {
     while !stop.load(Ordering::Relaxed) {
         let number = written.load(Ordering::Relaxed);
@@ -115,7 +116,7 @@ async fn write(client: Client, stop: Arc<AtomicBool>, written: Arc<AtomicU64>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_different_state_stops_and_is_repaired_from_another() {
     let mut group = Group::start(3).await;
-    // More than one chunk of state.
+    // Write a large value, so that the repair has to transfer the state in several chunks.
     group.node(0).client().put("large", "v".repeat(900 << 10)).await.unwrap();
     let different = group.follower();
     let healthy = (different + 1) % 3;
@@ -171,7 +172,7 @@ async fn without_a_majority_for_one_state_all_members_go_on_and_report_it() {
     let different = group.follower();
     group.stop(different).await;
     group.stop(1 - different).await;
-    // Both members apply another command at the next index.
+    // Make the two members apply different entries at the next log index.
     let applied = [0, 1].map(|index| diverged::applied_in(&group.data(index)));
     let last = applied.into_iter().max_by_key(|position| position.index).expect("there are two");
     let next = diverged::next(last);
@@ -190,8 +191,8 @@ async fn without_a_majority_for_one_state_all_members_go_on_and_report_it() {
     group.shutdown().await;
 }
 
-/// The answer has to come through a follower too. The follower must not take it for a failure to forward the write, and
-/// send it again.
+/// The group forgets an idle client, and refuses the client's next write. A follower must pass this refusal on to the
+/// client, and must not mistake it for a failure to forward and send the write again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forgotten_client_gets_that_answer_from_every_member() {
     let group = Group::start(3).await;
@@ -231,7 +232,8 @@ async fn a_remote_client_leaves_a_failed_member() {
     group.shutdown().await;
 }
 
-/// The file `UNTRUSTED` counts whatever its content is, and stays until another state is there.
+/// The file `UNTRUSTED` marks a state for repair, whatever the file contains. The file stays until the state was
+/// replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_untrusted_state_is_not_opened_while_no_member_has_another() {
     let mut group = Group::start(3).await;
@@ -246,7 +248,7 @@ async fn an_untrusted_state_is_not_opened_while_no_member_has_another() {
     let error = timeout(LONG, alone).await.expect("it waits for ever").unwrap_err();
     assert!(matches!(error.reason(), Reason::Unreachable { .. }), "{error:?}");
     assert!(group.data(0).join(MARK).exists());
-    // A start that was given up can be repeated.
+    // Cancel a start that waits for the repair. The next start must still succeed.
     assert!(timeout(HEARTBEAT * 2, group.starting(0)).await.is_err());
     let again = async {
         loop {
@@ -265,8 +267,8 @@ async fn an_untrusted_state_is_not_opened_while_no_member_has_another() {
     group.shutdown().await;
 }
 
-/// The other members may have elected a leader in a later term meanwhile. The vote of the repaired member must not be
-/// older than its state.
+/// While the member is down, the others elect a leader in a later term. After the repair, the term of the member's vote
+/// must be at least the term of the state that it has copied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repaired_member_raises_its_vote_to_the_term_of_the_state() {
     let mut group = Group::start(3).await;
@@ -294,7 +296,7 @@ async fn a_repaired_member_raises_its_vote_to_the_term_of_the_state() {
     group.shutdown().await;
 }
 
-/// Changes one byte of a value in the file of a state, wherever the file contains it.
+/// Damages each occurrence of `value` in the file of a state, by overwriting its first byte.
 fn rot(data: &Path, value: &str) {
     use std::os::unix::fs::FileExt;
     let current = std::fs::read_to_string(data.join("CURRENT")).unwrap();
@@ -321,7 +323,7 @@ const VALUE: &str = "a value that stands in the file as it is";
 enum Finder {
     Start,
     Reader,
-    /// Only the full scan reads the damaged page.
+    /// The background scan of all rows finds the damage; no request reads the damaged page.
     Scrub,
 }
 
@@ -405,7 +407,7 @@ async fn a_state_marked_as_damaged_is_opened_if_it_proves_to_be_intact() {
     }
 }
 
-/// Another member cannot replace a log, and a group of one has no other member.
+/// A repair copies only the state from another member. So it cannot fix a damaged log, or help a group of one member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_is_not_marked_for_repair_if_the_log_is_damaged_or_there_is_no_other_member() {
     let mut group = Group::start(3).await;
@@ -438,7 +440,8 @@ async fn a_state_is_not_marked_for_repair_if_the_log_is_damaged_or_there_is_no_o
     }
 }
 
-/// No member sends its state to a removed member, so without this answer the start would wait until it gives up.
+/// No member sends its state to a removed member. If the others did not report the removal, the start would wait for a
+/// repair until its time limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_member_with_a_damaged_state_is_told_that_it_was_removed() {
     let mut group = Group::start(3).await;
@@ -462,7 +465,7 @@ async fn a_removed_member_with_a_damaged_state_is_told_that_it_was_removed() {
     group.shutdown().await;
 }
 
-/// An operator needs this member to make a backup of the rest, and its intact keys are still read.
+/// The member keeps running, because an operator needs it to save the remaining data. Its intact keys stay readable.
 #[tokio::test]
 async fn the_last_member_of_a_group_goes_on_with_damaged_rows() {
     let folder = tempfile::tempdir().unwrap();

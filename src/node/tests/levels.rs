@@ -1,11 +1,11 @@
-//! Tests of the level of formats that a group uses.
+//! Tests of a group's format level: the number that says which formats of log entries, rows and messages it uses.
 
 use super::free_space::until;
 use super::*;
 use futures::future::try_join_all;
 use std::collections::BTreeMap;
 
-/// How long the group would need to raise its level if no member held it.
+/// Enough time for the group to raise its level, unless a member was started with `hold_format_level`.
 const SETTLED: Duration = Duration::from_secs(3);
 
 /// Starts three members in their folders, as a group with these addresses.
@@ -51,10 +51,10 @@ async fn the_level_rises_as_soon_as_no_member_holds_it() {
     until("the states differ", || hashes().iter().all(|it| *it == hashes()[0])).await;
     shutdown(nodes).await;
 
-    // Once it has risen, no member can lower it any more.
+    // Once the level has risen, `hold_format_level` does not lower it.
     let nodes = three(folder.path(), &addresses, true).await;
     assert!(nodes.iter().all(|it| it.status().format_level == newest));
-    // A new member begins with an empty state at the first level.
+    // A new member begins with an empty state at the first level, and must reach the level of the group.
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = port.local_addr().unwrap().to_string();
     drop(port);
@@ -87,7 +87,7 @@ async fn a_folder_of_a_later_version_is_refused_and_not_changed() {
     node.client().put("k", "v").await.unwrap();
     node.shutdown().await.unwrap();
     let log = log_folder(folder.path());
-    // A file that is kept for reuse, as after a purge.
+    // Add a spare log file, such as a purge keeps for reuse. The refused start must leave this file unchanged too.
     std::fs::write(log.join("draft"), "old").unwrap();
     let newest = std::fs::read_dir(&log).unwrap().map(|it| it.unwrap().path());
     let newest = newest.filter(|path| !path.ends_with("draft")).max().unwrap();

@@ -7,7 +7,7 @@ use std::io::Write;
 use std::process::Command as Process;
 use tokio::time::{Instant, sleep};
 
-/// Set in a process in which a single test runs.
+/// The environment variable that marks the child process in which `is_alone` runs a single test.
 const ALONE: &str = "QUORATE_TEST_ALONE";
 
 /// Members with folders and addresses of their own. Some may be stopped.
@@ -81,7 +81,7 @@ async fn until<T>(what: &str, mut state: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Otherwise a readiness probe that reads the status would succeed during a whole outage.
+/// If the status kept the last leader, a readiness probe that reads the status would succeed during a whole outage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_has_no_leader_while_there_is_no_majority() {
     let mut group = Group::start(3, HEARTBEAT).await;
@@ -103,13 +103,14 @@ async fn the_status_has_no_leader_while_there_is_no_majority() {
     let again = until("the two name the same", named).await;
     group.node(second).client().put("k", "v").await.unwrap();
 
-    // The status of a follower that has lost its leader.
+    // Drop the leader. The remaining follower must stop reporting a leader.
     let gone = both.into_iter().find(|index| group.node(*index).id() == again).unwrap();
     let left = both.into_iter().find(|index| *index != gone).unwrap();
     drop(group.nodes[gone].take());
     until("a follower without a leader", || group.named(left).is_none().then_some(())).await;
 
-    // A restarted member knows the leader of the last term, which may be itself. That is not the current leader.
+    // A restarted member remembers the leader of the last term, possibly itself, but must not report it as the current
+    // leader.
     group.stop(left).await;
     for index in [left, gone] {
         // The folder and port of a dropped node are free after a moment.
@@ -144,8 +145,8 @@ async fn the_status_keeps_the_leader_while_the_group_is_idle() {
     alone.shutdown().await.unwrap();
 }
 
-/// Runs the test again in a process of its own, where no other test writes log records. Returns whether this is that
-/// process.
+/// Runs `test` again in a child process, where no other test writes log records. Returns `true` in the child, and
+/// `false` in the parent after the child has passed.
 fn is_alone(test: &str) -> bool {
     if std::env::var_os(ALONE).is_some() {
         return true;
@@ -175,13 +176,13 @@ async fn work(group: &Group) {
             assert_eq!(watch.recv().await.unwrap().revision, written);
             client.get("k").await.unwrap();
             client.get("k").consistency(Consistency::Serializable).await.unwrap();
-            // A caller that drops its request.
+            // Drop a request before it is answered.
             let _ = timeout(Duration::from_micros(50), client.put("given up", "v")).await;
             sleep(Duration::from_millis(5)).await;
         }
         session.close().await.unwrap();
     }
-    // Connections that do not speak the protocol, again and again.
+    // Open many connections that do not speak quorate's protocol.
     for _ in 0..50 {
         let mut stranger = std::net::TcpStream::connect(&group.addresses[0]).unwrap();
         stranger.write_all(b"GET / HTTP/1.1\r\nHost: a port scanner\r\n\r\n").unwrap();
@@ -196,7 +197,7 @@ fn a_healthy_group_logs_nothing_after_its_start() {
     let records = process_log();
     let runtime = Runtime::new().unwrap();
     runtime.block_on(async {
-        // A long heartbeat, so that a machine that is busy for a second does not cause a record.
+        // Use a long heartbeat, so that the members log nothing if the test machine stalls for a second.
         let group = Group::start(3, Duration::from_secs(1)).await;
         let know_leader = || records.containing(&["the group has a leader"]).len() == 3;
         until("each has logged its leader", || know_leader().then_some(())).await;
@@ -228,7 +229,7 @@ fn a_member_that_is_down_is_logged_once_and_once_when_it_is_back() {
         records.take();
         group.stop(down).await;
         until("both miss it", || (of("a member is not reached") == [1, 1]).then_some(())).await;
-        // The leader calls the member ten times a second.
+        // The leader calls the stopped member ten times a second. These failed calls must add no log records.
         sleep(Duration::from_secs(3)).await;
         assert_eq!(of("reached"), [1, 1]);
         group.restart(down).await;
@@ -266,8 +267,8 @@ async fn a_slow_disk_is_logged_with_its_folder_and_once_more_when_it_is_fast() {
     node.shutdown().await.unwrap();
 }
 
-/// openraft then reports a closed channel. If the member reported that as damage, an operator would replace an intact
-/// folder.
+/// After a panic in one of its tasks, openraft reports only a closed channel. If the member reported this error as
+/// damage, an operator would replace an intact folder.
 #[tokio::test]
 async fn a_panic_in_a_task_of_openraft_is_reported_as_a_bug_and_not_as_damage() {
     let folder = tempfile::tempdir().unwrap();

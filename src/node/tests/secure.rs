@@ -64,7 +64,7 @@ async fn a_group_with_tls_forms_serves_clients_accepts_a_member_and_restarts() {
     let kv = client.get("k").await.unwrap().unwrap();
     assert_eq!(kv.version, 3);
 
-    // Untrusted clients and members get the reason before any of their requests is carried out.
+    // A client without a trusted certificate is refused when it connects, before any of its requests is carried out.
     let others = Authority::new();
     others.issue("worker", &["worker.example.com"]);
     for tls in [authority.anonymous(), others.as_one("worker")] {
@@ -96,7 +96,7 @@ async fn a_group_with_tls_forms_serves_clients_accepts_a_member_and_restarts() {
     group.shutdown().await;
 }
 
-/// The other members would refuse the certificate later.
+/// The start fails at once, because the other members would refuse a client's certificate later anyway.
 #[tokio::test]
 async fn a_node_with_a_client_certificate_does_not_start() {
     let authority = Authority::new();

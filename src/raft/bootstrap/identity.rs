@@ -51,7 +51,8 @@ pub(crate) struct BootstrapRecord {
     pub(crate) base: Option<Base>,
 }
 
-/// A state that was restored from a backup, before any write of the new group. It cannot be reproduced from a log.
+/// Identifies the state that was restored from a backup, before any write of the new group. Replaying the log cannot
+/// reproduce this state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Base {
     pub(crate) revision: u64,
@@ -137,7 +138,7 @@ impl BootstrapRecord {
         if !address::is_same_list(&self.addresses().collect::<Vec<_>>(), addresses) {
             let known = self.addresses().collect::<Vec<_>>().join(", ");
             let given = addresses.join(", ");
-            // A group of one member has no addresses.
+            // A group that was started with `solo()` has only an empty address.
             let detail = if known.is_empty() {
                 format!("this is a group of one, which was started with solo(), not with {given}")
             } else if given.is_empty() {
@@ -173,7 +174,7 @@ impl Records {
         let incarnation = match read::<u64>(log, Meta::Identity)? {
             Some(incarnation) => incarnation,
             None => {
-                // Zero means "unknown" in the handshake of a connection.
+                // Avoid zero, which means "unknown incarnation" in the handshake of a connection.
                 let drawn = random_u64().max(1);
                 log.write_meta(Meta::Identity, codec::encode(&drawn).into()).await?;
                 drawn

@@ -1,4 +1,5 @@
-//! How a node joins an existing group.
+//! How a node joins an existing group. The node asks its *seeds*, the member addresses that the application has passed.
+//! It identifies itself by its *incarnation*, a random number that is stored in its data folder.
 //!
 //! ```text
 //! node with an empty folder            any member                     leader
@@ -13,7 +14,7 @@
 //! Invariants
 //! - Raft starts only after the id is on the disk. A node must never forget an id under which it has voted or
 //!   acknowledged entries.
-//! - If the answer is lost, or the node loses power before it is written, the node asks again with the same
+//! - If the answer is lost, or the node loses power before it has written its id, the node asks again with the same
 //!   incarnation, and gets the same id.
 //! - A node that has an id does not ask again: its data folder holds its identity.
 
@@ -31,7 +32,7 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 /// The time limit for one answer. It includes the commit of the membership entry.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks the seeds in turn until one of them has the node added to the group, or `limit` has passed.
+/// Sends the request to join to each seed in turn, until the group has added the node or `limit` has passed.
 pub(crate) async fn ask(
     seeds: &[String],
     join: &Join,
@@ -52,7 +53,7 @@ pub(crate) async fn ask(
             match answer.and_then(|answer| read(answer, join)) {
                 Ok(joined) => return Ok(joined),
                 Err(error) if is_refusal(&error) => return Err(error),
-                // The other seeds would forward the request to the same leader.
+                // The leader cannot connect to this node. Skip the other seeds, which would ask the same leader.
                 Err(error) if is_unreached(&error) => {
                     unreached = Some(error);
                     break;

@@ -1,4 +1,6 @@
-//! Bootstrap: the founders of a group agree on its founding record. This happens once in the life of a group.
+//! Bootstrap: the first members of a group, its *founders*, agree on the *founding record*. This happens once in the
+//! life of a group. The record has the group's id and name, and each founder's address and *incarnation*: the random
+//! number that identifies its data folder. `base` identifies the restored backup that a founder begins with, if any.
 //!
 //! Each founder repeats the same request to all others until the group is founded. There is only one kind of request,
 //! so repeated, late or lost messages do no harm.
@@ -14,9 +16,9 @@
 //! Invariants
 //! - No founder votes or starts an election before all founders have the record on disk. Only then is Raft initialized.
 //! - A founder that holds a record never founds another group.
-//! - If two founders have different lists, both fail, whichever asks first. The same holds if they begin with different
-//!   states: with an empty one, or with one restored from a backup. The log of the new group does not contain the
-//!   restored state, so the members' states would differ for ever.
+//! - If two founders have different lists of founders, both fail, whichever asks first. Both also fail if they begin
+//!   with different states, for example if only one has restored a backup. The log of the new group does not contain
+//!   the restored state, so the members' states would differ for ever.
 //! - If the record has another incarnation for a founder's address, its data folder was replaced, and the founder is
 //!   refused. It can neither found a second group nor vote under its old id. While all other founders are down it must
 //!   wait, because it cannot know that it was replaced.
@@ -99,7 +101,7 @@ impl Founders {
         for address in &addresses {
             address::check_reachable(address)?;
         }
-        // Use the spelling of the list from here on.
+        // From here on, spell this node's address as the list does.
         let own = addresses[place].clone();
         Ok(Self { name: name.to_owned(), addresses, own, base: None })
     }
@@ -148,7 +150,7 @@ impl Founders {
         }
     }
 
-    /// Fails if another founder has another name or list. Two lists would found two groups.
+    /// Fails if the founder `sender` has another group name or list of founders. Two lists would found two groups.
     fn check(&self, sender: &str, name: &str, addresses: &[String]) -> Result<(), Error> {
         if name == self.name && address::is_same_list(addresses, &self.addresses) {
             return Ok(());
@@ -188,8 +190,8 @@ impl Founders {
 pub(crate) struct BootstrapState {
     founders: Founders,
     records: Arc<Mutex<Records>>,
-    /// Set when another founder has asked with a different list. That founder ends at once, so it would not answer a
-    /// later request.
+    /// The error, if another founder has sent a request with a different name, list or base. That founder ends at once,
+    /// so this founder could not learn of the conflict by asking it.
     conflict: Arc<OnceLock<Error>>,
     /// Whether a request of another founder has reached this one.
     is_reached: Arc<AtomicBool>,
@@ -227,8 +229,8 @@ impl BootstrapState {
         self.is_first(&records) && records.joined.is_none()
     }
 
-    /// Whether this founder creates the record and initializes Raft. If there is a record, its order decides: an older
-    /// version sorted the addresses by their spelling.
+    /// Whether this is the first founder, which creates the record and initializes Raft. If a record exists, use its
+    /// order of founders, because an older version may have sorted the addresses differently, by their spelling.
     fn is_first(&self, records: &Records) -> bool {
         match &records.founding {
             Some(founding) => founding.id_of(&self.founders.own) == Some(1),
@@ -251,8 +253,9 @@ impl BootstrapState {
         self.records().joined.is_some()
     }
 
-    /// The identity of this member, if bootstrap is complete for it. That is the case if it holds the record. The first
-    /// founder must also have initialized Raft, because it has to see first that all others hold the record.
+    /// The identity of this member, if its bootstrap is complete. A member's bootstrap is complete when it holds the
+    /// founding record. The first founder must also have initialized Raft, which it does only after all others hold the
+    /// record.
     pub(crate) fn known(&self, log: &LogStore) -> Result<Option<Identity>, Error> {
         let records = self.records();
         let Some(founding) = &records.founding else { return Ok(None) };
@@ -275,7 +278,7 @@ impl BootstrapState {
     ) -> Result<Identity, Error> {
         let Founders { name, own, .. } = &self.founders;
         let detail = if !address::is_same(own, address) {
-            // A group of one member has no address.
+            // A node that was started with `solo()` has an empty address.
             let own = if own.is_empty() { "alone, with solo()" } else { own };
             format!("this member has joined the group at {address}: start it there, and not {own}")
         } else if !name.is_empty() && *name != founding.name {
@@ -434,7 +437,7 @@ impl BootstrapState {
         }
     }
 
-    /// Creates the record if all other founders have answered that they are empty.
+    /// Creates the founding record if all other founders have answered `Empty`, which means that they hold no record.
     fn create_record(
         &self,
         records: &Records,
@@ -449,8 +452,8 @@ impl BootstrapState {
         Some(BootstrapRecord::new(&self.founders.name, founders, self.founders.base))
     }
 
-    /// Fails if an empty founder has another incarnation than in the record. Its data folder was replaced during the
-    /// bootstrap.
+    /// Fails if a founder that answers `Empty` has another incarnation than in the record: its data folder was replaced
+    /// during the bootstrap. Also fails if a founder holds a different record.
     fn check_empty(
         &self,
         own: &BootstrapRecord,

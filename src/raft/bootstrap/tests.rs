@@ -1,4 +1,4 @@
-//! Tests of the lists of founders, on which different versions must agree.
+//! Tests of the list of a group's founding members. Different versions of quorate must agree on the list and its order.
 
 use super::*;
 
@@ -10,7 +10,8 @@ fn founders(list: &[&str], own: &str) -> Founders {
     Founders::new("", strings(list), own).unwrap()
 }
 
-/// An older version compares and sorts the lists by their bytes. So a list that it accepts must be sent unchanged.
+/// An older version of quorate compares and sorts addresses by their bytes. So this version must send ordinary
+/// addresses with the same spelling and in the same order.
 #[test]
 fn normal_addresses_are_sent_as_by_an_older_version() {
     for list in [
@@ -26,7 +27,7 @@ fn normal_addresses_are_sent_as_by_an_older_version() {
     }
 }
 
-/// The older version sorted by bytes, in which upper case comes first.
+/// The test writes the record as an older version would: with the addresses sorted by bytes, so upper case comes first.
 #[tokio::test]
 async fn ids_follow_the_order_in_the_founding_record() {
     let list = ["B:1", "[0:0:0:0:0:0:0:1]:1", "a:1"];
@@ -51,7 +52,7 @@ async fn ids_follow_the_order_in_the_founding_record() {
             let bootstrap = BootstrapState::new(founders(&listed, own), records.clone());
             assert_eq!(bootstrap.initializes(), place == 0, "{own}");
             let known = bootstrap.known(&log).unwrap().map(|identity| identity.node);
-            // The first founder must see first that all others hold the record.
+            // The first founder has no identity yet: it must first confirm that all other founders hold the record.
             assert_eq!(known, (place > 0).then_some(place as u64 + 1), "{own}");
         }
         let other = BootstrapState::new(founders(&["[::1]:1", "a:1", "c:1"], "a:1"), records);

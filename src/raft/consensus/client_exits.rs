@@ -1,7 +1,8 @@
 //! Tracks the closed connections of remote clients. A connection counts only if its client has renewed sessions over
 //! it.
 //!
-//! When the process of a client ends, its system closes its connections.
+//! When the process of a client ends, the operating system closes its connections. After a grace period, in which a
+//! running client can renew its sessions over a new connection, the member asks the leader to end the sessions.
 //!
 //! ```text
 //! client ── RenewSessions ──▶ member ── RenewSessions { connection } ──▶ leader: binds the sessions to the connection
@@ -16,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-/// The closed connections of this member. Clones share them.
+/// The queue of this member's closed client connections. Clones share the queue.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientExits(Arc<Inner>);
 
@@ -31,7 +32,7 @@ struct Inner {
     has_closed: Notify,
 }
 
-/// The connection of a remote client. Reports its end when it is dropped.
+/// The connection of a remote client. Dropping this value tells `ClientExits` that the connection has closed.
 #[derive(Debug)]
 pub(crate) struct ClientConnection {
     exits: ClientExits,
@@ -73,10 +74,11 @@ impl ClientExits {
         self.closed().clear();
     }
 
-    /// Waits until connections have been closed for `grace`, and returns the numbers of at most `max` of them.
+    /// Waits until at least one connection has been closed for `grace`. Removes up to `max` such connections from the
+    /// queue, and returns their numbers.
     ///
     /// # Cancel safety
-    /// If this is dropped, no connection is lost.
+    /// If the future is dropped, all closed connections stay in the queue.
     pub(crate) async fn closed_for(&self, grace: Duration, max: usize) -> Vec<u64> {
         loop {
             let first = self.closed().front().map(|(at, _)| *at + grace);

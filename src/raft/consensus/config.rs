@@ -52,7 +52,7 @@ impl Timing {
         self.heartbeat * 5
     }
 
-    /// How long a member waits in an operation that needs a leader. The group has usually elected a new leader by then.
+    /// How long a member waits in an operation that needs a leader. An election usually completes within this time.
     pub(crate) fn patience(self) -> Duration {
         self.heartbeat * 10
     }
@@ -66,11 +66,11 @@ impl Timing {
 /// How much history is kept for reads and watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum History {
-    /// At least this long, and at most a tenth longer while the leader stays the same.
+    /// Keeps history for at least this long. If the leader does not change, keeps it at most a tenth longer.
     For(Duration),
     /// At least this many revisions, and at most a tenth more.
     Revisions(u64),
-    /// All of it, until a client compacts it.
+    /// Keeps all history until a client compacts it.
     All,
 }
 
@@ -108,12 +108,12 @@ impl Default for Quota {
 impl Quota {
     const MIN: u64 = 1 << 20;
 
-    /// The space above the quota, for writes that are already under way and for the ones that a full database still
-    /// accepts.
+    /// The bytes of the database that are reserved beyond the quota: for writes that are under way when the quota is
+    /// reached, and for writes such as deletes that a full database still accepts.
     const SPARE: u64 = 256 << 20;
 
-    /// Limits the quota for a database of at most `map_bytes`. A quarter of `map_bytes` stays free, or `SPARE` if that
-    /// is more, but never more than half.
+    /// Lowers the quota so that it leaves a reserve in a database of at most `map_bytes`. The reserve is a quarter of
+    /// `map_bytes` or `SPARE`, whichever is more, but at most half of `map_bytes`.
     pub(crate) fn within(self, map_bytes: u64) -> Result<Self, Error> {
         if self.0 < Self::MIN {
             let detail = format!("a quota must have at least {} bytes", Self::MIN);
@@ -123,7 +123,8 @@ impl Quota {
         Ok(Self(self.0.min(map_bytes - spare)))
     }
 
-    /// Whether the quota is used up. The alarm begins at the quota and ends below 90 % of it, so that it does not flap.
+    /// Whether the quota is used up. `is_short` is the previous result: a shortage begins when `used` reaches the quota
+    /// and ends only below 90 % of the quota, so that the result does not flap.
     pub(crate) fn is_short(self, used: u64, is_short: bool) -> bool {
         if is_short { used >= self.0 / 10 * 9 } else { used >= self.0 }
     }
@@ -132,7 +133,7 @@ impl Quota {
 /// How much of the log is kept, and how often it is purged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Retention {
-    /// The number of entries between two snapshots of the state, after which the log is purged.
+    /// The number of entries between two snapshots of the state. The log is purged after each snapshot.
     pub(crate) snapshot_every: u64,
     /// The number of entries that a purge keeps, so that a follower can catch up from the log after a short outage.
     pub(crate) kept: u64,
@@ -173,7 +174,8 @@ pub(crate) fn config(timing: Timing, retention: Retention) -> Config {
         // A leader that has lost its quorum can still reach some followers. Its heartbeats would keep these followers
         // from voting for another candidate, and could block elections for ever. So the leader pauses its heartbeats.
         quorum_loss_probe_interval: Some(2 * millis(timing.election_max())),
-        // The size in bytes is limited by the log, when it reads entries for replication.
+        // This limits only the number of entries in a message. The log limits their bytes when it reads them for
+        // replication.
         max_payload_entries: 2048,
         max_append_entries: Some(4096),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(retention.snapshot_every),

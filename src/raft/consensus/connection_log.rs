@@ -1,8 +1,8 @@
 //! Logs outages of the connections to other members.
 //!
 //! openraft calls each member several times in every heartbeat, over several connections, and each call to a member
-//! that is down fails. All connections report here, so that an outage is one [`LoggedCondition`] for each member, and
-//! not a log message for each call.
+//! that is down fails. All connections report their results here. One [`LoggedCondition`] for each member turns the
+//! failures into a few log messages about the outage, instead of one for each call.
 
 use super::config::Timing;
 use crate::error::{Error, Reason};
@@ -24,7 +24,7 @@ pub(crate) struct ConnectionLog {
 #[derive(Debug)]
 struct Link {
     down: LoggedCondition,
-    /// Sending snapshots to this member fails.
+    /// Tracks the period in which sending snapshots to the member fails.
     without_snapshot: LoggedCondition,
 }
 
@@ -93,7 +93,7 @@ impl ConnectionLog {
     }
 }
 
-/// What to log after a result.
+/// What to log about an outage after a call has succeeded or failed.
 enum Noted {
     Nothing,
     Due(Due),

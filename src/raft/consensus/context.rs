@@ -40,7 +40,7 @@ pub(crate) struct MemberContext {
     pub(crate) read_index: ReadIndexQueue,
     pub(crate) bootstrap: BootstrapState,
     pub(crate) admission: Admission,
-    /// Limits the long reads of remote clients.
+    /// Limits how many long reads (of ranges or of many keys) run at a time for remote clients.
     pub(crate) long_reads: Arc<Semaphore>,
     pub(crate) disk: Health,
     pub(crate) is_disk_short: AtomicBool,
@@ -87,7 +87,7 @@ impl MemberContext {
         Status {
             id: NodeId::from(self.identity.node),
             group: self.identity.group,
-            // A member that has failed receives no messages any more.
+            // A failed member receives no more messages, so it cannot know the current leader.
             leader: leadership.leader.filter(|_| self.failed.borrow().is_none()).map(NodeId::from),
             term: leadership.term,
             revision: progress.revision,
@@ -114,7 +114,8 @@ impl MemberContext {
         }
     }
 
-    /// Whether writes that need space are refused: the alarm is raised, or this leader is about to raise it.
+    /// Whether writes that need space are refused. They are if the group's space alarm is raised, or if this member
+    /// leads and is about to raise the alarm because its quota or disk is exhausted.
     pub(crate) fn is_short_of_room(&self) -> bool {
         let Ok(version) = self.state.version() else { return false };
         // Only the space of the leader counts. Otherwise a follower without space could go on refusing writes that the
@@ -143,8 +144,8 @@ impl MemberContext {
         self.fault().unwrap_or_else(|| Reason::Closed.into())
     }
 
-    /// The fault of this member, if it has failed. The state and the log report more details than openraft, so they
-    /// come first.
+    /// The fault of this member, if it has failed. Prefers a fault of the state or of the log to openraft's error,
+    /// which has fewer details.
     pub(crate) fn fault(&self) -> Option<Error> {
         let fault = self.state.fault().borrow().clone();
         let fault = fault.or_else(|| self.disk.fault().map(Error::from));

@@ -1,7 +1,7 @@
-//! Forwards proposals from the gateway of a follower to the gateway of the leader.
+//! Forwards proposals from a follower to the leader. On both members, the *gateway* is the handler of client requests.
 //!
-//! A call between members costs both of them about as much as the write that it carries. So [`RpcClient`] sends the
-//! small proposals of many callers in one call.
+//! The overhead of a call between members is, on both sides, about as large as the cost of one write. So [`RpcClient`]
+//! sends the small proposals of many callers in one call.
 //!
 //! [`Admission`] limits how many bytes of writes a member handles at once, whether it leads or forwards them.
 //!
@@ -87,7 +87,7 @@ pub(crate) fn classify(outcome: Result<Applied, Error>) -> Attempt {
 /// The limit of [`Admission`], in kilobytes.
 const ADMISSION_UNITS: u32 = 64 << 10;
 
-/// The write capacity of a member.
+/// Limits the total size of the writes that a member handles at once. Each running write takes part of this capacity.
 ///
 /// ```text
 /// write ─┬─ more than half of the limit is free ─▶ runs as part of its caller's future
@@ -110,8 +110,8 @@ impl Admission {
         is_quiet.then(|| self.0.try_acquire_many(units(payloads)).ok()).flatten()
     }
 
-    /// Waits for free capacity, and admits a write. On an error, the write had no effect. Call this only [in a
-    /// task](run_in_task), which is always polled.
+    /// Waits for free capacity, and admits a write. On an error, the write had no effect. Call this only
+    /// [in a task](run_in_task): a waiter that is no longer polled would keep its capacity from other writes.
     pub(crate) async fn wait(
         &self,
         payloads: &[Payload],
@@ -133,7 +133,7 @@ impl Admission {
     }
 }
 
-/// The capacity that a write takes.
+/// The capacity that a write takes: its size in kilobytes, but at most the whole limit.
 fn units(payloads: &[Payload]) -> u32 {
     let bytes: usize = payloads.iter().map(|payload| payload.bytes.len()).sum();
     u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX).min(ADMISSION_UNITS)

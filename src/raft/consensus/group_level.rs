@@ -1,4 +1,5 @@
-//! The [level](crate::api::level) of the group, and the levels that the other members support.
+//! The format [level](crate::api::level) of the group, and the levels that the other members support. A level is a
+//! number that says which formats of log entries, rows and messages the members may use.
 //!
 //! A member that connects to another one sends the level of the group and the highest level that it supports. The other
 //! member answers with the highest level that both support, or refuses the connection if that is below the level of the
@@ -47,7 +48,8 @@ impl LevelOption {
 pub(crate) struct GroupLevel {
     state: Arc<State>,
     own: LevelOption,
-    /// The level of the connection to each member that answered the latest call, and when it answered.
+    /// For each member that has answered its latest call: the level agreed on the connection, and the time of the
+    /// answer.
     members: Arc<Mutex<BTreeMap<u64, (Level, Instant)>>>,
 }
 
@@ -58,7 +60,7 @@ impl GroupLevel {
 
     /// The level of the group, as far as this member has applied the log.
     pub(crate) fn current(&self) -> Level {
-        // Only a closed state has no version, and then nothing depends on the level any more.
+        // `version()` fails only after the state was closed, when the level no longer matters.
         self.state.version().map_or(Level::FIRST, |version| version.level())
     }
 
@@ -72,7 +74,7 @@ impl GroupLevel {
         Levels { lowest: self.current(), highest: self.own.highest }
     }
 
-    /// How this member introduces itself to another one.
+    /// The identity and the levels that this member sends in the handshake with another member.
     pub(crate) fn endpoint(&self, own: Identity) -> Endpoint {
         let features = if self.own.is_held { HOLDS_LEVEL } else { 0 };
         Endpoint { levels: self.accepted(), features, ..Endpoint::new(own.group, own.node) }
@@ -88,9 +90,9 @@ impl GroupLevel {
         }
     }
 
-    /// The highest level that this member and all `others` support, if it is higher than that of the group and no
-    /// member holds the level. Each of the others must have answered within `fresh`: a member that is silent may have
-    /// been started again with another version.
+    /// The level to which the group can rise: the highest that this member and all `others` support. `None` if the
+    /// group has that level already, if a member holds the level, or if one of the `others` has not answered within
+    /// `fresh`. A silent member may have been restarted with another version.
     pub(crate) fn next(&self, others: impl Iterator<Item = u64>, fresh: Duration) -> Option<Level> {
         if self.own.is_held {
             return None;

@@ -215,7 +215,7 @@ async fn run(restore: bool) -> Vec<[Option<String>; 2]> {
     let first = Member::start(1, &first, &router, restore).await;
     let members = [&first, &second, &third];
     write_anywhere(&members, &put("b", "later")).await;
-    // Members that disagree never reach this state, so limit the wait.
+    // Limit the wait: if the members have diverged, they never all have both values.
     let settled = until("all members have the later write", || {
         members.iter().all(|it| it.value("b").is_some() && it.value("a").is_some())
     });

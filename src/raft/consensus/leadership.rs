@@ -1,7 +1,7 @@
 //! Tracks which member leads the group, as far as this member can know.
 //!
-//! After the last leader has gone, openraft keeps naming it until there is a new one. Without a majority this can take
-//! days. Here a leader counts only while there are signs of it:
+//! openraft keeps reporting a dead leader until a new one is elected, which can take days without a majority. This
+//! module reports a leader only while there are *signs* that the leader still leads:
 //!
 //! ```text
 //! this member          sign of a leader                           no leader after
@@ -42,13 +42,14 @@ pub(crate) struct LeadershipTerm {
     /// `None` if there is no sign of the last leader any more.
     pub(crate) leader: Option<u64>,
     pub(crate) address: Option<Arc<str>>,
-    /// Whether this member leads. If no majority answers it, this stays true while `leader` becomes `None`.
+    /// Whether this member leads. If a majority stops answering this member, `is_me` stays true and `leader` becomes
+    /// `None`.
     pub(crate) is_me: bool,
 }
 
 impl LeadershipTerm {
-    /// Whether this member leads, and has led without a break since `before`. A majority that was silent in between, so
-    /// that `leader` was `None`, does not end a leadership.
+    /// Whether this member leads, and has led without a break since `before`. A period in which no majority answered,
+    /// and `leader` was `None`, is not a break.
     pub(crate) fn has_lasted_since(&self, before: &Self) -> bool {
         self.is_me && before.is_me && self.term == before.term
     }
@@ -65,8 +66,8 @@ pub(crate) struct LeaderTracker {
     /// The RPC clients for calls to the current and earlier leaders, by address.
     clients: Mutex<HashMap<String, RpcClient>>,
     started: Instant,
-    /// When each leader has last sent a message. There can be two for a moment: a replaced leader continues until it
-    /// learns of its successor.
+    /// When each leader has last sent a message, by member id. Two leaders can send for a moment: a replaced leader
+    /// continues until it learns of its successor.
     heard: Mutex<BTreeMap<u64, Instant>>,
     /// For each term, when its leader has last sent a message. For a term in which this member has led, when that
     /// leadership ended.
@@ -119,8 +120,8 @@ impl LeaderTracker {
         Some(client)
     }
 
-    /// Waits until another leader has replaced this one, and then for one more heartbeat. The old leader can use that
-    /// time to answer: one that has stepped down still answers, and one that has crashed does not.
+    /// Waits until another member has replaced the leader in `leadership`, and then for one more heartbeat. An old
+    /// leader that has only stepped down, and not crashed, can answer pending calls in that heartbeat.
     pub(crate) async fn wait_until_replaced(&self, leadership: &LeadershipTerm) -> Reason {
         let mut changes = self.changes();
         let is_another =
@@ -133,7 +134,7 @@ impl LeaderTracker {
         Reason::LeaderChanged
     }
 
-    /// Converts an error of the leader to one for the client whose request this member has forwarded.
+    /// Converts the leader's error for a forwarded request into the error that this member returns to its client.
     pub(crate) fn convert_leader_error(&self, error: Error) -> Error {
         convert_leader_error(self.identity.node, error)
     }
@@ -162,8 +163,8 @@ impl LeaderTracker {
         self.signs.note(0);
     }
 
-    /// The time since this member can last have confirmed a leader of a term before `term`. Call this only after this
-    /// member has voted in `term` or a later one: until that vote it can still confirm such a leader.
+    /// How long ago this member may last have counted towards the quorum of a leader of a term before `term`. Call this
+    /// only after this member has voted in `term` or later: until that vote it can still confirm an earlier leader.
     pub(crate) fn earlier_silent_for(&self, term: u64) -> Duration {
         let now = self.current();
         // `follow_leadership` records the end of this member's leadership in `signs` before it publishes the change. So
@@ -179,7 +180,7 @@ impl LeaderTracker {
         Reason::NotLeader { leader: leader.map(Into::into) }.into()
     }
 
-    /// When there was the last sign of the leader.
+    /// The time of the last sign of the leader. `led_since` is `Some` if this member is the leader.
     fn last_sign(
         &self,
         raft: &Raft,
@@ -206,7 +207,7 @@ impl LeaderTracker {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let is_me = metrics.state == ServerState::Leader && metrics.vote.committed;
-        // After a restart openraft names this member if it has led before.
+        // After a restart, openraft reports this member as the leader if it led before the restart. Ignore that report.
         let leader = metrics.current_leader.filter(|it| is_me || *it != self.identity.node);
         let members = metrics.membership_config.membership();
         let peer = leader.and_then(|leader| members.get_node(&leader));
@@ -324,7 +325,8 @@ fn convert_leader_error(own: u64, error: Error) -> Error {
 mod tests {
     use super::*;
 
-    /// Otherwise the client would believe that its own member was removed or shut down, and give up.
+    /// If a follower passed on the leader's error unchanged, the client would believe that the follower was removed or
+    /// shut down, and give up.
     #[test]
     fn the_end_of_a_leader_becomes_a_retryable_error() {
         let removed = |node: u64| Error::from(Reason::MemberRemoved { node: node.into() });

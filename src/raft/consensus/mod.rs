@@ -1,8 +1,8 @@
 //! Everything between openraft and the rest of a member.
 //!
-//! openraft calls the [log](super::log), the [`network`] and the [`state_machine`]. The others use openraft through
-//! [`context`], which all parts of a running member share. [`leadership`] tells which member leads; [`forwarding`] and
-//! [`read_index`] send writes and reads to it.
+//! openraft calls the [log](super::log), the [`network`] and the [`state_machine`]. The other parts of a running member
+//! call openraft through their shared [`context`]. [`leadership`] tells which member leads; [`forwarding`] and
+//! [`read_index`] send writes and reads to the leader.
 
 pub(crate) mod client_exits;
 pub(crate) mod config;

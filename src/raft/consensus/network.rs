@@ -7,10 +7,10 @@
 //!
 //! Every call has a timeout, because openraft sets none: a call that hangs would block the purge of the log for ever.
 //!
-//! A snapshot is read in chunks from one view. It is sent at most at [`SNAPSHOT_RATE`], or at the rate set in the
-//! builder, so that writes have the disk, the connection and the processors to themselves most of the time. If the
-//! connection breaks, the transfer resumes after the last received chunk, because the view is still open. A receiver
-//! that was restarted meanwhile needs a new snapshot.
+//! A snapshot is read in chunks from one *view*: a read-only version of the state at one log index. The sender keeps to
+//! [`SNAPSHOT_RATE`], or to the rate set in the builder, so that writes have the disk, the connection and the
+//! processors to themselves most of the time. If the connection breaks, the transfer resumes after the last received
+//! chunk, because the view is still open. A receiver that was restarted meanwhile needs a new snapshot.
 //!
 //! After a snapshot, the receiver needs the log entries that follow it. So the log is not purged while a snapshot is
 //! sent ([`StateMachine`](super::state_machine::StateMachine)), unless the log gets too large. A transfer that is far
@@ -51,7 +51,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-/// The numbers of the messages. A number is never reused.
+/// The number that identifies each kind of message on the wire. A number is never reused.
 pub(crate) mod method {
     pub(crate) const APPEND: u16 = 1;
     pub(crate) const VOTE: u16 = 2;
@@ -60,11 +60,11 @@ pub(crate) mod method {
     /// `transfer u64 | bytes u64`: begins a snapshot with this id and approximate size. The receiver drops an
     /// unfinished snapshot of the same sender. It refuses the new one if its disk has too little free space.
     pub(crate) const SNAPSHOT_BEGIN: u16 = 5;
-    /// `offset u64 | bytes`
+    /// `offset u64 | bytes`: the next chunk of a snapshot, and its byte offset in the snapshot.
     pub(crate) const SNAPSHOT_CHUNK: u16 = 6;
     /// `vote`: validates and installs the snapshot.
     pub(crate) const SNAPSHOT_END: u16 = 7;
-    /// Requests the hash checkpoints of a member.
+    /// Requests the hash checkpoints of a member: the hashes of its state at recent log indexes.
     pub(crate) const HASH_CHECKPOINTS: u16 = 8;
     /// `transfer u64`: asks the called member, leader or not, to begin a transfer of its whole state under this id, for
     /// the caller's repair. Returns the log id up to which the state is applied. Drops an unfinished transfer to the
@@ -81,9 +81,9 @@ pub(crate) mod method {
     pub(crate) const LAST_LEADER: u16 = 12;
 }
 
-/// The default limit for sending snapshots, in bytes per second. A gigabyte takes a minute. This is an eighth of what a
-/// connection of 1 Gbit/s carries, and of what a plain disk writes. The rest is enough for all normal writes, and a
-/// flush never waits longer than for one chunk.
+/// The default limit for sending snapshots, in bytes per second. At this rate a gigabyte takes a minute. The rate is an
+/// eighth of the bandwidth of a 1 Gbit/s connection or of an ordinary disk. The remaining bandwidth is enough for
+/// normal writes, and a flush waits behind at most one chunk.
 pub(crate) const SNAPSHOT_RATE: NonZeroU64 = NonZeroU64::new(16 << 20).expect("it is not zero");
 /// The prefix of the receiver's error text for a damaged snapshot.
 pub(crate) const DAMAGED: &str = "rows of a snapshot: ";
@@ -96,7 +96,7 @@ const SLOWEST: f64 = 128.0 * 1024.0;
 const TIMEOUT_FACTOR_MAX: u32 = 64;
 /// The pause after a receiver has refused a snapshot, and after a transfer was aborted.
 const PAUSE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
-/// The time limits for one chunk and for one call that ends a snapshot.
+/// The time limit for a call that carries one chunk. `INSTALL_TIMEOUT` is the limit for one `SNAPSHOT_END` call.
 pub(crate) const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit for the validation and installation of a snapshot. Without it, a receiver that hangs would block the
@@ -128,7 +128,8 @@ impl Refusals {
             Err(error) if is_removed(error) == Some(member) => {}
             Err(error) if error.kind() == ErrorKind::WrongGroup => {
                 refusals.insert(member, error.clone());
-                // Any other refusal can be a mistake of one member. A removal was committed by the group.
+                // Signal only a removal, which the group has committed. Any other refusal can be the mistake of a
+                // single member.
                 if is_removed(error).is_some() {
                     self.removed.notify_one();
                 }
@@ -142,8 +143,8 @@ impl Refusals {
         self.removed.notified().await;
     }
 
-    /// The reason why this member cannot take part in the group, if the `voters` that accept it, itself included, are
-    /// not a majority.
+    /// If so many `voters` refuse this member that the remaining voters are not a majority, returns the error of the
+    /// first refusing voter.
     pub(crate) fn by_too_many(&self, voters: &BTreeSet<u64>) -> Option<Error> {
         let refusals = self.by.lock().unwrap_or_else(PoisonError::into_inner);
         let mut refusing = refusals.iter().filter(|(member, _)| voters.contains(member));
@@ -309,9 +310,9 @@ impl PeerConnection {
         answer.and_then(read_answer).map_err(|error| rpc_error(&error))
     }
 
-    /// Fails if a purge is waiting for entries that this message contains. openraft does not purge entries that a
-    /// follower still reads, as long as the calls to it succeed. After this error it purges them, and the follower gets
-    /// a snapshot.
+    /// Fails if this message contains entries that this member wants to purge from its log. openraft keeps the entries
+    /// that a follower needs as long as the calls to that follower succeed. After this error openraft purges the
+    /// entries, and the follower gets a snapshot.
     fn check_not_purged(&self, rpc: &AppendEntriesRequest<Types>) -> Result<(), RPCError<Types>> {
         let before = rpc.prev_log_id.as_ref().map_or(0, |id| id.index);
         let cut = self.source.state.log_cut.load(Ordering::Relaxed);
@@ -340,7 +341,8 @@ impl PeerConnection {
         let begin = [transfer.to_bytes(), self.source.state.bytes_of_rows().to_bytes()].concat();
         let begun = self.client.call(method::SNAPSHOT_BEGIN, begin.into(), CHUNK_TIMEOUT).await;
         if let Err(error) = begun {
-            // Each attempt costs a flush, and openraft would retry without a pause.
+            // The receiver has too little disk space. Pause here, because each attempt costs a flush, and openraft
+            // would retry at once.
             if *error.reason() == Reason::TooManyRequests {
                 // Release the view during the pause, so that pages and log entries are not kept for nothing.
                 drop((sending, view));
@@ -359,8 +361,8 @@ impl PeerConnection {
                 sleep(PAUSE).await;
                 return Err(reason.into());
             }
-            // Reading can wait for the disk, and can skip many removed rows, so it runs on a blocking thread and not
-            // beside the heartbeats.
+            // Reading can wait for the disk, and can skip many removed rows. Use a blocking thread, so that the read
+            // does not delay heartbeats.
             let read = run_blocking(move || {
                 let chunk = reader.next_chunk(chunk_bytes());
                 (reader, chunk)
@@ -403,8 +405,8 @@ impl PeerConnection {
         }
     }
 
-    /// If the receiver reports damage, requests a full scan of this member's tables. Each row had a correct checksum
-    /// when it was read, so rows may be missing or duplicated in these tables.
+    /// If the receiver reports a damaged snapshot, requests an integrity scan of all tables of this member. The sender
+    /// has verified only the checksum of each row, which does not reveal missing or duplicated rows.
     fn refused(&self, error: Error) -> Error {
         if matches!(error.reason(), Reason::Malformed { what } if what.starts_with(DAMAGED)) {
             self.source.state.request_scan();

@@ -1,6 +1,6 @@
 //! Which processes of other members have ended, as far as this member can know.
 //!
-//! When a process ends, its system closes its connections, and its port refuses new ones.
+//! When the process of a member ends, the operating system closes its connections, and its port refuses new ones.
 //!
 //! ```text
 //! its last connection closes, or a call fails ─▶ suspected ─▶ does its port refuse connections? ─ yes ─▶ ended since now
@@ -98,8 +98,8 @@ impl ProcessExits {
         }
     }
 
-    /// Records a renewal of `leases` as a sign of life of each member whose sessions use them, even if the port of that
-    /// member refuses connections.
+    /// Records a renewal of `leases`. A lease id shows which member's session owns the lease, so the renewal is a sign
+    /// of life of that member, even if its port refuses connections.
     pub(crate) fn renewed(&self, group: u128, leases: &[LeaseId]) {
         let ended: Vec<u64> = self.0.ended.borrow().keys().copied().collect();
         for member in ended {

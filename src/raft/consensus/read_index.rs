@@ -1,4 +1,4 @@
-//! Linearizable reads: the leader confirms itself with one round to a quorum for all reads that are waiting.
+//! Gets the read index for linearizable reads. In one *round*, a quorum confirms the leader for all waiting reads.
 //!
 //! ```text
 //! read ─┐                    ┌─ this member leads: heartbeats to a quorum ─┐
@@ -73,7 +73,7 @@ pub(crate) async fn answer_read_index(
     }
 }
 
-/// What a round needs.
+/// The parts of the member that `answer_read_index` uses to run a round.
 pub(crate) struct ReadIndexContext {
     pub(crate) timing: Timing,
     pub(crate) leader: Arc<LeaderTracker>,

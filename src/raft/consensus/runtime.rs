@@ -1,6 +1,7 @@
 //! The runtime of openraft's tasks: tokio's, with two additions.
 //!
-//! - openraft's log messages do not reach the host's subscriber, unless the host enables them ([`quietly`]).
+//! - openraft's log messages reach the application's tracing subscriber only if the application enables them
+//!   ([`quietly`]).
 //! - The text of a panic is kept. openraft itself reports only that a task has panicked, or even only that a channel is
 //!   closed.
 
@@ -18,7 +19,7 @@ use std::time::Duration;
 pub(crate) struct Panic(Arc<OnceLock<String>>);
 
 tokio::task_local! {
-    /// Each task passes this on to the tasks that it spawns.
+    /// Where the current task records a panic. Each task passes the value on to the tasks that it spawns.
     static PANIC: Panic;
 }
 

@@ -16,7 +16,8 @@
 //!   ([`State::when_durable`]). The entries of an installed snapshot were never in the log, so the installation flushes
 //!   the log first, and then replaces the state.
 //! - Snapshots are created and installed in order with the queued entries.
-//! - The data and its applied position are read from one view, also for a snapshot.
+//! - The data and its applied position are read from one *view*, a read-only version of the state at one log index.
+//!   This also holds for a snapshot.
 //! - An `Err` from here stops the node. The rejection of a command is not an `Err`.
 
 use crate::codec::layout::Layout;
@@ -44,7 +45,8 @@ pub(crate) type SnapshotMetaOf = openraft::alias::SnapshotMetaOf<Types>;
 /// The content of a snapshot.
 #[derive(Debug)]
 pub(crate) enum SnapshotData {
-    /// A view of this member's state, to be sent. It keeps pages from being reused, so it must not outlive a transfer.
+    /// A view of this member's state, to be sent. An open view keeps the database from reusing pages, so the view must
+    /// not outlive the transfer.
     View(Box<View>),
     /// The state of another member, received and validated.
     Loaded(Loaded),
@@ -79,16 +81,16 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// `log` is the log of the entries. It is `None` only in openraft's conformance suite, which applies entries that
-    /// are in no log.
+    /// `log` is the Raft log that holds the entries to apply. It is `None` only in openraft's conformance suite, which
+    /// applies entries that are in no log.
     pub(crate) fn new(state: Arc<State>, log: Option<LogStore>) -> Self {
         let submitted = state.progress_changes().borrow().applied;
         state.follow(log.clone());
         Self { state, log, submitted }
     }
 
-    /// Whether to postpone a purge of the log. A follower that is receiving a snapshot needs the entries after it, and
-    /// would need another snapshot if they were purged. The log is kept for that only up to its normal maximum size.
+    /// Whether to postpone a purge of the log. A follower that is receiving a snapshot needs the entries after the
+    /// snapshot, and would need another snapshot if they were purged. A log above `log_bytes_max` is purged anyway.
     fn postpones_purge(&self) -> bool {
         let most = self.state.log_bytes_max.load(Ordering::Relaxed);
         let is_within_limit = |log: &LogStore| log.bytes() <= most;
@@ -206,8 +208,9 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        // Request the view here, so that it is in order with the entries. It is created and read while later entries
-        // are applied. openraft purges the log up to the view, so the view must show only what is on the disk.
+        // Request the view here, so that the request is queued in order with the entries. The builder awaits and reads
+        // the view while later entries are applied. openraft purges the log up to the view's index, so the view must
+        // show only what is on the disk.
         let view = self.state.durable_view().boxed();
         Builder { state: Arc::clone(&self.state), view: Mutex::new(Some(view)) }
     }
@@ -329,7 +332,7 @@ mod tests {
         seam::of(&folder.path().join("raft")).set(seam::Disk::Fails);
         log.append([put(0)], IOFlushed::noop()).await.unwrap();
         let _ = apply(&mut machine, vec![put(0)]).await;
-        // Current and later callers get the error.
+        // The first flush and every later one report the failed write.
         for _ in 0..3 {
             assert!(machine.state.flush().await.is_err());
         }
@@ -364,8 +367,8 @@ mod tests {
         assert!(machine.try_create_snapshot_builder(false).await.is_some());
     }
 
-    /// The installed state equals the snapshot, although entries are applied while it is created. The old state is
-    /// removed.
+    /// The installed state equals the snapshot, although the source applies more entries while the snapshot is created.
+    /// The target deletes its old state.
     #[tokio::test]
     async fn an_installed_snapshot_equals_its_source() {
         let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];

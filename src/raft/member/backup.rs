@@ -7,8 +7,8 @@
 //!      └▶ Restorer ────────▶ folder/state-000002, CURRENT                       under the lock of the folder
 //! ```
 //!
-//! A restore runs offline, in the folder of each founder: see `DESIGN.md`. These functions need no runtime. They block
-//! for the disk, and the caller passes a callback that can cancel them.
+//! A restore runs offline, in the folder of each founding member of the new group: see `DESIGN.md`. `inspect` and
+//! `restore` need no runtime. They block for the disk, and the caller passes a callback that can cancel them.
 //!
 //! Invariant: a cancelled restore leaves a folder that is empty, or one that a node refuses to open and that can be
 //! restored into again.
@@ -29,9 +29,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The size of one read from a file, and of one transaction.
+/// How many bytes of a backup file are read at once. A restore writes them in one transaction.
 const READ_BYTES: usize = 4 << 20;
-/// How long closing the restored state may take. It has no readers.
+/// The time limit for closing the restored state, which has no readers to wait for.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 
 impl MemberContext {
@@ -98,7 +98,7 @@ pub(crate) fn inspect(path: &Path, go_on: &dyn Fn() -> bool) -> Result<BackupInf
     Ok(verifier.info()?)
 }
 
-/// Restores a backup into a folder. The revisions of the group continue `bump` above those of the backup. Blocks, and
+/// Restores a backup into a folder. The new group starts `bump` revisions above the revision of the backup. Blocks, and
 /// ends early when `go_on` returns false.
 pub(crate) fn restore(
     path: &Path,

@@ -1,4 +1,4 @@
-//! Finds out when earlier leaders can have renewed leases for the last time.
+//! Finds the latest time at which an earlier leader may have renewed a lease.
 //!
 //! A leader acknowledges a renewal only after a quorum has confirmed its leadership. The new leader asks a quorum when
 //! each member last heard from an earlier leader. The two quorums share a member, and a member that has voted in the
@@ -9,8 +9,8 @@
 //!  ├── the last member to hear from it ──── asks a quorum: 1.1 s ago ──── 3.9 s later ─┤
 //! ```
 //!
-//! So a session of a host that was cut off together with the leader ends after its time to live, and not after twice
-//! that.
+//! If a host is cut off together with the leader, its sessions therefore end after their time to live. Without the
+//! bound, the new leader would restart their time to live, and they could last twice as long.
 
 use crate::api::level::Level;
 use crate::api::member_leases::MemberLeases;
@@ -41,11 +41,12 @@ pub(super) async fn earlier_renewals(
     EarlierRenewals { none_for: none_for(context, term).await, is_session }
 }
 
-/// Returns for how long no leader before `term` can have renewed a lease. Asks the other voters, and waits until those
-/// that have answered form a quorum with this member. Returns zero if that takes longer than two heartbeats.
+/// Returns a time span, ending now, in which no leader before `term` has renewed a lease. Asks the other voters, and
+/// waits until those that have answered form a quorum with this member. Returns zero if the answers take longer than
+/// two heartbeats.
 async fn none_for(context: &Arc<MemberContext>, term: u64) -> Duration {
     let members = context.membership();
-    // While the voters change, a leader may need two quorums.
+    // During joint consensus a quorum needs majorities of two sets of voters. Return zero, which is always safe.
     let [voters] = &members.get_joint_config()[..] else { return Duration::ZERO };
     if context.level.current() == Level::FIRST {
         return Duration::ZERO;

@@ -6,11 +6,12 @@
 //! ```
 //!
 //! Every member runs these tasks, and they wait unless the member leads. Each decision becomes a command in the log, so
-//! that all members apply the same. Only the leader decides, because only its clock counts.
+//! that all members make the same change. Only the leader decides, because only its clock counts. A *tick* is a command
+//! that tells the state that a fixed interval has passed; the state measures the age of history and clients in ticks.
 //!
 //! Invariants
-//! - Leases expire and history ages by the clock of one leader. This leader was confirmed by a quorum before the time
-//!   began, and the decision is valid only in its term.
+//! - Leases expire and history ages by the clock of one leader. The leader starts measuring only after a quorum has
+//!   confirmed it, and its decision is valid only in its term.
 //! - If a proposal fails, the leader decides again instead of repeating it.
 
 use super::earlier_renewals::earlier_renewals;
@@ -27,8 +28,8 @@ use tokio::time::{Instant, timeout};
 
 /// How often the number of revisions in the history is checked.
 const CHECK_HISTORY_EVERY: Duration = Duration::from_secs(1);
-/// `wait_interval` measures the time between two ticks in pieces of at most this length. A change of the leader loses
-/// at most one piece.
+/// `wait_interval` measures the time between two ticks in pieces of at most this length. If the leader changes, only
+/// the current piece goes uncounted.
 const PIECE_MAX: Duration = Duration::from_secs(60);
 /// The time without writes after which a client is forgotten. It is short in the simulation, where hours take too long.
 const CLIENT_IDLE: Duration =
@@ -56,7 +57,8 @@ pub(crate) async fn manage_leases(context: Arc<MemberContext>) {
     }
 }
 
-/// Confirms the leadership, waits until all earlier entries are applied, and passes all leases to the lessor.
+/// Confirms the leadership, waits until all earlier entries are applied, and passes all leases to the lessor, which
+/// tracks their deadlines. Returns whether all steps succeeded.
 async fn begin_lease_term(context: &Arc<MemberContext>, term: u64) -> bool {
     point(Point::ReignBegins);
     let Ok(confirmed) = context.read_index.confirm().await else { return false };
@@ -102,7 +104,7 @@ pub(crate) async fn expire(context: Arc<MemberContext>) {
     }
 }
 
-/// For [`Bug::ExpireOutlivesTerm`]: sends the decision of this leader to the next one.
+/// Only for the injected bug [`Bug::ExpireOutlivesTerm`]: sends this leader's `Expire` command to the next leader.
 async fn expire_on_next_leader(context: &MemberContext, deciding_term: u64, leases: &[LeaseId]) {
     for _ in 0..100 {
         tokio::time::sleep(context.timing.heartbeat).await;
@@ -137,12 +139,12 @@ async fn compact_by_age(context: &MemberContext, time: Duration) {
     }
 }
 
-/// Waits until `time` has passed since the last tick, and returns the term in which this member leads then. `mark`
-/// reads the number of ticks from the state. Returns `None` after the shutdown.
+/// Waits until this member has led for `time` since the last tick, and returns its current term. `mark` reads the
+/// number of ticks from the state. Returns `None` after the shutdown.
 ///
-/// Only the time in which this member has led counts, even if other members have led in between. It is measured in
-/// pieces. A piece counts if this member has led without a break, and if all earlier entries were applied when it
-/// began: the entries that are not applied yet may contain a tick.
+/// The time is measured in pieces, which add up even if other members have led in between. A piece counts if this
+/// member has led throughout, and had applied all earlier entries when the piece began: an entry that is not applied
+/// yet may be a tick.
 async fn wait_interval<M: PartialEq>(
     context: &MemberContext,
     time: Duration,
@@ -219,7 +221,7 @@ pub(crate) async fn propose(context: &MemberContext, command: Command) {
 mod tests {
     use super::*;
 
-    /// Longer pieces could keep history for longer than promised.
+    /// A change of the leader discards the current piece, so longer pieces could keep history for longer than promised.
     #[test]
     fn pieces_of_an_interval_last_a_minute_at_most() {
         for seconds in [1, 59, 119, 121, 126, 360, 8640, 10 * 86_400] {

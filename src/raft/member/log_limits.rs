@@ -2,7 +2,7 @@
 //!
 //! A follower answers after a flush of its log, and the leader counts towards the quorum only after a flush of its own
 //! log. So a disk that takes as long as an election timeout slows down all writes, or costs the leader its leadership.
-//! Nothing else would report the cause.
+//! Without the warning of `watch_disk`, an operator would not see that the disk is the cause.
 
 use crate::logging::{Due, Library, LoggedCondition, quietly};
 use crate::raft::Types;
@@ -33,12 +33,12 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(if cfg!(test) { 1 } else {
 /// log may take only a sixteenth of its usual limit: client writes are refused, so no new entries would trigger a
 /// purge.
 ///
-/// openraft does not purge entries that a slow follower is still reading. A follower that stays slow would keep the log
-/// forever. So it is reported to openraft as unreachable, and gets a snapshot
-/// ([`network`](crate::raft::consensus::network)).
+/// openraft does not purge entries that a slow follower still needs, so such a follower could block the purge for ever.
+/// The [`network`](crate::raft::consensus::network) therefore reports the follower to openraft as unreachable, and the
+/// follower gets a snapshot.
 pub(crate) async fn bound_log(context: Arc<MemberContext>, log: LogStore, retention: Retention) {
     let state = &context.state;
-    // The log can free only whole files.
+    // The log can free only whole files, so a small or full disk does not lower the limit below two files.
     let least = 2 * retention.segment_bytes();
     loop {
         let disk = state.disk().map_or(u64::MAX, |(disk, _)| disk.all);
@@ -49,7 +49,7 @@ pub(crate) async fn bound_log(context: Arc<MemberContext>, log: LogStore, retent
             state.log_cut.store(0, Ordering::Relaxed);
         } else if let Some(upto) = cut_log(&context).await {
             state.log_cut.store(upto, Ordering::Relaxed);
-            // Wait until the purge is done. Before that, the next request would name an earlier index than this one.
+            // Wait until the purge is done. Otherwise the next `cut_log` could ask for a lower index than `upto`.
             let mut metrics = context.raft.metrics();
             let is_purged = async {
                 let is_behind =
@@ -59,8 +59,8 @@ pub(crate) async fn bound_log(context: Arc<MemberContext>, log: LogStore, retent
                 }
                 Some(())
             };
-            // openraft may purge only after a running call to a follower has ended. If the follower does not answer,
-            // that takes half of `patience()`.
+            // openraft may delay the purge until a running call to a follower has ended. A call that the follower does
+            // not answer ends after half of `patience()`.
             let patience = PURGE_LIMIT.max(context.timing.patience());
             let _ = timeout(patience, is_purged).await;
             // The log defers writing a purge, and removing its files, until the next write for which a caller waits. On
@@ -89,10 +89,11 @@ pub(crate) async fn cut_log(context: &MemberContext) -> Option<u64> {
             metrics.changed().await.ok()?;
         }
     };
-    // The state machine postpones snapshots while a follower receives one. Then the caller tries again later.
+    // The wait can time out, because the state machine postpones new snapshots while a follower receives one. The
+    // caller tries again later.
     let (snapshot, purged) = timeout(SNAPSHOT_LIMIT, created).await.ok()??;
-    // After a snapshot openraft purges the log itself and keeps this number of entries. It ignores a request that would
-    // purge fewer entries.
+    // After a snapshot openraft purges the log itself, except for the last `kept` entries. It ignores a request that
+    // would purge fewer entries.
     let kept = context.raft.config().max_in_snapshot_log_to_keep;
     let upto = (applied - applied.saturating_sub(purged) / 4).max(snapshot.saturating_sub(kept));
     // This fails only if openraft has ended.

@@ -9,15 +9,15 @@
 //! ```
 //!
 //! Invariants
-//! - A member becomes a voter only after it has caught up. A replaced member is removed in the same change that adds
-//!   the new one, so the group never has one working voter less.
+//! - A member becomes a voter only after it has caught up. A replacement removes the old voter and adds the new one in
+//!   the same change, so the number of working voters never drops in between.
 //! - There is one change at a time. Each is applied only to the membership that it was decided for: if another
 //!   membership entry was appended meanwhile, the change fails.
 //! - A change is refused if the voters that answer would not be a majority after it. Otherwise the group could commit
 //!   the change, and then nothing ever again.
 //! - Every request can be repeated: if the change has already happened, the answer is success.
-//! - An id is assigned once, together with the entry that adds the member ([`id_after`]). A removed member learns that
-//!   from any member that it calls, and stops.
+//! - An id is assigned once, together with the entry that adds the member ([`id_after`]). A removed member learns of
+//!   its removal from any member that it calls, and stops.
 //!
 //! A learner that never catches up remains a learner and does not affect any quorum. The leader logs that it does not
 //! answer, and `Client::members` shows it, until a client removes it.
@@ -47,7 +47,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How many entries a learner may lag behind to become a voter: about as many as are in transit at any time.
+/// A learner can become a voter only if it lacks at most this many entries. About as many are in transit at any time.
 const LAG_MAX: u64 = 1000;
 
 /// How long a new leader waits for the first answer of a member. This must be shorter than a joining node's time limit
@@ -69,8 +69,8 @@ fn metrics(raft: &Raft) -> RaftMetrics<Types> {
     raft.metrics().borrow_watched().clone()
 }
 
-/// Confirms with a quorum that this member is the leader. The read index also succeeds on a follower, which asks the
-/// leader for it, so this compares the id of the confirmed leader. Returns the read index.
+/// Confirms with a quorum that this member is the leader, and returns the read index. A follower can get a read index
+/// too, from its leader, so this function also checks the id of the confirmed leader.
 async fn confirm(context: &MemberContext) -> Result<u64, Error> {
     let confirmed = context.read_index.confirm().await?;
     match confirmed.node == context.identity.node {
@@ -96,7 +96,8 @@ pub(crate) async fn admit(context: &MemberContext, join: &Join) -> Result<Respon
     // A node of an older version sends the address as the application passed it, possibly with `http://`.
     let join = &Join { address: address::parse_one(&join.address)?, ..join.clone() };
     check(&founding, context.timing, join)?;
-    // An entry that this leader has not applied yet may have raised the level that the node has to support.
+    // Apply all committed entries first. One of them may raise the group's format level (the version of its log and
+    // message formats), which the joining node has to support.
     context.applied(confirm(context).await?).await?;
     let settled = settled(&metrics(&context.raft))?;
     let node = match known(settled.membership(), join)? {
@@ -386,7 +387,8 @@ async fn propose(
     }
 }
 
-/// Converts openraft's error. A change has two steps, and the first may have been committed.
+/// Converts openraft's error for a membership change. The outcome is unknown, because the first of the change's two
+/// steps, the joint membership, may have been committed.
 fn refused(context: &MemberContext, error: &ClientWriteError<Types>) -> Error {
     let reason = match error {
         ClientWriteError::ForwardToLeader(forward) => {
@@ -473,16 +475,16 @@ pub(crate) async fn reconcile(context: Arc<MemberContext>) {
     }
 }
 
-/// Purges the log of a group that began with a restored backup, once. Its first entries require the restored state, so
-/// a joining member must begin with a snapshot.
+/// If the group began with a restored backup, purges the log once. The first log entries are valid only on top of the
+/// restored state, and the purge forces a joining member to begin with a snapshot.
 async fn purge_restored_log(context: &MemberContext) {
     if context.bootstrap.began_restored() && metrics(&context.raft).purged.is_none() {
         cut_log(context).await;
     }
 }
 
-/// Asks the other members, after a long silence, whether this member was removed. A voter learns of its removal when it
-/// asks for votes, but a learner never asks for votes.
+/// If no leader has sent a message for long, asks the other members whether this member was removed. A voter learns of
+/// its removal when it asks for votes, but a learner never asks for votes.
 async fn check_removal(context: &MemberContext) {
     if context.leader.silent_for() < 2 * context.timing.patience() {
         return;
@@ -504,8 +506,8 @@ async fn check_removal(context: &MemberContext) {
         );
         let call = Call { request: Request::Status, timeout: context.timing.patience() };
         let answer = other.call(call).await;
-        // A member that answers a client request can still refuse Raft messages of this member, so a success clears no
-        // refusal.
+        // Record only errors. A recorded success would clear an earlier refusal, but a member that answers this status
+        // request can still refuse the Raft messages of this member.
         if answer.is_err() {
             context.refusals.note(id, &answer);
         }
@@ -519,7 +521,7 @@ pub(crate) async fn leave(context: Arc<MemberContext>) {
     let node = context.identity.node;
     let mut changes = context.raft.server_metrics();
     loop {
-        // A leader that has removed itself continues until the others have the entry.
+        // A leader that has removed itself keeps running until it has stepped down, so that the others get the entry.
         if context.is_removed(node) && !context.leader.current().is_me {
             break;
         }

@@ -65,7 +65,7 @@ use tokio::time::{Instant, timeout};
 /// If openraft's core processes no message for this number of heartbeats, it is probably waiting for the disk.
 const WAITS_HEARTBEATS: u32 = if cfg!(test) { 20 } else { 600 };
 
-/// The maximum number of long reads at a time. Each uses a thread.
+/// The maximum number of long reads (of ranges or of many keys) at a time. Each uses a thread.
 const LONG_READS_MAX: usize = 8;
 
 /// A running member. Dropping it ends its tasks.
@@ -76,7 +76,7 @@ pub(crate) struct RaftMember {
     tasks: JoinSet<()>,
 }
 
-/// The voter that could become the next leader.
+/// The result of the search for a voter to which this leader can transfer the leadership.
 enum Successor {
     Ready(u64),
     /// At least one voter answers, but none has all entries yet.
@@ -127,7 +127,7 @@ impl RaftMember {
         let network = Network::new(identity, timing, security.clone(), observers, source);
         let machine = StateMachine::new(Arc::clone(&state), Some(log.clone()));
         let config = Arc::new(config(timing, retention));
-        // On the heap. Otherwise each enclosing future would reserve its size twice, and the future that the
+        // Box this large future. Otherwise each enclosing future would reserve twice its size, and the future that the
         // application awaits contains them all.
         let raft = Box::pin(Raft::new(identity.node, config, network, log.clone(), machine));
         let raft = quietly(Library::Openraft, panic.noted(raft)).await;
@@ -201,15 +201,15 @@ impl RaftMember {
         Ok(Self { context, log, tasks })
     }
 
-    /// Creates the group with the members of the bootstrap record. Repeated calls have no effect, and all members may
-    /// call this at the same time.
+    /// Initializes Raft with the founders of the group as its first members. Repeated calls have no effect, and all
+    /// members may call this at the same time.
     pub(crate) async fn initialize(
         &self,
         members: impl Iterator<Item = (u64, super::Peer)>,
     ) -> Result<(), Error> {
         let members: BTreeMap<_, _> = members.collect();
         match quietly(Library::Openraft, self.context.raft.initialize(members)).await {
-            // The group exists already.
+            // `NotAllowed` means that Raft was initialized before.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
                 Err(Fault::assertion(error.to_string()).into())
@@ -237,8 +237,8 @@ impl RaftMember {
     /// Transfers the leadership to another voter. Does nothing if this member does not lead, or if no other voter
     /// answers.
     ///
-    /// New writes are refused, and admitted ones are finished first. A transfer cannot be cancelled, and an entry that
-    /// is not committed before the transfer would have an unknown outcome.
+    /// First refuses new writes, and waits for the running ones. A transfer cannot be cancelled, and an entry that is
+    /// not committed before the transfer would have an unknown outcome.
     pub(crate) async fn hand_over(&self) {
         let limit = self.context.timing.patience();
         self.context.admission.end(limit).await;
@@ -286,14 +286,14 @@ impl RaftMember {
         }
     }
 
-    /// Ends openraft and all tasks. The data files close when their last reader is dropped. Each of the three steps
-    /// that need the disk takes at most `grace`.
+    /// Ends openraft and all tasks. The data files close when their last reader is dropped. Waits at most `grace` for
+    /// each of three steps: the shutdown of openraft, the flush of the log, and the flush of the state.
     pub(crate) async fn stop(mut self, grace: Duration) -> (LogStore, Arc<State>) {
-        // This fails only if openraft has panicked, and then it has ended too.
+        // The shutdown fails only if openraft has panicked, in which case openraft has ended already.
         let _ = timeout(grace, quietly(Library::Openraft, self.context.raft.shutdown())).await;
         self.tasks.shutdown().await;
-        // Flush the rest, so that the next start need not apply it again. If this fails, the fault of the disk was
-        // already reported.
+        // Flush the log and the state, so that the next start need not apply the latest entries again. Ignore errors: a
+        // fault of the disk was already reported.
         let _ = timeout(grace, self.log.flush()).await;
         let _ = timeout(grace, self.context.state.flush()).await;
         (self.log.clone(), Arc::clone(&self.context.state))

@@ -37,15 +37,16 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 /// Voters start their elections in the order of their ids, `heartbeat / TURN_PART` apart. If two voters started at the
 /// same time, they could split the votes.
 const TURN_PART: u32 = 10;
-/// How often a voter asks for the votes of the others.
+/// The maximum number of times that a voter asks for votes after the leader's exit.
 const ATTEMPTS: usize = 10;
 /// The number of heartbeats without a sign of life after which the sessions of a process end.
 const GRACE_HEARTBEATS: u32 = 2;
 
-/// Checks whether the processes of suspected members have ended. Starts an election if the leader's process has ended.
+/// Checks whether the process of a member has ended, whenever its last connection closes or a call to it fails. Starts
+/// an election if the leader's process has ended.
 pub(crate) async fn watch_exits(context: Arc<MemberContext>) {
     let mut checks = FuturesUnordered::new();
-    // The members that are being checked, and whether there was another suspicion meanwhile.
+    // The members that are being checked. The value is true if the member was suspected again during its check.
     let mut checked = BTreeMap::<u64, bool>::new();
     loop {
         let one_ended = async {
@@ -78,7 +79,8 @@ pub(crate) async fn watch_exits(context: Arc<MemberContext>) {
     }
 }
 
-/// Asks whether the process of a member has ended. If it was the leader, starts an election.
+/// Probes the port of `member` to see whether its process has ended. If the leader's process has ended, starts an
+/// election. Returns `member`.
 async fn check(context: &MemberContext, member: u64) -> u64 {
     let heartbeat = context.timing.heartbeat;
     if !refuses(context, member).await {
@@ -128,8 +130,8 @@ async fn refuses(context: &MemberContext, member: u64) -> bool {
     timeout(context.timing.patience(), refuses).await == Ok(true)
 }
 
-/// If this member is a voter that follows another one: the vote for that leader, and how many voters start an election
-/// before this member.
+/// Returns this member's vote for its leader, and the number of voters whose turn to start an election comes before
+/// this member's. `None` unless this member is a voter that follows a leader.
 fn followed(context: &MemberContext) -> Option<(Vote, u32)> {
     let metrics = context.raft.server_metrics();
     let metrics = metrics.borrow_watched();

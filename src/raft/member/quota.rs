@@ -1,14 +1,18 @@
 //! Raises the space alarm when the quota or the disk is exhausted, and frees space while the alarm lasts.
 //!
 //! ```text
-//! the rows have reached the quota ───────────────────────┐            ┌─▶ writes that need space are refused
-//! free disk space + free pages are less than the reserve ┼─▶ alarm ───┼─▶ history is compacted, half by half
-//!                                                        │ (in the log)    (unless only the log lacks space)
-//! free disk space is less than half of the reserve ──────┘            └─▶ the log is purged earlier
+//! shortage   begins when                                      history is compacted, half by half
+//! rows       the stored rows reach the quota                  yes
+//! tables     free disk space + free pages < the reserve       only if there is no `log` shortage
+//! log        free disk space < half of the reserve            no
+//!
+//! any shortage on the leader ──────▶ alarm (a log entry) ─▶ writes that need space are refused
+//! `tables` or `log` on any member ─▶ that member purges its log earlier
 //! ```
 //!
-//! The tables can reuse the free pages of their file, but the log needs space on the disk. A member whose disk is full
-//! fails, without losing data. The alarm prevents that, and the group recovers by itself when there is space again.
+//! The *reserve* is the disk space that should stay free. The tables of the state can reuse the free pages of their
+//! file, but the log needs space on the disk. A member whose disk is full fails, without losing data. The alarm
+//! prevents that failure, and the group recovers by itself when there is space again.
 //!
 //! Invariants
 //! - Only the space of the leader counts, and the alarm is an entry in the log. If each member decided for itself, they
@@ -68,8 +72,8 @@ impl Shortage {
     }
 }
 
-/// Whether the disk has too little space for the tables, and for the log. `free` is the size of the free pages in the
-/// file of the tables.
+/// Returns two flags: whether the tables lack disk space, and whether the log does. `free` is the total size of the
+/// free pages in the file of the tables.
 fn disk_shortage(disk: lmdb::DiskSpace, free: u64, was_short: bool) -> (bool, bool) {
     let reserve = (disk.all / 16).clamp(RESERVE_MIN, RESERVE).min(disk.all / 4);
     let needed = if was_short { reserve / 4 * 5 } else { reserve };
@@ -98,8 +102,8 @@ pub(crate) async fn watch_space(context: Arc<MemberContext>) {
     }
 }
 
-/// Compacts the older half of the history while the alarm lasts and this frees space, and then half of the rest.
-/// Accepting writes again is more important than keeping history.
+/// While the alarm lasts and this member leads, repeatedly compacts the older half of the remaining history, if that
+/// can help to end the alarm. Accepting writes again is more important than keeping history.
 pub(crate) async fn compact_for_space(context: Arc<MemberContext>, history: History) {
     if matches!(history, History::All) {
         return;
@@ -115,11 +119,12 @@ pub(crate) async fn compact_for_space(context: Arc<MemberContext>, history: Hist
         if context.state.flush().await.is_err() {
             return;
         }
-        // Check this before reading the used space. Otherwise rows that are deleted in between would still count.
+        // Check for undeleted history before measuring the space. In the other order, rows deleted between the two
+        // steps would still count as used.
         let is_removed = !context.state.has_history_to_remove();
         let Ok(version) = context.state.version() else { return };
         let Shortage { rows, tables, log } = Shortage::of(&context, true);
-        // If the log has no space, the alarm lasts even if the tables get some.
+        // Compaction frees pages for the tables, but no disk space. So it cannot end a shortage of the log.
         let would_help = version.is_short_of_room() && (rows || (tables && !log));
         let (newest, first) = (version.revision().get(), version.compact_revision().get());
         let half = (newest - first).div_ceil(2);
@@ -136,7 +141,7 @@ mod tests {
 
     #[test]
     fn a_disk_shortage_ends_with_a_quarter_more_than_the_reserve() {
-        // The size of a tiny, two small and a large disk, and their reserves in MiB.
+        // Each pair is the size of a disk in bytes, and its expected reserve in MiB.
         for (all, reserve) in [(100 << 20, 25), (1 << 30, 96), (2 << 30, 128), (1 << 40, 256)] {
             let part = |percent: u64| ((reserve * percent) << 20) / 100;
             let mut was_short = false;

@@ -1,5 +1,5 @@
-//! Raises the [level](crate::api::level) of the group, while this member leads, as soon as all members support a
-//! higher one.
+//! The leader's task that raises the format [level](crate::api::level) of the group as soon as all members support a
+//! higher level. The level says which formats of log entries, rows and messages the members may use.
 //!
 //! Learners count as well: a member that cannot read a new entry could neither follow the log nor be promoted. A member
 //! that does not answer keeps the level from rising, because it may come back with an older version.

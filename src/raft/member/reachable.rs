@@ -5,13 +5,14 @@
 //!        ◀── Starting, incarnation ── equal to the incarnation in the request: it is the node
 //! ```
 //!
-//! A joining node opens its port before it sends its request. If the leader cannot connect to it, the group would add a
-//! learner that never receives anything, and the node would wait for ever. So the leader writes the membership entry
-//! only after this check.
+//! A joining node opens its port before it sends its request to join. Both the port and the request give the node's
+//! *incarnation*: the random number that identifies its data folder. If the leader could not connect to the node, the
+//! group would add a learner that never receives anything, and the node would wait for ever. So the leader writes the
+//! membership entry only after this check.
 //!
 //! - [`Reason::BadAddress`] can be temporary: a host name may not resolve yet, or the network may be slow. The node
-//!   repeats its request until its own time limit. Nodes of an older version do not, so the leader retries for a while
-//!   itself.
+//!   repeats its request until its own time limit. A node of an older version does not repeat it, so the leader also
+//!   retries the connection for a while.
 //! - [`Reason::BadMembers`] is final: another process answers at the address.
 
 use crate::api::level::Levels;
@@ -36,8 +37,8 @@ enum Found {
     Busy(PreambleStatus),
 }
 
-/// Fails if the leader, whose identity is `own`, does not reach the joining node at its address, or if the node
-/// supports none of the `levels` of the group.
+/// Fails if the leader, whose identity is `own`, does not reach the joining node at its address. Also fails if the node
+/// supports none of `levels`: the versions of the log and message formats that the leader accepts.
 pub(crate) async fn check(
     own: Identity,
     security: &Security,
@@ -78,7 +79,7 @@ pub(crate) async fn check(
 fn found(own: Identity, status: PreambleStatus, callee: Endpoint, incarnation: u64) -> Found {
     let Endpoint { group, node, .. } = callee;
     match status {
-        // An older version does not send its incarnation.
+        // A joining node sends its incarnation in the field `node`. An older version sends 0 there.
         PreambleStatus::Starting if group == 0 && (node == incarnation || node == 0) => {
             Found::TheNode
         }

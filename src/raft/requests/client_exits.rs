@@ -36,8 +36,8 @@ pub(crate) async fn end_client_sessions(context: Arc<MemberContext>) {
         let connections = context.client_exits.closed_for(grace, BATCH_MAX).await;
         point(Point::SessionsEnd);
         let request = Request::EndSessions { connections, forwarded: false };
-        // If this fails, there is no leader. The next leader does not know which sessions were bound to these
-        // connections, so the sessions last until their time to live has passed.
+        // The call fails if there is no leader. The next leader does not know which sessions were renewed over these
+        // connections, so a retry is useless, and the sessions last until their time to live has passed.
         let _ = gateway.call(Call { request, timeout: context.timing.patience() }).await;
         sleep(PAUSE).await;
     }

@@ -51,7 +51,7 @@ const RETRY_EVERY: Duration = Duration::from_millis(25);
 pub(crate) struct Gateway {
     pub(super) context: Arc<MemberContext>,
     watch_streams: Arc<WatchStreams>,
-    /// Limits the long reads of this caller.
+    /// Limits how many long reads (of ranges or of many keys) of this caller run at a time.
     pub(super) own_reads: Arc<Semaphore>,
     /// The connection, if the caller is remote. Its requests run on the node's runtime, and not on that of the
     /// application.
@@ -85,20 +85,21 @@ impl tower::Service<Call> for Gateway {
 type ResponseFuture = BoxFuture<'static, Result<Response, Error>>;
 
 impl Gateway {
-    /// For a client in this process.
+    /// Creates the gateway for a client in this process.
     pub(crate) fn new(context: Arc<MemberContext>) -> Self {
         let watch_streams = Arc::new(context.state.watch_streams());
         let own_reads = Arc::new(Semaphore::new(OWN_READS_MAX));
         Self { context, watch_streams, own_reads, connection: None }
     }
 
-    /// For a connection.
+    /// Creates the gateway for the connection of a remote caller.
     pub(crate) fn remote(context: Arc<MemberContext>, end: SilentEnd) -> Self {
         let connection = Some(Arc::new(context.client_exits.connected(end)));
         Self { connection, ..Self::new(context) }
     }
 
-    /// Answers a serializable read, if this member has already applied enough and the read is short.
+    /// Answers a serializable read at once, if this member has reached the query's `revision_min` and the read needs no
+    /// thread of its own. Returns `None` for all other requests.
     fn try_immediately(&self, request: &Request) -> Option<Result<Response, Error>> {
         let Request::Query(query) = request else { return None };
         let has_revision = || {
@@ -182,7 +183,7 @@ impl Gateway {
         forwarded: bool,
         deadline: Instant,
     ) -> Result<Vec<Result<Applied, Error>>, Error> {
-        // The leader decides these with its own clock and in its own term, so no client may send them.
+        // The leader issues commands such as `Expire` by its own clock and in its own term, so no client may send them.
         if proposals.iter().any(|it| it.command.is_leader_only()) && !bug(Bug::ExpireOutlivesTerm) {
             return Err(Reason::Malformed {
                 what: "proposal: only the leader may expire leases, clients and history".into(),
@@ -239,11 +240,13 @@ impl Gateway {
         outcomes.into_iter().map(|it| it.expect("each has an outcome or an error")).collect()
     }
 
-    /// During a space alarm, refuses the proposals that need space.
+    /// While the quota or the leader's disk is exhausted, refuses the proposals that need space. Returns an error for
+    /// each refused proposal, and `None` for each other one.
     fn refuse_without_space(&self, payloads: &[Payload]) -> Vec<Option<Result<Applied, Error>>> {
         let is_short = self.context.is_short_of_room();
         let refused = |it: &Payload| {
-            // A retried proposal may have been applied before the alarm. Then the state still has its response.
+            // Let a retried proposal through. It may have been applied before the space ran out, and the state still
+            // has the response to the first attempt.
             let may_be_applied = it.proposal.origin.is_some_and(|origin| origin.again);
             is_short && !may_be_applied && it.proposal.command.needs_space()
         };
@@ -308,8 +311,8 @@ impl Gateway {
         let sent = timeout_at(deadline, sent).await;
         let mut answers = match sent {
             Ok(Ok(answers)) => answers,
-            // Nothing was appended. The member that has forwarded the write still runs and looks for another leader. A
-            // client of this member gets the cause.
+            // openraft has ended, and nothing was appended. A member that has forwarded the write gets `NoLeader`, and
+            // looks for another leader. A client of this member gets the reason why openraft has ended.
             Ok(Err(_fatal)) if forwarded => {
                 let no_leader = || Attempt::NotAppended(Reason::NoLeader.into());
                 return batch.iter().map(|_| no_leader()).collect();
@@ -336,8 +339,8 @@ impl Gateway {
         tried
     }
 
-    /// Waits until due leases that the proposal uses are expired in the log. Without this, a write could use a lease
-    /// after its end.
+    /// If the proposal uses leases whose deadline has passed, waits until their expiry is applied. Without this wait, a
+    /// write could use a lease after its deadline.
     async fn wait_for_expiry(&self, proposal: &Proposal, deadline: Instant) {
         let leases = named_leases(&proposal.command);
         if leases.is_empty() {
@@ -392,7 +395,7 @@ impl Gateway {
                 }
             };
             match answer {
-                // These requests can be repeated without harm.
+                // All requests that use `on_leader` are idempotent, so retry even if the outcome is unknown.
                 Err(error) if error.is_retryable() && !forwarded => {
                     is_unknown |= error.may_have_applied();
                     if !self.wait_for_change(&leadership, deadline).await {
@@ -408,7 +411,7 @@ impl Gateway {
     }
 }
 
-/// The maximum number of long reads of one caller at a time.
+/// The maximum number of long reads (of ranges or of many keys) of one caller at a time.
 const OWN_READS_MAX: usize = 2;
 
 /// Converts openraft's error for a write.
@@ -450,7 +453,7 @@ pub(super) fn out_of_time(error: &Error, started: Instant) -> Error {
     }
 }
 
-/// The leases that a command would attach keys to.
+/// The leases that a command would attach keys to, or would grant under a given id.
 fn named_leases(command: &Command) -> Vec<LeaseId> {
     fn collect(txn: &TxnOp, leases: &mut Vec<LeaseId>) {
         for op in txn.operations() {

@@ -6,10 +6,10 @@
 //!                                   resume 7? ─▶ bytes received ─▶ chunk 2 ─▶ … ─▶ end
 //! ```
 //!
-//! If a call is dropped, its chunk is still written completely. A request for the progress waits for that, so its
-//! answer is always exact. The same holds for the end: the validation of a large snapshot can take longer than a
-//! call, so the sender repeats the call until it finds the validation done. The progress is kept only in memory: after
-//! a restart of this member the sender begins again.
+//! If the call that carries a chunk is dropped, the chunk is still written completely. A `resume` request waits for
+//! that write, so it reports the exact number of received bytes. The validation at the end also outlives a dropped
+//! call: a large snapshot can take longer than a call's timeout, so the sender repeats `end` until the validation is
+//! done. The progress is kept only in memory: after a restart of this member the sender begins again.
 //!
 //! Invariants
 //! - A chunk is accepted only if it begins where the last one ended. A repeated or late chunk changes nothing.
@@ -139,7 +139,8 @@ impl IncomingSnapshots {
     }
 }
 
-/// Drops only the map entry. Its draft was already taken, or there was none.
+/// Drops a slot that was removed from the map. This is fast, because the slot is absent or its draft is owned
+/// elsewhere.
 fn drops(_: Option<SenderSlot>) {}
 
 /// Validates a complete draft, unless that is already done. After an error the draft is gone.
@@ -161,7 +162,7 @@ pub(super) fn finish(
     Ok(guard)
 }
 
-/// How many bytes of the transfer have arrived, if `guard` belongs to it.
+/// How many bytes of `transfer` have arrived. `None` if `guard` holds no snapshot of that transfer.
 pub(super) fn received(guard: Option<&SnapshotGuard>, transfer: u64) -> Option<u64> {
     let incoming = guard.and_then(|guard| guard.as_ref());
     incoming.filter(|it| it.transfer == Some(transfer)).map(|it| it.received)

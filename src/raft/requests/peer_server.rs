@@ -5,10 +5,10 @@
 //!
 //! A leader that has lost contact with this member may send a snapshot although the log here already has later entries.
 //! If that snapshot were installed, openraft would see its write position move backwards, and fail an assertion. So
-//! `install` first asks the log, with an empty append, whether it has the last entry that the snapshot covers. If it
-//! has, the leader's goal is reached, and nothing is installed. From this question to the end of the installation, the
-//! `gate` blocks all other appends. Heartbeats wait no longer than they would for openraft, which does not answer them
-//! during an installation, nor before the accepted entries are written.
+//! `install` first checks, with an empty append, whether the log has the last entry that the snapshot covers. If so,
+//! this member acknowledges the snapshot without installing it. From this check to the end of the installation, the
+//! lock `gate` blocks all other appends. The lock adds no delay to heartbeats: openraft answers none during an
+//! installation anyway, nor before the accepted entries are written.
 
 use super::incoming_snapshots::{self, IncomingSnapshot, IncomingSnapshots};
 use crate::api::Command;
@@ -39,7 +39,8 @@ use std::time::Duration;
 use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long to wait for a defragmentation to stop. This must be shorter than the sender's time limit for a call.
+/// How long an incoming snapshot waits for a running defragmentation to stop. The wait must be shorter than the
+/// sender's time limit for a call.
 const COPY_LIMIT: Duration = CHUNK_TIMEOUT.checked_div(2).expect("by two");
 
 /// Answers the messages of other members.
@@ -74,12 +75,12 @@ impl PeerServer {
         let timing_is_equal =
             (expected.heartbeat_ms, expected.election_min_ms, expected.election_max_ms)
                 == (hello.heartbeat_ms, hello.election_min_ms, hello.election_max_ms);
-        // Use only the committed membership. A leader that was cut off can have left an uncommitted entry that gives
-        // this id to another node. Only the current leader can replace that entry, and that entry would make this check
-        // refuse the leader.
+        // Look up the caller's incarnation (the random id of its data folder) in the committed membership only. A
+        // deposed leader may have left an uncommitted entry that gives the caller's member id to another node. If the
+        // caller is the current leader, refusing it would keep it from ever replacing that entry.
         let members = self.context.committed();
         let known = members.membership().get_node(&hello.from).map(|peer| peer.incarnation);
-        // Before the first log entry there is no membership, so use the founding record.
+        // Before the first log entry there is no membership, so use the record of the group's founders.
         let known = known.or_else(|| self.context.bootstrap.incarnation(hello.from));
         let is = |claimed: u64, actual: u64| claimed == 0 || claimed == actual;
         let known_is = |claimed: u64| known.is_none_or(|incarnation| incarnation == claimed);
@@ -153,8 +154,9 @@ impl PeerServer {
         answer.map(|answer| answer.to_bytes()).map_err(|_| self.context.stopped())
     }
 
-    /// Refuses an entry that raises the group to a level which this member does not support. If the member wrote it to
-    /// its log, it could not start again, even if the group never commits the entry.
+    /// Refuses an entry that raises the group's format level (the version of its log and message formats) above what
+    /// this member supports. With such an entry in its log the member could not start again, even if the group never
+    /// commits the entry.
     fn check_levels(&self, request: &AppendEntriesRequest<Types>) -> Result<(), Error> {
         let highest = self.context.level.highest();
         for entry in &request.entries {
@@ -195,15 +197,15 @@ impl PeerServer {
         answer.map(|accepted| accepted.is_ok().to_bytes()).map_err(|_| self.context.stopped())
     }
 
-    /// This member's hash checkpoints. Fails if this member has failed.
+    /// Returns the hashes of this member's state at recent log indexes. Fails if this member has failed.
     fn hash_checkpoints(&self, body: &Bytes) -> Result<Bytes, Error> {
         is_empty(body)?;
         self.context.state.check()?;
         Ok(self.context.report().to_bytes())
     }
 
-    /// Tells a new leader the time since this member can last have confirmed a leader of an earlier term. No such
-    /// leader has renewed a lease with this member in its quorum since.
+    /// Tells a new leader how long ago this member may last have confirmed a leader of an earlier term. Since that
+    /// time, no earlier leader has renewed a lease with this member in its quorum.
     async fn last_leader(&self, body: Bytes) -> Result<Bytes, Error> {
         let term: u64 = read(body)?;
         let mut metrics = self.context.raft.server_metrics();
@@ -224,8 +226,8 @@ impl PeerServer {
     async fn begin_repair_source(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {
         let transfer: u64 = read(body)?;
         point(Point::SeedBegin);
-        // No state has a majority, so this member's state may be the wrong one. A repair would copy it, and the two
-        // members could then form a majority for the wrong state.
+        // The members' state hashes differ and no hash has a majority, so this member's state may be the wrong one. If
+        // the caller copied it for its repair, the two members could form a majority for the wrong state.
         if matches!(*self.context.compared.borrow(), Verdict::Undecided { .. }) {
             return Err(malformed("repair: no majority has the state of this member"));
         }
@@ -247,8 +249,8 @@ impl PeerServer {
             run_blocking(move || state.repair_sources.next(from, transfer, offset, &rate_limiter))
                 .await?;
         let next = match next {
-            // The requesting member does not vote before its repair. So this member may stop because of damaged rows
-            // only if the voters other than these two are a majority.
+            // This member stops because of damaged rows only if the remaining voters are a majority. Leave out the
+            // caller too, because it does not vote before its repair is complete.
             Err(LoadError::Fault(fault)) => {
                 let without = [self.context.identity.node, from];
                 Err(self.context.state.report_damage(fault, &without))
@@ -268,7 +270,7 @@ impl PeerServer {
         point(Point::SnapshotBegin);
         let (transfer, bytes) = read_begin(body)?;
         let bytes = bytes.unwrap_or_else(|| self.context.state.used());
-        // Drop the draft of an earlier, broken transfer first: each sender has room for one.
+        // Each sender may have one unfinished snapshot here, so first drop what an earlier, broken transfer has left.
         let replaced = self.snapshots.replace(from);
         let state = Arc::clone(&self.context.state);
         let pause = self.blocking(move || {
@@ -305,7 +307,8 @@ impl PeerServer {
         false
     }
 
-    /// Waits until a defragmentation has stopped. Its copy uses the space that the snapshot needs.
+    /// Waits until a running defragmentation has stopped. Its copy of the state takes disk space that the snapshot
+    /// needs.
     async fn wait_for_copy(&self) {
         let until = Instant::now() + COPY_LIMIT;
         while self.context.state.is_copying() && Instant::now() < until {
@@ -398,7 +401,7 @@ impl PeerServer {
     }
 }
 
-/// An append without entries. It succeeds if the log has `entry`, once that is on the disk.
+/// An append request without entries. If the log has `entry`, the request succeeds as soon as `entry` is on the disk.
 fn nothing_after(vote: Vote, entry: LogId) -> AppendEntriesRequest<Types> {
     AppendEntriesRequest {
         vote,

@@ -1,8 +1,8 @@
-//! Answers reads: a query of the state here, or of the leases that the leader keeps in memory.
+//! Answers reads: queries of this member's state, and of the leases that the leader keeps in memory.
 //!
 //! A linearizable read first asks for the index up to which this member must have applied the log
-//! ([`read_index`](crate::raft::consensus::read_index)). A serializable read skips that. Long reads of remote clients
-//! run on threads of their own, because the node's own thread sends the heartbeats.
+//! ([`read_index`](crate::raft::consensus::read_index)). A serializable read skips this step. A *long read* covers a
+//! range or many keys. Long reads of remote clients run on threads of their own, so that they do not delay heartbeats.
 
 use super::gateway::{Gateway, late, out_of_time};
 use crate::api::{Query, Response};
@@ -17,14 +17,14 @@ use crate::types::{
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
-/// When the responses to several queries have this size, the remaining queries are refused. The response must stay
-/// below its limit, whatever the size of the last value.
+/// When the results of a batch of queries exceed this many bytes, the remaining queries are refused. So the response
+/// stays below the size limit for responses, however large the last value is.
 const QUERIES_BYTES: usize = 4 << 20;
 /// The approximate size of a lease in a response.
 const LEASE_BYTES: usize = 48;
 /// A read of more keys than this is a long one.
 const SHORT_READ_KEYS: usize = 8;
-/// The number of queries that are answered before other tasks can run.
+/// A batch of queries yields to other tasks each time it has answered this many queries.
 const QUERIES_PER_POLL: usize = 32;
 
 impl Gateway {
@@ -55,7 +55,7 @@ impl Gateway {
         let mut bytes = 0;
         for (number, query) in queries.iter().enumerate() {
             if number % QUERIES_PER_POLL == QUERIES_PER_POLL - 1 {
-                // Heartbeats run on the same thread.
+                // Yield, so that a large batch does not delay the heartbeats, which run on the same thread.
                 tokio::task::yield_now().await;
             }
             if bytes > QUERIES_BYTES {

@@ -31,7 +31,8 @@ impl Gateway {
         self.on_leader(own, to_leader, forwarded, deadline).await
     }
 
-    /// Renews the sessions of a remote client, and tells the client the term for its next renewal.
+    /// Renews the sessions of a remote client. The response has the Raft term that the client must send in its next
+    /// renewal to have the sessions bound.
     pub(super) async fn renew_sessions(
         &self,
         renewal: SessionRenewal,
@@ -43,8 +44,8 @@ impl Gateway {
             }
             SessionRenewal { leases, .. } if leases.is_empty() => Response::KeepAlive(Vec::new()),
             // The client knows no term, so renew its sessions without binding them. A client learns a term only once
-            // the group is above the first format level: at the first level, the leader may run a version without
-            // `RenewSessions`.
+            // the group's format level (the version of its messages) is above the first: at the first level, the leader
+            // may run a version without `RenewSessions`.
             SessionRenewal { leases, term: 0, .. } => {
                 self.keep_alive(leases, false, deadline).await?
             }
@@ -72,8 +73,8 @@ impl Gateway {
         self.on_leader(own, Request::RenewSessions(renewal.clone()), forwarded, deadline).await
     }
 
-    /// The term of the elected leader, or 0 if clients should not ask for bindings. The term of a candidate would not
-    /// do: the leader of an earlier term could still acknowledge renewals.
+    /// The term that clients send to have their sessions bound: that of the elected leader, or 0 for no binding. A term
+    /// without an elected leader is unsafe, because the leader of an earlier term could still acknowledge renewals.
     fn term_for_bindings(&self) -> u64 {
         let leadership = self.context.leader.current();
         let binds =
@@ -93,8 +94,8 @@ impl Gateway {
         self.context.exits.renewed(self.context.identity.group, leases);
         let confirmed = self.confirm_leader(deadline).await?;
         self.applied(confirmed.index, deadline).await?;
-        // If another member has become the leader meanwhile, the quorum has confirmed that one. The lessor of this
-        // member must not renew leases then.
+        // If another member has become the leader meanwhile, the quorum has confirmed the new leader, and this member
+        // must not renew leases.
         if confirmed.node != self.context.identity.node {
             return Err(Reason::NoLeader.into());
         }

@@ -43,7 +43,7 @@ struct Receiver {
     is_damaged: bool,
     /// The delay of each answer.
     takes: Duration,
-    /// The actions by number of the chunk.
+    /// What the receiver does with the nth chunk message, counted from 1. The default is `Answers`.
     then: BTreeMap<usize, Then>,
 }
 
@@ -129,7 +129,8 @@ impl Handler for Peer {
     }
 }
 
-/// A receiver, and a connection to it that breaks when the receiver asks for that.
+/// A receiver, and a connection to it through a proxy. The proxy breaks the connection at the chunks listed in the
+/// receiver's `then`.
 struct Kit {
     receiver: Arc<Mutex<Receiver>>,
     connection: PeerConnection,
@@ -258,7 +259,8 @@ async fn a_refused_chunk_is_not_sent_again() {
     let mut kit = kit(&[], 1 << 40).await;
     kit.receiver.lock().unwrap().then.insert(1, Then::BreaksAfter);
     let peer = Arc::clone(&kit.receiver);
-    // The receiver has bytes of another snapshot.
+    // Break the connection at the second chunk, and give the receiver an extra byte, as if of another snapshot. The
+    // offset that the receiver reports then fits no chunk.
     peer.lock().unwrap().then.insert(2, Then::BreaksBefore);
     let sending = send(&mut kit, snapshot);
     let meddling = async {
@@ -272,7 +274,8 @@ async fn a_refused_chunk_is_not_sent_again() {
     assert_eq!(peer.lock().unwrap().chunks, 2);
 }
 
-/// Each row had a correct checksum when it was read, so rows may be missing in the sender's tables.
+/// The sender verifies only the checksum of each row. So if the receiver finds damage, rows may be missing in the
+/// sender's tables.
 #[tokio::test]
 async fn a_snapshot_refused_as_damaged_starts_a_full_scan_of_the_sender() {
     let wants_scan =
@@ -296,7 +299,7 @@ async fn a_snapshot_is_sent_at_the_configured_rate() {
     const RATE: u64 = 2_000_000;
     let mut kit = kit(&[], RATE).await;
     let begun = Instant::now();
-    // A new rate limiter has no unused time that would let the first chunk go early.
+    // Use a new rate limiter. The old one has been idle, and would let the first chunk go early.
     kit.connection.source.rate_limiter = RateLimiter::new(NonZeroU64::new(RATE).unwrap());
     let sending = kit.connection.source.state.sending.clone();
     assert!(!sending.is_any());
@@ -314,8 +317,8 @@ async fn a_snapshot_is_sent_at_the_configured_rate() {
     assert!(begun.elapsed() >= least, "{:?} for {} bytes", begun.elapsed(), expected.len());
 }
 
-/// The refusal of a learner does not count, unless it reports the removal of this member: that was committed by the
-/// group.
+/// The refusal of a learner does not count, unless it reports the removal of this member, because the group has
+/// committed the removal.
 #[tokio::test]
 async fn only_refusals_of_voters_count() {
     let refusals = Refusals::default();
@@ -344,13 +347,14 @@ async fn only_refusals_of_voters_count() {
     refusals.removed().now_or_never().expect("the removal was committed");
 }
 
-/// A receiver that takes ten seconds for each chunk would keep the sender's file growing for days.
+/// The sender's database file grows while a snapshot is sent. A receiver that takes ten seconds for each chunk would
+/// keep the file growing for days.
 #[tokio::test]
 async fn a_snapshot_that_is_too_slow_is_aborted() {
     let folder = tempfile::tempdir().unwrap();
     let (snapshot, _) = snapshot(folder.path());
     let mut kit = kit(&[], 1 << 40).await;
-    // This requires a rate that no receiver reaches.
+    // Enforce the minimum rate from the start of the transfer. No receiver comes near the rate of this test.
     kit.connection.source.rate_limiter = kit.connection.source.rate_limiter.clone().impatient();
     let error = send(&mut kit, snapshot).await.unwrap_err();
     let Reason::TransferTooSlow { bytes, .. } = *error.reason() else { panic!("{error:?}") };
@@ -363,8 +367,8 @@ async fn a_snapshot_that_is_too_slow_is_aborted() {
     kit.connection.source.state.check().expect("the sender has not failed");
 }
 
-/// Otherwise the writes of a busy group would fill the leader's disk. The next attempt can reuse the pages that this
-/// one has kept.
+/// The sender's database cannot reuse pages during a transfer, so without the abort the writes of a busy group would
+/// fill the leader's disk. During the next attempt, writes can reuse the pages that the aborted attempt has released.
 #[tokio::test]
 async fn a_snapshot_is_aborted_if_the_file_grows_too_much_and_a_later_one_succeeds() {
     let folder = tempfile::tempdir().unwrap();
@@ -403,7 +407,7 @@ fn damage(folder: &std::path::Path, value: &[u8]) {
     file.write_all_at(&[value[0] ^ 1], at as u64).unwrap();
 }
 
-/// Otherwise the receiver would refuse the snapshot, and the sender would repeat it for ever.
+/// If the sender sent damaged rows, the receiver would refuse the snapshot, and the sender would repeat it for ever.
 #[tokio::test]
 async fn damaged_rows_are_not_sent_and_stop_the_sender() {
     let folder = tempfile::tempdir().unwrap();
@@ -418,7 +422,8 @@ async fn damaged_rows_are_not_sent_and_stop_the_sender() {
         let members = crate::raft::Membership::new(vec![(1..=voters).collect()], nodes).unwrap();
         damage(&folder, &[3; 1000]);
         let mut kit = kit(&[], 1 << 40).await;
-        // The current membership counts, not the one in the snapshot.
+        // The sender stops only if the other voters are a majority. It counts them in its current membership, and not
+        // in that of the snapshot.
         let position = LogPosition { term: 1, node: 1, index: 9 };
         let body = EntryBody::Membership(members.to_bytes());
         kit.connection.source.state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);

@@ -1,4 +1,4 @@
-//! Tests of the handler for other members. The test plays the leader.
+//! Tests of `PeerServer`, which handles the messages of other members. Each test acts as the leader.
 
 use super::*;
 use crate::mvcc::{self, EntryBody, LogPosition, SnapshotReader};
@@ -34,7 +34,7 @@ async fn member(folder: &Path) -> RaftMember {
     member_at(folder, SNAPSHOT_RATE).await
 }
 
-/// The same, with another rate for sending snapshots.
+/// Like `member`, with the given rate for sending snapshots.
 async fn member_at(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
     let log = LogStore::open(&folder.join("raft"), 64 << 20).unwrap();
     let state = State::open(folder, 64 << 20).unwrap();
@@ -103,7 +103,7 @@ impl LeaderTracker {
         timeout(LONG, answer).await.expect("it ends in time").unwrap()
     }
 
-    /// Sends entries of its own term, with the indexes `from..to`.
+    /// Sends entries of this leader's term, with the indexes `from..to`.
     async fn append(&self, from: u64, to: u64, committed: Option<u64>) {
         self.append_of(self, from, to, committed).await;
     }
@@ -124,7 +124,7 @@ impl LeaderTracker {
         self.install_of(self, index).await
     }
 
-    /// The same, with a last entry that an earlier leader has written.
+    /// Sends a snapshot whose last entry, at `index`, was written by the leader `writer`.
     async fn install_of(&self, writer: &Self, index: u64) -> Vote {
         self.call(PeerKind::Snapshot, method::SNAPSHOT_BEGIN, Bytes::new()).await;
         let mut offset = 0_u64;
@@ -139,7 +139,7 @@ impl LeaderTracker {
     }
 }
 
-/// If this were reported as a fault, it would stop the receiver although the sender is wrong.
+/// The mistake is the sender's. If the receiver treated it as a fault of its own storage, the receiver would stop.
 #[tokio::test]
 async fn a_snapshot_with_an_unreadable_membership_is_refused_as_malformed() {
     let folder = tempfile::tempdir().unwrap();
@@ -152,7 +152,7 @@ async fn a_snapshot_with_an_unreadable_membership_is_refused_as_malformed() {
     assert!(matches!(refused, Err(LoadError::Malformed(_))), "{refused:?}");
 }
 
-/// openraft would treat the installation as a step back, and panic in a build with assertions.
+/// Installing the snapshot would move openraft's log position backwards, which panics in a build with assertions.
 #[tokio::test]
 async fn a_snapshot_that_the_log_covers_is_acknowledged_and_not_installed() {
     let folder = tempfile::tempdir().unwrap();
@@ -162,12 +162,12 @@ async fn a_snapshot_that_the_log_covers_is_acknowledged_and_not_installed() {
     leader.append(0, 4, None).await;
     assert_eq!(leader.install(2).await, leader.vote());
     assert_eq!(member.context.progress().applied, None, "nothing was installed");
-    // The log continues after its last entry.
+    // The log is unchanged, so the leader can append after its last entry.
     leader.append(4, 5, Some(4)).await;
     timeout(LONG, member.context.applied(4)).await.expect("it ends in time").unwrap();
 }
 
-/// The ids of the entries do not name the leader that sends them.
+/// The log id of an entry names the leader that wrote the entry, which need not be the sender of the snapshot.
 #[tokio::test]
 async fn a_snapshot_with_entries_of_an_earlier_leader_is_acknowledged() {
     let folder = tempfile::tempdir().unwrap();
@@ -184,7 +184,8 @@ async fn a_snapshot_with_entries_of_an_earlier_leader_is_acknowledged() {
     timeout(LONG, member.context.applied(4)).await.expect("it ends in time").unwrap();
 }
 
-/// After the restart, the log has no write that the acknowledgement could wait for.
+/// The leader sends the same snapshot again after the member's restart. The acknowledgement must not wait for a write
+/// of the log, because no write is pending.
 #[tokio::test]
 async fn an_installed_snapshot_is_acknowledged_after_a_restart() {
     let folder = tempfile::tempdir().unwrap();
@@ -200,8 +201,8 @@ async fn an_installed_snapshot_is_acknowledged_after_a_restart() {
     }
 }
 
-/// A loss of power after the installation would otherwise leave a log that contradicts the state, and the member could
-/// not start.
+/// If the conflicting entries were still on the disk, a loss of power after the installation would leave a log that
+/// contradicts the state, and the member could not start.
 #[tokio::test]
 async fn a_snapshot_is_installed_after_conflicting_entries_are_removed_from_disk() {
     let folder = tempfile::tempdir().unwrap();
@@ -210,7 +211,7 @@ async fn a_snapshot_is_installed_after_conflicting_entries_are_removed_from_disk
     let deposed = LeaderTracker { server: Arc::clone(&server), node: 1, term: 3 };
     deposed.append(0, 6, Some(0)).await;
     let leader = LeaderTracker { server, node: 3, term: 4 };
-    // The vote is on the disk before the disk stalls.
+    // Send an empty append, so that the member writes the new leader's vote before the test stalls the disk.
     leader.append(0, 0, None).await;
     let disk = seam::of(&folder.path().join("raft"));
     disk.set(Disk::Holds);
@@ -223,7 +224,7 @@ async fn a_snapshot_is_installed_after_conflicting_entries_are_removed_from_disk
     assert_eq!(member.context.progress().applied, Some(3));
 }
 
-/// A failed member must not take part in the comparison of hashes, nor serve as a repair source.
+/// A failed member must not take part in the comparison of state hashes, nor send its state to repair another member.
 #[tokio::test]
 async fn a_member_shares_its_checkpoints_and_state_until_it_fails() {
     let folder = tempfile::tempdir().unwrap();
@@ -266,7 +267,7 @@ async fn a_member_shares_its_checkpoints_and_state_until_it_fails() {
         let reason = call(kind, number, b"more").await;
         assert!(matches!(reason, Reason::Malformed { .. }), "{reason:?}");
     }
-    // Another transfer; a wrong offset; a malformed message.
+    // Three invalid requests: an unknown transfer id, a wrong offset, and a message that is too short.
     for body in [&[0; 16][..], b"\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x01", b"short"] {
         let reason = call(PeerKind::Snapshot, method::REPAIR_NEXT, body).await;
         assert!(matches!(reason, Reason::Malformed { .. }), "{reason:?}");
@@ -279,7 +280,7 @@ async fn a_member_shares_its_checkpoints_and_state_until_it_fails() {
     }
 }
 
-/// Snapshots and repairs share one rate.
+/// Snapshots, and states that are sent to repair another member, count towards the same rate limit.
 #[tokio::test]
 async fn a_repair_source_sends_at_the_rate_of_snapshots() {
     let folder = tempfile::tempdir().unwrap();
@@ -290,7 +291,7 @@ async fn a_repair_source_sends_at_the_rate_of_snapshots() {
     timeout(LONG, member.context.applied(19)).await.expect("it ends in time").unwrap();
     leader.call(PeerKind::Snapshot, method::REPAIR_BEGIN, 7_u64.to_bytes()).await;
     let begun = Instant::now();
-    // Two chunks of a snapshot for another member use up the rate before the repair begins.
+    // Use up the rate limit before the repair's first chunk, as two snapshot chunks for another member would.
     for _ in 0..2 {
         let _ = poll_immediate(pin!(member.context.rate_limiter.after(512 << 10))).await;
     }
@@ -324,7 +325,7 @@ async fn a_state_is_not_sent_for_a_repair_while_no_hash_has_a_majority() {
                 let piece =
                     leader.try_call(method::REPAIR_NEXT, (7_u64, 0_u64).to_bytes()).await.unwrap();
                 assert!(!piece.is_empty(), "{verdict:?}");
-                // The transfer is complete, so it cannot be continued.
+                // Read the transfer to its end, so that the next iteration cannot continue it.
                 let end = (7_u64, piece.len() as u64).to_bytes();
                 assert!(leader.try_call(method::REPAIR_NEXT, end).await.unwrap().is_empty());
             }
@@ -413,7 +414,7 @@ async fn a_chunk_of_a_dropped_call_is_complete_or_not_begun() {
     assert_eq!(member.context.progress().applied, Some(5));
 }
 
-/// The validation of a snapshot can take longer than a call. A repeated call finds it done.
+/// The validation of a snapshot can take longer than a call's timeout. The sender's repeated call gets the result.
 #[tokio::test]
 async fn validation_continues_after_its_call_is_dropped() {
     let folder = tempfile::tempdir().unwrap();
@@ -447,7 +448,7 @@ async fn validation_continues_after_its_call_is_dropped() {
     assert_eq!(member.context.progress().applied, Some(5));
 }
 
-/// If its sender is no longer the leader or has ended, a draft must not take disk space for ever.
+/// An unfinished snapshot must not take disk space for ever if its sender has ended or no longer leads.
 #[tokio::test]
 async fn an_idle_snapshot_is_dropped() {
     let folder = tempfile::tempdir().unwrap();
@@ -476,7 +477,8 @@ async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
     assert_eq!((leader.received(8).await, leader.received(0).await), (None, None));
     leader.try_call(method::SNAPSHOT_BEGIN, Bytes::from_static(&[1, 2])).await.unwrap_err();
     leader.try_call(method::SNAPSHOT_RESUME, Bytes::new()).await.unwrap_err();
-    // There is room for four drafts. A new snapshot replaces only the draft of its own sender.
+    // The receiver keeps four unfinished snapshots, one for each sender. A fifth sender displaces the snapshot that has
+    // been idle longest.
     leader.try_call(method::SNAPSHOT_BEGIN, 9_u64.to_bytes()).await.unwrap();
     for node in 2..5 {
         let other = LeaderTracker { server: Arc::clone(&leader.server), node, term: 1 };
@@ -489,8 +491,8 @@ async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
     assert_eq!((leader.received(9).await, second.received(2).await), (Some(0), None));
 }
 
-/// Otherwise the sender would be refused again and again, because the defragmentation would continue after each
-/// refusal.
+/// The receiver waits until the defragmentation has released its disk space. If it refused the snapshot instead, the
+/// defragmentation would continue after each refusal, and the sender would be refused again and again.
 #[tokio::test]
 async fn a_snapshot_waits_for_the_space_of_a_stopped_defragmentation() {
     let folder = tempfile::tempdir().unwrap();
@@ -521,7 +523,7 @@ async fn calls_to_a_replaced_leader_are_abandoned_after_a_heartbeat() {
     let led_by = |term, leader| LeadershipTerm { term, leader, ..LeadershipTerm::default() };
     let before = led_by(1, Some(1));
     let mut given_up = Box::pin(context.leader.wait_until_replaced(&before));
-    // The same leader may have lost an election and won the next one.
+    // Neither a term without a leader nor the re-election of the same leader counts as a replacement.
     for now in [before.clone(), led_by(2, None), led_by(3, Some(1))] {
         context.leader.publish_for_test(now);
         let waits = timeout(Duration::from_secs(1), &mut given_up).await;

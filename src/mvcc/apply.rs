@@ -12,6 +12,9 @@
 //! writes to the tables in one transaction. After a crash the tables are at the log entry of the last flush, and the
 //! member applies the following entries again.
 //!
+//! The *head* holds the counters and settings of the state. A *kept answer* is the stored result of a request, which
+//! the client gets again if it retries the request.
+//!
 //! Invariants
 //! - The result depends only on the state and the entry: not on a clock, on random numbers or on the order of a hash
 //!   map.
@@ -88,7 +91,7 @@ pub(crate) enum EntryBody {
 /// The result of one call of [`Core::apply`].
 #[derive(Debug)]
 pub(crate) struct Batch {
-    /// One for each entry. `None` if the entry has no command.
+    /// One outcome for each entry. `None` if the entry has no command.
     pub(crate) outcomes: Vec<Option<Outcome>>,
     /// The newest revision.
     pub(crate) revision: Revision,
@@ -102,7 +105,8 @@ pub(crate) struct Batch {
     pub(crate) checkpoints: Vec<HashCheckpoint>,
 }
 
-/// The number of log entries between two hash checkpoints, which members compare. A checkpoint hashes about 100 bytes.
+/// The number of log entries between two hash checkpoints. Members compare their checkpoints to detect divergence. A
+/// checkpoint is cheap, because it hashes only about 100 bytes.
 pub(crate) const HASH_CHECKPOINT_INTERVAL: u64 = 16;
 
 /// The hash of the state after the log entry at `index`.
@@ -219,8 +223,8 @@ impl Core {
         self.active.bytes()
     }
 
-    /// Counts the size of the log entries that are applied next towards the size of the active memtable. The memtable
-    /// shares the memory of their keys and values, and one value can keep a whole entry in memory.
+    /// Adds `bytes`, the size of the log entries that are applied next, to the size of the active memtable. Whole
+    /// entries count because keys and values in the memtable are slices of them, and a slice keeps its entry in memory.
     pub(crate) fn charge(&self, bytes: usize) {
         self.active.add_bytes(bytes);
     }
@@ -251,8 +255,8 @@ impl Core {
         &self.store
     }
 
-    /// Replaces the tables by a copy. The copy must have the same head as the tables, because the memtable continues
-    /// from there. Panics if a flush has not finished.
+    /// Replaces the tables by a copy. The copy must have the same head as the tables, because the active memtable holds
+    /// only the changes after that head. Panics if a flush has not finished.
     pub(crate) fn move_to(&mut self, copy: Store) -> Result<(), Fault> {
         assert!(self.frozen.is_none(), "a flush to the old tables has not finished");
         let (head, _) = copy.read_head()?;
@@ -264,13 +268,13 @@ impl Core {
     }
 
     /// Ends a flush: the frozen memtable is in the tables now. `recent` comes from [`Flush::take_recent`]. Returns the
-    /// memory that is no longer needed. Dropping it can take long, so the caller can do that on another thread.
+    /// memtables that the `Core` no longer needs, so that the caller can leave their slow drop to another thread.
     pub(crate) fn flushed(&mut self, recent: RecentFlushes) -> impl Send + use<> {
         (self.frozen.take(), std::mem::replace(&mut self.recent, recent))
     }
 }
 
-/// Applies the entries of one call to the active memtable.
+/// Applies the entries of one call of `Core::apply` to the active memtable.
 pub(super) struct Writer<'core> {
     txn: &'core ReadTxn<'core>,
     tables: Tables,
@@ -323,7 +327,7 @@ impl<'core> Writer<'core> {
         Ok(outcome)
     }
 
-    /// The hash after an entry, if its index is that of a checkpoint.
+    /// The hash of the state after the entry at `index`, or `None` if no checkpoint is due at this index.
     fn checkpoint(&self, index: u64) -> Option<HashCheckpoint> {
         index
             .is_multiple_of(HASH_CHECKPOINT_INTERVAL)
@@ -341,8 +345,8 @@ impl<'core> Writer<'core> {
     }
 
     fn command(&mut self, command: &Command, term: u64) -> Result<Applied, OpError> {
-        // All members must give the same answer, but the free space on their disks differs. So this uses the last
-        // `SpaceAlarm` command in the log, and not the disk of this member.
+        // All members must give the same answer, but the free space on their disks differs. So the check uses the flag
+        // that the last `SpaceAlarm` command has set, and not the disk of this member.
         if self.head.is_short_of_room && command.needs_space() {
             return Err(Reason::NoSpace.into());
         }
@@ -397,7 +401,8 @@ impl<'core> Writer<'core> {
         Ok(outcome)
     }
 
-    /// Carries out a plan, depth first and in order. Only a fault can stop it, because the plan was checked.
+    /// Runs the operations of a transaction, depth first and in order. The caller has checked the plan, so no operation
+    /// can be rejected any more. Only a fault of this member can stop the run.
     fn run(&mut self, plan: &Plan<'_>) -> Result<TxnOutcome, Fault> {
         let mut results = Vec::with_capacity(plan.steps.len());
         for step in &plan.steps {
@@ -575,7 +580,7 @@ fn check_order(applied: Option<LogPosition>, next: LogPosition) -> Result<(), Fa
 }
 
 impl Store {
-    /// Applies entries and flushes them at once. Tests compare the normal path with this simple one.
+    /// Applies entries and flushes them at once. Tests use the result as the reference for a state that flushes later.
     #[cfg(any(test, feature = "fuzz"))]
     pub(crate) fn apply(&self, entries: &[CommittedEntry]) -> Result<Batch, Fault> {
         let mut core = Core::new(self.clone(), 0)?;

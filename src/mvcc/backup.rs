@@ -11,13 +11,14 @@
 //! size, and trusts nothing in it. The reader passes its own output to a verifier, so that a damaged disk is noticed
 //! when the backup is taken and not when it is needed.
 //!
-//! The verifier stores no rows. It checks them by *sums* that must match at the end: the rows add up to the hash in
-//! their head, each large value belongs to one key or change, and each key with a lease is in the list of a lease. One
-//! side of each relation is added and the other one subtracted. Whether the leases themselves exist is checked when the
-//! backup is restored.
+//! The verifier stores no rows. It checks three relations: the hashes of the rows add up to the hash in the *head*, the
+//! row with the counters of the state; each *large value*, which has a row of its own, belongs to one key or change;
+//! and each key with a lease is in the key list of that lease. For each relation the verifier adds the hashes of one
+//! side and subtracts those of the other side, and this *sum* must be 0 at the end. Whether the leases themselves exist
+//! is checked when the backup is restored.
 //!
 //! Invariants
-//! - A refusal contains the byte offset of the damage, and the row if it is known.
+//! - The error for a damaged backup contains the byte offset of the damage, and the row if it is known.
 //! - A verifier holds only the current piece, the header and one row in memory.
 
 use super::dedup::ClientRow;
@@ -114,7 +115,7 @@ fn of_this_member(fault: Fault) -> Fault {
     }
 }
 
-/// The content of a complete and correct backup.
+/// The description and the metadata of a backup that has passed all checks.
 #[derive(Clone, Debug)]
 pub(super) struct VerifiedBackup {
     pub(super) info: BackupInfo,
@@ -125,7 +126,7 @@ pub(super) struct VerifiedBackup {
 /// Checks a backup that arrives in pieces.
 #[derive(Debug)]
 pub(crate) struct BackupVerifier {
-    /// The bytes of the header, until it is complete.
+    /// Buffers the received bytes until the header is complete.
     header: BytesMut,
     origin: Option<BackupOrigin>,
     rows: SnapshotParser,
@@ -161,7 +162,7 @@ impl BackupVerifier {
         Ok(())
     }
 
-    /// Adds the next bytes.
+    /// Checks the next bytes of the backup, and discards their rows.
     pub(crate) fn inspect(&mut self, chunk: &[u8]) -> Result<(), Fault> {
         self.push(chunk, |_| Ok(()))
     }
@@ -224,7 +225,7 @@ impl BackupVerifier {
         Ok(())
     }
 
-    /// Converts a refusal of the snapshot to an error with the offset in the whole backup.
+    /// Converts an error of the snapshot parser to a fault whose offset counts from the start of the backup.
     fn refusal(&self, refused: SnapshotRefusal) -> Fault {
         let header = self.origin.as_ref().map_or(0, |origin| FIXED_BYTES + origin.name.len());
         let begin = (header + SUM_BYTES) as u64;
@@ -273,7 +274,7 @@ struct BackupTotals {
     attached: u128,
     first_change: Option<Position>,
     last_change: Option<Position>,
-    /// Whether the history begins with the marker of a restored state.
+    /// Whether the history begins with a restore marker: the row that a restore writes in place of the old history.
     is_restored: bool,
     format: Option<Format>,
     head: Option<Head>,
@@ -302,7 +303,7 @@ impl BackupTotals {
     /// Adds a row. The parser has checked its checksum and content.
     fn count(&mut self, row: &SnapshotRow) -> Result<(), &'static str> {
         const WHAT: &str = "a row of the snapshot is damaged";
-        // Invalid keys are refused. If one was restored, its next change would stop all members.
+        // Refuse invalid keys. If such a key was restored, its next change would stop all members.
         const KEY: &str = "a row with an invalid key";
         let SnapshotRow { table, key, row } = row;
         match table {
@@ -344,7 +345,7 @@ impl BackupTotals {
         Ok(())
     }
 
-    /// Adds a change. Returns `None` if it does not follow the previous one.
+    /// Adds a row of the history. Returns `None` if the row is damaged or does not directly follow the previous change.
     fn change(&mut self, key: &[u8], row: &[u8]) -> Option<()> {
         let at = tables::parse_position_key(key)?;
         let change = KeyChange::decode(key, row).ok()?;
@@ -394,7 +395,8 @@ impl BackupTotals {
             (Some(begin), Some(end)) => begin.revision == first && end.revision == head.revision,
             _ => head.revision == Revision::FIRST,
         };
-        // No key may be newer than the head, because new revisions must be higher than those of all keys.
+        // No key may have a revision above `head.revision`, because new revisions must be higher than those of all
+        // keys.
         let is_present = self.newest <= head.revision;
         let sums = [head.rows_hash.wrapping_sub(self.rows_hash), self.large, self.attached];
         if has_history

@@ -1,8 +1,11 @@
 //! Compaction removes old history in two steps, logical and physical.
 //!
-//! *Logical* compaction is a command. After it no member reads or watches below the compact revision C. *Physical*
-//! compaction deletes the rows of these revisions. Each member does this in the background, so no answer may depend on
-//! its progress.
+//! *Logical* compaction is a command that sets the compact revision C. No member reads or watches below C. *Physical*
+//! compaction deletes the rows of the revisions below C. Each member deletes them in the background at its own pace, so
+//! no answer may depend on whether they still exist.
+//!
+//! The table `ev` holds the history, `kidx` indexes the history by key, and `gone` holds the tombstones of deleted
+//! keys. A *large value* is a value that has a row of its own.
 //!
 //! ```text
 //!                 C = 5
@@ -11,9 +14,9 @@
 //!                its tombstone in `gone`, if the key was not created again
 //! ```
 //!
-//! Each change contains the state that it replaced, so no read at or above C needs a row below C. The next step
-//! continues at the front of `ev`, and no progress has to be stored. A large value is deleted with the change that
-//! replaced it. A current large value has not been replaced, so it stays.
+//! Each change contains the state that it replaced, so no read at or above C needs a row below C. Physical compaction
+//! always continues at the front of `ev`, so it does not have to store its progress. A large value is deleted with the
+//! change that replaced it. A current large value has not been replaced, so it stays.
 //!
 //! Retention by age also works without a clock in the state machine. The leader proposes a
 //! [`HistoryTick`](crate::api::Command::HistoryTick) command at regular intervals, and the state records the newest
@@ -73,7 +76,7 @@ impl Writer<'_> {
     }
 }
 
-/// Deletes up to `rows_max` compacted changes with the rows that belong to them. Returns whether none is left.
+/// Deletes up to `rows_max` compacted changes with the rows that belong to them. Returns true when the work is done.
 pub(super) fn step(env: &lmdb::Env, tables: Tables, rows_max: usize) -> Result<bool, Fault> {
     assert!(rows_max > 0, "a compaction step must delete at least one row");
     let mut txn = env.write_txn()?;
@@ -96,7 +99,8 @@ pub(super) fn bytes_held(txn: &RoTxn<'_>, tables: Tables, newest: Revision) -> R
     if tables.range(txn, Table::Events, all, Bound::Excluded(start))?.next().is_some() {
         return Ok(0);
     }
-    // These tables contain only the newest revision now. The large values that it replaced are in another table.
+    // The three history tables contain only revision `newest` now, so their whole size counts. The large values that
+    // this revision replaced are in another table and are added below.
     let history = [Table::Events, Table::History, Table::Tombstones];
     let pages: u64 =
         history.into_iter().map(|table| tables.bytes(txn, table)).sum::<Result<_, _>>()?;
@@ -110,7 +114,7 @@ pub(super) fn bytes_held(txn: &RoTxn<'_>, tables: Tables, newest: Revision) -> R
     Ok(pages + large.sum::<Result<u64, Fault>>()?)
 }
 
-/// The oldest compacted changes.
+/// Up to `rows_max` of the oldest changes below the compact revision.
 fn dead_changes(
     txn: &RoTxn<'_>,
     tables: Tables,
@@ -158,16 +162,17 @@ fn delete(
 }
 
 impl Store {
-    /// Deletes up to `rows_max` compacted changes. Returns whether none is left. Only the thread that writes the tables
-    /// may call this. It does so between two flushes, so that no flush waits long.
+    /// Deletes up to `rows_max` compacted changes. Returns true when the work is done. Only the thread that writes the
+    /// tables may call this. That thread runs short steps between flushes, so that no flush waits long.
     pub(crate) fn compact_step(&self, rows_max: usize) -> Result<bool, Fault> {
         step(&self.env, self.tables, rows_max)
     }
 
     /// The approximate size of all rows. LMDB reuses the space of deleted rows before the file grows.
     ///
-    /// If only the newest revision is left of the history, the data that this revision replaced does not count. It can
-    /// be deleted only after the next write, and a quota that counts it could block that write forever.
+    /// If the history is compacted up to the newest revision, the data that this revision replaced does not count.
+    /// Compaction can delete that data only after the next write, so a quota that counted it could block writes
+    /// forever.
     pub(crate) fn bytes_in_use(&self) -> Result<u64, Fault> {
         let txn = self.env.read_txn()?;
         let pages = self.bytes_of_rows(&txn)?;

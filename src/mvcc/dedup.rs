@@ -1,8 +1,8 @@
 //! Applies each request at most once, although clients can send it again.
 //!
-//! A client registers, gets an id, and numbers its writes. With each write it also sends its lowest outstanding number,
-//! which is the lowest one whose answer it still waits for. The state machine keeps the answers from this number on and
-//! forgets the ones below it.
+//! A client registers, gets an id, and numbers its writes. With each write it also sends its *lowest outstanding
+//! number*: the number of its oldest write that still waits for an answer. The state machine keeps the answers from
+//! this number on and forgets the older answers.
 //!
 //! ```text
 //! client 7    lowest outstanding: 41       a write arrives: ┌─ its number is below 41: rejected
@@ -11,8 +11,8 @@
 //!    … 39 40 [41 42 43] 44 …
 //! ```
 //!
-//! The thread that applies entries holds all kept answers in memory. A flush writes the clients that have changed since
-//! the last one.
+//! The thread that applies entries holds all kept answers in memory. A flush writes to disk the clients that have
+//! changed since the previous flush.
 //!
 //! Invariants
 //! - A change and its kept answer belong to the same log entry: in memory, on disk, in snapshots and in the hash.
@@ -43,7 +43,8 @@ const SMALL_BYTES: usize = 128;
 /// The maximum total size of the kept answers of one client, which have to fit into one row. Answers of at most
 /// `SMALL_BYTES` are kept even above this limit.
 const CLIENT_BYTES_MAX: usize = 1 << 20;
-/// The approximate maximum size of all kept answers. A client without a kept answer can always add one.
+/// The approximate maximum size of all kept answers. Above it, a new write is accepted only if its client has no kept
+/// answer, or if the write has the client's lowest outstanding number.
 const ALL_BYTES_MAX: usize = 64 << 20;
 
 /// The approximate memory that a kept answer takes in addition to its encoded bytes.
@@ -53,7 +54,7 @@ const ANSWER_BYTES: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ClientRow {
     pub(super) lowest_outstanding: u64,
-    /// The value of [`Head::client_ticks`] at the last write of the client.
+    /// The time of the client's last write, as the number of `ClientTick` commands until then ([`Head::client_ticks`]).
     pub(super) active_tick: u64,
     pub(super) answers: Vec<(u64, Bytes)>,
 }
@@ -193,7 +194,8 @@ impl Clients {
         Ok(id)
     }
 
-    /// The answer to a request that must not be applied: its kept answer, or a rejection. `None` if the request is new.
+    /// Returns the kept answer if the request is a retry, or a rejection if the request is not acceptable. `None` means
+    /// that the request is new and the caller must apply it.
     pub(super) fn known_answer(
         &mut self,
         head: &mut Head,
@@ -247,7 +249,7 @@ impl Clients {
         let RequestOrigin { client: id, sequence, .. } = *origin;
         let Some(client) = self.all.get_mut(&id) else { return };
         let mut answer = bytes_of(outcome);
-        // Small answers are always kept, so that large ones cannot displace them.
+        // Small answers are exempt from the size limits, so they are kept even if large answers have used up the space.
         let is_small = answer.len() <= SMALL_BYTES;
         let fits = client.bytes + cost(&answer) <= CLIENT_BYTES_MAX
             && self.bytes + cost(&answer) <= ALL_BYTES_MAX / 2;

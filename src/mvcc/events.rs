@@ -1,8 +1,9 @@
 //! Reads one step of a watch: the events from a cursor on.
 //!
 //! The table `ev` contains all changes in the order of revisions, so the state of a watch is only a position in this
-//! table. The node stores nothing between two steps. Each step returns the position where the next one continues, even
-//! if no event matched.
+//! table: 4.1 is change 1 (`sub`) of revision 4. A *cursor* holds this position and the filters of the watch. A *step*
+//! reads a limited number of changes, and the node stores nothing between two steps. Each step returns the position
+//! where the next step continues, even if no event matched.
 //!
 //! ```text
 //! ev      2.0  3.0  4.0  4.1  4.2  5.0  6.0
@@ -40,7 +41,8 @@ const EVENT_BYTES: usize = 128;
 /// The result of one step of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Events {
-    /// In ascending order. Each revision appears once and is complete, except for fragments.
+    /// The events, grouped by revision in ascending order. Each revision appears once, and is complete unless it was
+    /// split into fragments.
     pub(crate) changes: Vec<Changes>,
     /// The position where the next step begins.
     pub(crate) next: Position,
@@ -151,7 +153,7 @@ impl<'txn> Reader<'txn> {
     }
 }
 
-/// The events of a step, while it reads the history.
+/// Collects the events of one step while the history is scanned.
 struct EventCollector<'step> {
     reader: &'step Reader<'step>,
     cursor: &'step Cursor,
@@ -170,7 +172,8 @@ impl<'step> EventCollector<'step> {
         Self { reader, cursor, bytes_max, rows: 0, bytes: 0, whole: Vec::new(), open }
     }
 
-    /// Whether `at` is the position after `last`. Otherwise a row is missing.
+    /// Whether `at` directly follows `last`, the previous row of the scan, or is the right first row if `last` is
+    /// `None`. If not, a row of the history is missing.
     fn follows(&self, last: Option<Position>, at: Position) -> bool {
         let start = self.cursor.next;
         match last {
@@ -193,7 +196,7 @@ impl<'step> EventCollector<'step> {
         }
     }
 
-    /// Counts a row. Returns false if the step must end before it.
+    /// Counts the row at `at` towards `ROWS_MAX`. Returns false if the step must end before this row.
     fn admits(&mut self, at: Position) -> bool {
         if at.revision != self.open.revision {
             self.close();

@@ -1,4 +1,4 @@
-//! The folders of several states next to each other, and the file that names the current one.
+//! Manages the folders that hold the states (LMDB environments) of a node, and the file that names the current state.
 //!
 //! A state is never replaced in place. LMDB can close an environment only after its last reader has ended, and loading
 //! a snapshot must not change the state that it replaces. Each state therefore has a numbered folder, and a small file
@@ -48,8 +48,8 @@ const DRAFT: &str = "draft";
 /// The folder of the log. Another module creates it.
 const LOG: &str = "raft";
 
-/// The highest number that this process has used in each folder. The entries are small and are never removed, because
-/// nothing reports when the last file of a node is gone.
+/// The highest state number that this process has used in each data folder. The entries are small and are never
+/// removed, because this module cannot tell when a stopped node has finished deleting its files.
 static GIVEN: Mutex<BTreeMap<PathBuf, Arc<AtomicU64>>> = Mutex::new(BTreeMap::new());
 
 /// Returns the counter with the highest state number that this process has used in a folder. The counter is raised to
@@ -68,7 +68,7 @@ fn numbers_above(folder: &Path, found: u64) -> Result<Arc<AtomicU64>, Fault> {
 pub(crate) struct Generations {
     folder: PathBuf,
     current: AtomicU64,
-    /// The highest number that this process has used in the folder.
+    /// The highest state number that this process has used in the data folder.
     highest: Arc<AtomicU64>,
     /// Whether there may be states that are older than the current one.
     has_older: AtomicBool,
@@ -83,8 +83,8 @@ pub(crate) struct PreparedState<'a> {
 }
 
 impl PreparedState<'_> {
-    /// Makes the draft the current state. After an error it is unknown which state is the current one, so nothing may
-    /// be written to either.
+    /// Makes the draft the current state. After an error `CURRENT` may name the old state or the draft, so the caller
+    /// must not write to either.
     pub(crate) fn publish(self) -> Result<(), Fault> {
         let Self { generations, number } = self;
         lmdb::publish_draft(&generations.folder.join(CURRENT))?;
@@ -179,7 +179,7 @@ impl Generations {
         lmdb::replace_file(&self.folder.join(UNTRUSTED), note)
     }
 
-    /// The note of an untrusted state. `None` if the current state can be opened.
+    /// The note that `distrust` has stored in the file `UNTRUSTED`. `None` if the current state can be opened.
     pub(crate) fn untrusted(folder: &Path) -> Result<Option<Vec<u8>>, Fault> {
         let path = folder.join(UNTRUSTED);
         match fs::read(&path) {
@@ -200,7 +200,8 @@ impl Generations {
         remove_file(&self.folder, UNTRUSTED)
     }
 
-    /// Deletes older states that are closed. The others remain for a later call. Returns whether any was deleted.
+    /// Deletes the states that are older than the current state and closed. States that are still open remain for a
+    /// later call. Returns whether a state was deleted.
     pub(crate) fn remove_older(&self) -> Result<bool, Fault> {
         if !self.has_older.swap(false, Ordering::SeqCst) {
             return Ok(false);
@@ -220,7 +221,8 @@ impl Generations {
         self.folder.join(name(number))
     }
 
-    /// Checks that the current state exists. Only the very first one may be missing, and only if there is no other.
+    /// Checks that the current state exists. Only state 1 of a new node may be missing, and only if the data folder has
+    /// no other state.
     fn check_current(&self) -> Result<(), Fault> {
         let path = self.current();
         let is_alone = || Ok::<_, Fault>(numbers(&self.folder)?.iter().all(|it| *it == FIRST));
@@ -313,9 +315,9 @@ fn remove_file(folder: &Path, name: &str) -> Result<(), Fault> {
     lmdb::sync_folder(folder)
 }
 
-/// Whether a file or folder of this name is part of a member's data. Without such a name a folder counts as empty, for
-/// a new member and for a restore. All other names belong to the user or the file system (`lost+found`, `.snapshot`),
-/// and this module never reads, changes or deletes them.
+/// Whether a file or folder of this name is part of a member's data. A new member and a restore treat a data folder
+/// without such names as empty. All other names belong to the user or the file system (`lost+found`, `.snapshot`), and
+/// this module never reads, changes or deletes them.
 fn is_of_member(text: &str) -> bool {
     [CURRENT, UNTRUSTED, LOG].contains(&text) || parse(text).is_some()
 }
@@ -356,7 +358,7 @@ fn current_content(number: u64) -> String {
 fn parse_current(text: &str) -> Option<u64> {
     match text.split_once(' ') {
         Some((name, _)) => parse(name).filter(|number| current_content(*number) == text),
-        // Earlier versions wrote no checksum.
+        // Accept a name without a checksum, which is the format of older versions of quorate.
         None => parse(text),
     }
 }
@@ -443,7 +445,8 @@ mod tests {
             if life == 0 {
                 fill(&states.current());
             }
-            // The next opening of the folder finds the first draft and deletes it. The second one is not created yet.
+            // The next `Generations::open` finds the first draft and deletes it. The second draft has a number but no
+            // folder.
             let drafts = [states.draft(), states.draft()];
             fill(&drafts[0]);
             let fresh =
@@ -466,7 +469,7 @@ mod tests {
         assert!(folder.path().join("state-7").exists(), "the name is not one of a state");
     }
 
-    /// After a crash at any step, the mark exists or another state has replaced the untrusted one.
+    /// After a crash at any step, the file `UNTRUSTED` exists or another state has replaced the untrusted one.
     #[test]
     fn a_state_stays_untrusted_until_another_one_is_published() {
         let folder = tempfile::tempdir().unwrap();
@@ -505,7 +508,7 @@ mod tests {
         let current = folder.path().join(CURRENT);
         fs::write(&current, "state-2").unwrap();
         assert!(Generations::open(folder.path()).is_err());
-        // In the format of an earlier version, but with the wrong name.
+        // A name without a checksum is a valid format, but this name is not that of the published state.
         fs::write(&current, "state-000001").unwrap();
         assert!(Generations::open(folder.path()).is_err());
         for at in 0..current_content(2).len() * 8 {

@@ -1,8 +1,8 @@
 //! The hash function for the state of a member.
 //!
-//! Two members at the same log position must have the same state. They compare it by a hash that each change updates.
-//! The hash is the *sum* of the hashes of all rows: a new row adds its hash, a deleted one subtracts it, and no other
-//! row has to be read.
+//! Two members at the same log position must have the same state. They compare their states by a hash that each change
+//! updates. The hash is the *sum* of the hashes of all rows: a new row adds its hash, a deleted row subtracts its hash,
+//! and no other row has to be read.
 //!
 //! ```text
 //! hash = settings(revision, compact_revision, …) + membership
@@ -53,7 +53,8 @@ pub(super) fn seeded(seed: u64, key: &[u8]) -> u64 {
 struct State([u64; 4]);
 
 impl State {
-    /// The first hexadecimal digits of the fraction of π. Such a constant cannot hide a weakness.
+    /// The initial state: the first hexadecimal digits of the fraction of π. Well-known digits show that the constant
+    /// was not chosen to weaken the hash.
     const NEW: Self = Self([
         0x243f_6a88_85a3_08d3,
         0x1319_8a2e_0370_7344,
@@ -83,7 +84,8 @@ impl State {
     fn stir(&mut self, rounds: u32) {
         let [mut a, mut b, mut c, mut d] = self.0;
         let mut left = rounds;
-        // Not a `for` loop: without optimization, as in tests, its range would cost as much as the rounds.
+        // A `while` loop, because in an unoptimized test build the iterator of a `for` loop costs as much as the
+        // rounds.
         while left > 0 {
             left -= 1;
             a = a.wrapping_add(b);

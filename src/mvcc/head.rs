@@ -39,7 +39,7 @@ pub(super) struct Head {
     pub(super) level: Level,
 }
 
-/// In a group at the first level the row does not contain the field `level`, because version 0.1.0 does not know it.
+/// At the first format level the encoded head omits the field `level`, so that quorate 0.1.0 can read the row.
 impl Layout for Head {
     fn write(&self, out: &mut Vec<u8>) {
         self.applied.write(out);
@@ -79,7 +79,7 @@ impl Layout for Head {
 pub(super) struct TickRevisions(pub(super) [u64; HISTORY_TICKS]);
 
 impl TickRevisions {
-    /// Adds the newest revision. Returns the one from [`HISTORY_TICKS`] ticks ago.
+    /// Records `revision` for a new tick. Returns the revision that was recorded [`HISTORY_TICKS`] ticks ago.
     pub(super) fn advance(&mut self, revision: Revision) -> Revision {
         let oldest = self.0[HISTORY_TICKS - 1];
         self.0.rotate_right(1);
@@ -140,7 +140,7 @@ impl Head {
         self.rows_hash = self.rows_hash.wrapping_sub(hash);
     }
 
-    /// Whether all counters are plausible and can still be increased, and the level is supported.
+    /// Whether all counters are plausible and far from overflow, and this program supports the group's format level.
     pub(super) fn is_possible(&self) -> bool {
         let Self { revision, compact_revision, keys, lease_chosen, .. } = *self;
         let Self { client_chosen, clients, client_ticks, .. } = *self;

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Invariants
-//! - `lease_keys` contains exactly the leases of the keys in `latest`.
+//! - The table `lease_keys` has exactly one row for each current key that has a lease.
 //! - A lease ends together with its keys, in one revision and in key order. A lease without keys creates no revision.
 //! - A lease has at most [`limits::LEASE_KEYS_MAX`] keys. Once an `Expire` command has deleted as many keys as one
 //!   transaction may delete, the command skips its remaining leases.
@@ -55,7 +55,7 @@ impl Writer<'_> {
         Ok(Applied::Granted { id, ttl, revision: self.revision() })
     }
 
-    /// Chooses the next free id. Ids are chosen in ascending order, so that none is used twice.
+    /// Chooses the next free lease id. The counter only increases, so the state machine never chooses an id twice.
     fn choose_lease(&mut self) -> Result<LeaseId, Fault> {
         loop {
             self.head.lease_chosen += 1;
@@ -89,7 +89,7 @@ impl Writer<'_> {
         }
         let (mut ended, mut deleted) = (Vec::new(), 0);
         for id in leases.iter().copied().collect::<BTreeSet<_>>() {
-            // The remaining leases are still due, so the leader proposes them again at once.
+            // The skipped leases are still past their deadlines, so the leader proposes their expiry again at once.
             if deleted >= ENDED_KEYS_MAX {
                 break;
             }

@@ -15,8 +15,8 @@
 //!                       are merged
 //! ```
 //!
-//! A [`StateVersion`](super::store::StateVersion) fixes how many entries of each memtable a reader sees. Publishing a
-//! new one makes applied entries visible.
+//! A [`StateVersion`](super::store::StateVersion) fixes how many entries of each memtable a reader sees. Applied
+//! entries become visible when the member publishes a new version.
 //!
 //! Recent flushes are a cache. A lookup in the tables needs a transaction, a walk down a tree and the check of a row,
 //! and most lookups are for keys that were written recently. Small memtables are merged, as in an LSM tree, so that few
@@ -24,14 +24,14 @@
 //! covers all large ones, so that a lookup does not have to search each of them.
 //!
 //! Invariants
-//! - The memtables and the tables together contain the whole state. A frozen memtable stays in each new version until
-//!   its flush is visible. Data that is in both places is equal.
+//! - The memtables and the tables together contain the whole state. Each new version includes the frozen memtable until
+//!   its flush is committed. Where a memtable and the tables overlap, their data is equal.
 //! - A reader first gets its version and then begins its transaction. The tables can therefore contain more than they
 //!   did when the memtables were created, but never less. If they are newer than the version itself, the reader gets
 //!   another version ([`View::open`](super::view::View::open)).
 //! - The history in the memtables continues the history in the tables without a gap.
-//! - Recent flushes have no gap either: each dropped entry is older than all remaining ones. They also contain deletes.
-//!   Otherwise a lookup could find an older state of the key.
+//! - The cache of recent flushes has no gap either: each dropped entry is older than all remaining entries, and deletes
+//!   are cached too. Otherwise a lookup could find an outdated state of a key.
 //! - Indexed memtables are older than small ones. All memtables use the same seed, so that a key has one hash.
 
 use super::records::{Image, LeaseRow, StoredValue};
@@ -51,7 +51,7 @@ const ENTRY_BYTES: usize = 384;
 /// The changes that were applied since the last memtable was frozen.
 #[derive(Debug)]
 pub(super) struct Memtable {
-    /// The changes by key. They are numbered in the order of history, except in a [`merged`] memtable.
+    /// The changes by key. The map numbers its entries in the order of revisions, except in a [`merged`] memtable.
     pub(super) changes: VersionedMap<MemtableChange>,
     /// Leases by the key of their row. `None` stands for a lease that has ended.
     pub(super) leases: VersionedMap<Option<LeaseRow>>,
@@ -73,7 +73,7 @@ pub(super) struct MemtableChange {
 }
 
 impl MemtableChange {
-    /// The position of the previous change of the key. Its row may be compacted.
+    /// The position of the previous change of the key. Compaction may have deleted the row at that position.
     pub(super) fn before(&self) -> Option<Position> {
         self.prev.as_ref().map(|prev| prev.modified).or(self.deleted_at)
     }
@@ -88,7 +88,7 @@ pub(super) struct MemtableLengths {
 }
 
 impl MemtableLengths {
-    /// All entries, also those that are added later.
+    /// Lengths that let a reader see all entries, including those that are added later.
     const ALL: Self = Self { changes: u32::MAX, leases: u32::MAX, attachments: u32::MAX };
 }
 
@@ -168,7 +168,7 @@ impl Memtable {
 #[derive(Clone, Copy)]
 pub(super) struct Memtables<'a>([Option<(&'a Memtable, MemtableLengths)>; 2]);
 
-/// A reference to a change: the index of its memtable, and its number in there.
+/// A reference to a change: its memtable (0 is active, 1 is frozen), and its entry number in that memtable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ChangeRef {
     memtable: usize,
@@ -183,7 +183,7 @@ impl<'a> Memtables<'a> {
         Self([active, frozen.map(|memtable| (&**memtable, MemtableLengths::ALL))])
     }
 
-    /// The memtables for the thread that applies entries. It also sees the changes of an unfinished revision.
+    /// The memtables as the thread that applies entries sees them, including the changes of an unfinished revision.
     pub(super) fn of_writer(active: &'a Memtable, frozen: Option<&'a Arc<Memtable>>) -> Self {
         Self::new(Some((active, MemtableLengths::ALL)), frozen)
     }
@@ -294,7 +294,8 @@ impl<'a> Memtables<'a> {
         })
     }
 
-    /// The changed attachments of keys to leases in a range of row keys, in order.
+    /// The pairs of lease and key that were attached (true) or detached (false), within a range of row keys of the
+    /// table `lease_keys`, in order.
     pub(super) fn attachments(
         self,
         start: Bound<&[u8]>,
@@ -343,7 +344,7 @@ impl<'a, V> Iterator for MergedRange<'a, V> {
     }
 }
 
-/// The maximum size of the recent flushes. It is small in tests, so that they exceed it.
+/// The maximum size of the cache of recent flushes. It is small in tests, so that the tests cause evictions.
 const RECENT_BYTES: usize = if IS_SMALL { 512 << 10 } else { 8 << 20 };
 /// Memtables of at least this size are indexed and not merged any more.
 const INDEXED_BYTES: usize = if IS_SMALL { 16 << 10 } else { 1 << 20 };
@@ -357,12 +358,12 @@ pub(crate) struct RecentFlushes {
     /// The small memtables, from the newest to the oldest.
     small: Arc<[Arc<Memtable>]>,
     indexed: Arc<IndexedFlushes>,
-    /// The position of the oldest change. If the newest change of a key is older than this, the key is not here.
+    /// The position of the oldest cached change. A key whose newest change is older is not in the cache.
     begin: Option<Position>,
 }
 
 impl RecentFlushes {
-    /// The newest change of a key, if it is here.
+    /// The newest change of a key, if the cache has it.
     pub(super) fn newest_change(&self, key: &[u8]) -> Option<&MemtableChange> {
         let one = self.small.first().or(self.indexed.parts.last().map(|part| &part.memtable))?;
         let key_hash = one.changes.key_hash(key);
@@ -393,7 +394,7 @@ impl RecentFlushes {
         Self { small, indexed, begin }
     }
 
-    /// Adds a memtable that was flushed, and returns the result as a new value.
+    /// Returns a copy of this cache that also contains the memtable `flushed`.
     pub(super) fn followed_by(&self, flushed: &Arc<Memtable>) -> Self {
         if flushed.bytes() >= INDEXED_BYTES {
             let before = self.indexed.followed_by(self.small.iter().rev());
@@ -423,15 +424,15 @@ impl RecentFlushes {
 struct IndexedFlushes {
     /// From the oldest to the newest.
     parts: Vec<IndexedMemtable>,
-    /// Slots as in a [`VersionedMap`]: the hash of each key, and the number of its newest entry, counted over all
-    /// parts.
+    /// The hash table, encoded as in a [`VersionedMap`]. Each used slot has the hash of a key and the number of its
+    /// newest entry. Entries are numbered consecutively through all of `parts`.
     slots: Box<[u64]>,
     keys: usize,
 }
 
 #[derive(Clone, Debug)]
 struct IndexedMemtable {
-    /// The number of entries in the parts before this one.
+    /// The total number of entries in the older indexed memtables.
     begin: u32,
     memtable: Arc<Memtable>,
     /// The position of the oldest change.
@@ -507,8 +508,8 @@ impl IndexedFlushes {
         indexed
     }
 
-    /// Copies the slots of another index without its first `before` entries, which were dropped. The keys are distinct,
-    /// so none has to be compared.
+    /// Copies the slots of the index `other`, except those of its first `before` entries, whose memtables were dropped.
+    /// Each key occurs once in `other`, so inserting needs no comparison of keys.
     fn take_over(&mut self, other: &Self, before: u32) {
         let mask = self.slots.len() - 1;
         for (key_hash, number) in other.slots.iter().filter_map(|slot| unpack_slot(*slot)) {
@@ -522,7 +523,7 @@ impl IndexedFlushes {
         }
     }
 
-    /// Adds the keys of a part to the index. They hide older entries.
+    /// Adds the keys of `self.parts[part]` to the index. If a key is already indexed, its slot gets the newer entry.
     fn index(&mut self, part: usize) {
         let IndexedMemtable { begin, memtable, .. } = self.parts[part].clone();
         for (key_hash, number) in memtable.changes.key_hashes() {
@@ -556,7 +557,8 @@ fn merged(parts: &[&Arc<Memtable>]) -> Memtable {
     merged
 }
 
-/// The oldest position in a memtable. A [`merged`] memtable is not in the order of history.
+/// The position of the oldest change in a memtable. Searches all entries, because those of a [`merged`] memtable are
+/// not sorted by position.
 fn first_of(memtable: &Memtable) -> Option<Position> {
     let entries = (0..memtable.changes.len()).filter_map(|number| memtable.changes.entry(number));
     entries.map(|entry| entry.value.at).min()

@@ -1,7 +1,7 @@
 //! The replicated state machine: keys with their history, leases, and the rules by which commands change them.
 //!
 //! [`Core::apply`] applies committed log entries to the state in memory. At intervals a [`Flush`] writes the new
-//! changes to the tables of LMDB. A [`View`] reads one version of the state.
+//! changes, which a memtable has collected, to the tables of LMDB. A [`View`] reads one version of the state.
 //!
 //! ```text
 //!            entries                                                     ┌─ query: ranges, read-only transactions
@@ -13,7 +13,8 @@
 //!
 //! Each command that changes a key creates a revision. An empty group is at revision 1. The table `latest` contains the
 //! current state of each key. The table `ev` contains the history as changes, and each change contains the state that
-//! it replaced. The table `gone` refers to the last change of each deleted key:
+//! it replaced. The *position* 2.0 stands for change 0 of revision 2. The table `gone` has the position of the last
+//! change of each deleted key:
 //!
 //! ```text
 //! put a=1   revision 2    ev[2.0] = put a "1", replaces nothing   latest[a] = "1" {created 2, modified 2, version 1}
@@ -35,7 +36,7 @@
 //!   changes only the log position and the answers that are kept for its client.
 //! - A [`Fault`](crate::error::Fault) is an error of this member alone. It changes nothing, and the node stops.
 //! - Revisions increase without gaps, and a reader sees a revision completely or not at all.
-//! - No answer depends on data that only this member has, such as the progress of its physical compaction.
+//! - No answer depends on data that only this member has, such as which compacted rows it has already deleted.
 //!
 //! | files | |
 //! |---|---|

@@ -8,8 +8,8 @@
 //! Sorting comes before the limit, so a page with a limit has the first entries of the whole range.
 //!
 //! `count` is the number of keys in the range, regardless of filters and limits. To count them, the scan must go to the
-//! end of the range. A caller that reads page by page can ask for entries only ([`Shows::Entries`]). The scan then
-//! stops at the end of the page, if the order is that of the keys.
+//! end of the range. A caller that reads page by page can ask for entries only ([`Shows::Entries`]). If such a page is
+//! sorted by ascending key, the scan stops at the end of the page.
 
 use super::read::{Reader, ScanLimit, key_value};
 use super::records::Image;
@@ -30,8 +30,8 @@ impl Reader<'_> {
         Ok(Page { entries, more, count, revision: self.revision })
     }
 
-    /// The size of each entry of a page, and whether there are more entries. The result is incomplete if the scan limit
-    /// is exceeded.
+    /// The size of each entry of a page, and whether more entries follow the page. The result is incomplete if the scan
+    /// needs more keys than `scan_limit` allows.
     pub(super) fn page_sizes(
         &self,
         op: &RangeOp,
@@ -84,7 +84,7 @@ struct Listing<'op, 'txn> {
     dropped: bool,
 }
 
-/// An entry of a listing. It contains the value if the page is sorted by value.
+/// A candidate for the page. `value` is loaded only if the page is sorted by value.
 struct Entry {
     key: Bytes,
     image: Image,
@@ -97,7 +97,7 @@ impl<'op, 'txn> Listing<'op, 'txn> {
         Self { op, reader, kept: Vec::new(), kept_bytes: 0, dropped: false }
     }
 
-    /// Whether the page is complete. Later keys cannot change a page in key order.
+    /// Whether the page is final: it is full and sorted by ascending key, so no key that is scanned later can enter it.
     fn is_decided(&self) -> bool {
         self.dropped && self.op.sort == SortBy::Key && !self.op.descending
     }
@@ -112,8 +112,8 @@ impl<'op, 'txn> Listing<'op, 'txn> {
         let bytes = ENTRY_BYTES + key.len() + value_bytes;
         self.kept_bytes += bytes;
         self.kept.push(Entry { key: Bytes::copy_from_slice(key), image, value, bytes });
-        // In key order an excess entry is always the last one and can be dropped at once. In other orders entries are
-        // dropped only when there are many, because each time the entries must be sorted.
+        // In ascending key order, the entry that exceeds a limit is the last one and can be dropped at once. In other
+        // orders each `trim` must reorder the entries, so let them grow to twice the limits first.
         let slack = if self.op.sort == SortBy::Key && !self.op.descending { 1 } else { 2 };
         if self.kept.len() > self.entries_max().saturating_mul(slack)
             || self.kept_bytes > limits::PAGE_BYTES_MAX * slack
@@ -130,7 +130,7 @@ impl<'op, 'txn> Listing<'op, 'txn> {
         }
     }
 
-    /// Sorts the entries and drops the excess.
+    /// Sorts the entries and drops those that do not fit into the page.
     fn trim(&mut self) {
         let op = self.op;
         self.kept.sort_unstable_by(|a, b| {

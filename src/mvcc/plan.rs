@@ -104,7 +104,7 @@ fn check_put(put: &PutOp, state: &Reader<'_>) -> Result<(), OpError> {
     Ok(())
 }
 
-/// Whether a comparison holds for all keys of its range. An empty range is compared like a missing key.
+/// Whether a comparison holds for all keys of its range. A range without keys is compared like a missing key.
 fn holds(compare: &Compare, state: &Reader<'_>, scan_limit: &ScanLimit) -> Result<bool, OpError> {
     let is_of_value = matches!(compare.operand, Operand::Value(_));
     if let Some(key) = compare.range.as_key() {
@@ -225,10 +225,9 @@ impl<'a> Budget<'a> {
 
     /// An upper bound for the size of the page of a range.
     fn page_bytes(&mut self, range: &RangeOp) -> Result<usize, OpError> {
-        // A range operation sees the changes of the operations before it. For each key that these have deleted, or
-        // moved in the sort order, one more entry can move into a page that has a limit. A read of an old revision sees
-        // none of these changes. As soon as the transaction has changed a key, the revision before it is an old one
-        // too.
+        // A range operation sees the earlier writes of its transaction. Each key that they deleted or moved in the sort
+        // order can let one more entry into a page that has a limit. A read of an old revision sees none of these
+        // writes. After the first write, the revision at which the transaction began counts as old too.
         let changes = self.deleted + self.put.len() as u64;
         let now = self.state.revision;
         let state = Reader { revision: if changes > 0 { now.next() } else { now }, ..*self.state };
@@ -240,8 +239,8 @@ impl<'a> Budget<'a> {
         self.scan_limit.check()?;
         let most = if range.limit == 0 { usize::MAX } else { range.limit as usize };
         if more && each.len() as u64 != u64::from(limit) && moved > 0 {
-            // The page is cut off by its size. The entries that can move into it are unknown, so assume the largest
-            // ones.
+            // The page ends at its byte limit. The entries that can move into it are unknown, so assume that they have
+            // the maximum size.
             return Ok(most.saturating_mul(ENTRY_BYTES_MAX).min(limits::PAGE_BYTES_MAX));
         }
         each.sort_unstable_by(|one, other| other.cmp(one));
@@ -285,8 +284,8 @@ impl<'a> Budget<'a> {
     }
 }
 
-/// A cache with the number of keys of those leases to which transactions have attached keys. Counting the keys in the
-/// state would take time in each transaction.
+/// Caches the number of keys of each lease, so that a transaction does not have to count them in the state. A lease
+/// enters the cache when a transaction attaches a key to it.
 #[derive(Debug, Default)]
 pub(super) struct LeaseKeyCounts(BTreeMap<LeaseId, u64>);
 
@@ -332,7 +331,7 @@ impl LeaseKeyCounts {
     }
 }
 
-/// Adds the number of keys that a plan newly attaches to each lease.
+/// Adds to `more`, for each lease, the number of keys that the plan newly attaches to this lease.
 fn attaches(
     plan: &Plan<'_>,
     state: &Reader<'_>,

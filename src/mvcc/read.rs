@@ -14,12 +14,14 @@
 //! a at 1: it is 2, which replaced nothing: absent                a at 6: no change after it: latest[a], absent
 //! ```
 //!
-//! The changes of a key form a chain from the newest one backwards. Each change has the position of the one before it:
+//! The changes of a key form a chain from the newest one backwards. Each change has the *position* of the previous
+//! change: 6.2 is change 2 of revision 6. The table `ev` holds the changes, `gone` the tombstones of deleted keys, and
+//! `kidx` an index into each chain:
 //!
 //! ```text
 //! latest[a] or gone[a] ──▶ 9.0 ──▶ 7.0 ──▶ 6.2 ──▶ … ──▶ 2.0     first in the memtables, then in `ev`
 //!                                           ▲
-//! kidx[a, …]               changes of sequence 0, one of 64: a search begins there and not at the newest change
+//! kidx[a, …]               every 64th change of the key: a search begins there and not at the newest change
 //! ```
 //!
 //! The time to read the current state therefore does not depend on the length of the history.
@@ -27,8 +29,8 @@
 //! Invariants
 //! - A [`Reader`] sees one version of the state, which consists of whole revisions. The thread that applies entries
 //!   also sees the changes of the revision that it is creating.
-//! - No answer depends on the progress of physical compaction or of flushes. Rows of compacted revisions are ignored,
-//!   and a chain ends at the compact revision.
+//! - No answer depends on how far this member has flushed, or which compacted rows it has deleted. Rows of compacted
+//!   revisions are ignored, and a chain ends at the compact revision.
 
 use super::memtable::{ChangeRef, MemtableChange, Memtables, RecentFlushes};
 use super::records::{Image, KeyChange, LeaseRow, StoredValue, Table, TableRow, Tombstone};
@@ -50,7 +52,7 @@ pub(super) struct Reader<'a> {
     pub(super) recent: &'a RecentFlushes,
     pub(super) txn: &'a RoTxn<'a>,
     pub(super) tables: Tables,
-    /// The newest visible revision. It can be one that is being created.
+    /// The newest visible revision. For the thread that applies entries, this revision can be unfinished.
     pub(super) revision: Revision,
     pub(super) compact_revision: Revision,
 }
@@ -105,7 +107,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The tombstone of a deleted key, until it is compacted.
+    /// The tombstone of a deleted key. `None` if the key has no tombstone or its delete is compacted.
     pub(super) fn tombstone(&self, key: &[u8]) -> Result<Option<Tombstone>, Fault> {
         let tombstone = match self.memtables.newest_change(key) {
             Some(MemtableChange { new: None, at, sequence, .. }) => {
@@ -117,7 +119,7 @@ impl<'a> Reader<'a> {
         Ok(tombstone.filter(|tombstone| self.is_kept(tombstone.at)))
     }
 
-    /// Whether the change at a position is not compacted.
+    /// Whether the change at `at` is still part of the history: its revision is at least the compact revision.
     pub(super) fn is_kept(&self, at: Position) -> bool {
         at.revision >= self.compact_revision
     }
@@ -144,7 +146,7 @@ impl<'a> Reader<'a> {
         if value.len() == length { Ok(value) } else { Err(Table::Values.corrupt(key)) }
     }
 
-    /// A large value that is in memory. It may not be in the tables yet.
+    /// Looks in memory for the large (not inline) value of the put at `at`. The tables may not have the value yet.
     fn large_in_memory(&self, key: &[u8], at: Position) -> Option<Bytes> {
         let in_front = self.memtables.oldest(key, at).map(|found| self.memtables.change_at(found));
         let made = in_front.or_else(|| self.recent.newest_change_since(key, at))?;
@@ -157,7 +159,7 @@ impl<'a> Reader<'a> {
         Ok(key_value(key, image, value))
     }
 
-    /// The revision to read at, or `None` for the newest one.
+    /// Returns `at` if it is older than the newest revision. `None` means that the current state is read.
     pub(super) fn past(&self, at: Option<Revision>) -> Option<Revision> {
         at.filter(|at| *at < self.revision)
     }
@@ -185,9 +187,9 @@ impl<'a> Reader<'a> {
         self.scan_within(range, at, &ScanLimit::for_read(), visit)
     }
 
-    /// Like [`scan`](Self::scan), but stops at a limit of keys. A scan of an old revision counts the current keys and
-    /// the tombstones that are not compacted. This number is the same on all members, whatever they have flushed or
-    /// deleted.
+    /// Like [`scan`](Self::scan), but stops when `scan_limit` is used up. A scan of an old revision counts the current
+    /// keys and the tombstones that are not compacted. The count is the same on all members, whatever they have flushed
+    /// or deleted.
     pub(super) fn scan_within(
         &self,
         range: &KeyRange,
@@ -229,8 +231,8 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Whether a key counts in a scan of an old revision: it exists, or its tombstone is not compacted. Other rows do
-    /// not count, because each member deletes them at another time.
+    /// Whether a key counts towards the limit in a scan of an old revision: it exists now, or its tombstone is not
+    /// compacted. Compacted tombstones do not count, because members delete their rows at different times.
     fn is_counted(
         &self,
         key: &[u8],
@@ -277,13 +279,13 @@ impl<'a> Reader<'a> {
                 return Ok(());
             }
             let image = match is_current {
-                // The key has not changed since its row was written.
+                // No memtable has a change of this key, so its row in `latest` is its current state.
                 Some(row) if !is_in_memtable => {
                     Some(Image::decode(&key, row)?).filter(|image| image.modified.revision <= at)
                 }
                 _ => None,
             };
-            // The key was deleted at or before this revision.
+            // Whether the last change of the key is a delete at or before revision `at`.
             let was_deleted = match tombstone_row {
                 Some(row) if !is_in_memtable => Tombstone::decode(&key, row)?.at.revision <= at,
                 _ => false,
@@ -376,7 +378,7 @@ impl ScanLimit {
         Self { left: Cell::new(Some(READ_KEYS_MAX)) }
     }
 
-    /// A read-only transaction blocks no other one, so it has no limit.
+    /// No limit, because a read-only transaction does not block other transactions.
     pub(super) fn for_read() -> Self {
         Self { left: Cell::new(Some(u64::MAX)) }
     }
@@ -612,7 +614,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The position of the newest change of a key that is not in the memtables.
+    /// The position of the key's newest change in the tables, ignoring changes that are also in the memtables.
     fn newest_in_tables(&self, key: &[u8]) -> Result<Option<Position>, Fault> {
         let newest = match self.memtables.oldest(key, Position::start_of(Revision::FIRST)) {
             Some(oldest) => self.memtables.change_at(oldest).before(),
@@ -624,8 +626,8 @@ impl<'a> Reader<'a> {
         Ok(newest.filter(|at| self.is_kept(*at)))
     }
 
-    /// A change of a key at or after `from` that is close to `from`, so that a search backwards needs few steps.
-    /// `newest` is the newest change of the key in the tables.
+    /// Chooses where a backward search for `from` begins: at the key's first change in `kidx` at or after `from`, or
+    /// else at `newest`, which is the newest change of the key in the tables.
     fn nearest(&self, key: &[u8], from: Position, newest: Position) -> Result<Position, Fault> {
         let bound = tables::history_key(key, from);
         let Some((row_key, _)) = self.tables.seek(self.txn, Table::History, &bound)? else {

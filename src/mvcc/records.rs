@@ -15,15 +15,18 @@
 //! Tombstone  at: position ++ sequence: u8                            the last delete of a missing key
 //! ```
 //!
-//! The changes of a key form a chain. Each change contains the position of the previous one, and `latest` or `gone`
-//! contains the newest one. Changes are numbered along the chain, modulo [`SEQUENCE_COUNT`]. Those with sequence 0 are
-//! also in `kidx`, so that a search in a long chain needs few steps.
+//! A *position* is a revision and the number of a change within it. The changes of a key form a chain. Each change
+//! contains the position of the previous change, and the table `latest` (for a deleted key, `gone`) has the position of
+//! the newest change. Changes get *sequence numbers* along the chain, modulo [`SEQUENCE_COUNT`]. Those with sequence 0
+//! are also in the index table `kidx`, so that a search in a long chain needs few steps.
 //!
-//! A [restored](super::restore) state has keys but no history. A marker at its revision keeps the history free of gaps.
-//! Compaction deletes it like a change.
+//! A [restored](super::restore) state has keys but no history. Each readable revision must have a row in the history,
+//! so the restore writes a *marker* row for its revision. Compaction deletes the marker like a change.
 //!
-//! The rows of `kidx` and `lease_keys` are empty. They are checked against the rows that they refer to. To add a field,
-//! append it in a new row version. The tests contain the bytes of each version.
+//! The rows of `kidx` and `lease_keys` are empty and have no checksum. They are checked against the rows that they
+//! refer to.
+//!
+//! To add a field to a row type, append it in a new row version. The tests contain the bytes of each version.
 
 use super::hash;
 use crate::api::Position;
@@ -36,11 +39,12 @@ use std::time::Duration;
 
 /// The version byte of all rows, except for a head row with `HEAD_WITH_LEVEL`.
 pub(super) const VERSION: u8 = 1;
-/// The key of the row of the [head](super::head).
+/// The key in the table `meta` of the [head](super::head), the row with the counters and settings of the state.
 pub(super) const HEAD_KEY: &[u8] = b"head";
-/// The version byte of the head row in a group at format level 2 or higher. Such a row ends with the level.
+/// The version byte of the head row in a group at format level 2 or higher. Such a row ends with the level, which says
+/// which formats the members of the group may use.
 pub(super) const HEAD_WITH_LEVEL: u8 = 2;
-/// The sequence numbers wrap around at this value, so one in this many changes of a key is in `kidx`.
+/// Sequence numbers wrap around at this value, so `kidx` indexes every 64th change of a key.
 pub(super) const SEQUENCE_COUNT: u8 = 64;
 /// The sequence number of the first change of a key.
 pub(super) const FIRST_SEQUENCE: u8 = 1;
@@ -113,7 +117,8 @@ impl Table {
     }
 }
 
-/// Most rows fit into this capacity: a change with two inline values and a key of usual length.
+/// The initial capacity of the buffer for an encoded row. It is enough for most rows, such as a change with two inline
+/// values and a key of usual length.
 const ROW_CAPACITY: usize = 384;
 
 /// A type that is stored as a row of a table.
@@ -167,7 +172,7 @@ pub(super) fn content<'row>(
     }
 }
 
-/// A valid row with any content, for fuzz tests.
+/// Wraps arbitrary content in a valid version byte and checksum, for fuzz tests.
 #[cfg(any(test, feature = "fuzz"))]
 pub(super) fn encode_content(table: Table, key: &[u8], content: &[u8]) -> Vec<u8> {
     let mut row = [&[VERSION], content].concat();
@@ -197,8 +202,8 @@ pub(super) struct Image {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum StoredValue {
     Inline(Bytes),
-    /// The value is in `val`, under the position of the put. The digest protects this link. It also allows the hash of
-    /// the state to be updated without reading the value.
+    /// The value is in the table `val`, under the position of the put. The digest of the value reveals a wrong row
+    /// there. It also allows the hash of the state to be updated without reading the value.
     Large {
         length: u32,
         digest: u128,
@@ -271,7 +276,7 @@ pub(super) struct KeyChange {
     /// The new state. `None` for a delete.
     pub(super) new: Option<Image>,
     pub(super) prev: Option<Image>,
-    /// The position of the last delete before a put of a missing key, unless it is compacted.
+    /// If this change creates a deleted key again: the position of the delete, unless the delete was already compacted.
     pub(super) deleted_at: Option<Position>,
     /// The sequence number of this change in the chain of the key's changes, modulo [`SEQUENCE_COUNT`].
     pub(super) sequence: u8,
@@ -298,13 +303,13 @@ impl KeyChange {
         self.new.is_none() && self.prev.is_none()
     }
 
-    /// The position of the previous change of the key. Its row may be compacted.
+    /// The position of the previous change of the key. Compaction may have deleted the row at that position.
     pub(super) fn before(&self) -> Option<Position> {
         self.prev.as_ref().map(|prev| prev.modified).or(self.deleted_at)
     }
 
-    /// Reads only the key of a change, and whether it is a put. A watch skips most rows with this. The marker of a
-    /// restored state has an empty key.
+    /// Reads only the key of a change, and whether the change is a put, so that a watch can skip most rows without
+    /// decoding them. The marker of a restored state has an empty key.
     pub(super) fn peek(content: &[u8]) -> Option<(&[u8], bool)> {
         let (number, rest) = content.split_first()?;
         let (key, _) = split_prefixed(rest)?;
@@ -365,7 +370,7 @@ impl Layout for KeyChange {
     }
 }
 
-/// The last change of a deleted key. It exists until it is compacted.
+/// Refers to the change that deleted a key. Compaction deletes the tombstone together with that change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Tombstone {
     pub(super) at: Position,
@@ -404,7 +409,7 @@ impl LargeValue {
     }
 }
 
-/// Splits off the bytes after a length prefix.
+/// Reads a field with a `u32` length prefix. Returns the field and the remaining bytes.
 fn split_prefixed(content: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = content.split_first_chunk::<4>()?;
     rest.split_at_checked(u32::from_be_bytes(*length) as usize)
@@ -457,11 +462,11 @@ pub(super) struct Format {
 layout!(struct Format { schema, codec });
 
 impl Format {
-    /// The schema number of a group at the first format level. The number increases by one with each level, so that a
-    /// version of quorate that does not support the level refuses the state.
+    /// The schema number at the first format level. A group raises its format level to enable newer formats. The schema
+    /// number rises with it, so that a version of quorate that does not support the level refuses the state.
     const FIRST_SCHEMA: u16 = 4;
 
-    /// The format of a state at a level.
+    /// The format of the tables in a group at the given format level.
     pub(super) const fn of(level: Level) -> Self {
         Self { schema: Self::FIRST_SCHEMA + level.get() - Level::FIRST.get(), codec: 1 }
     }
@@ -497,7 +502,7 @@ const HASHED_MEMBERSHIP: u8 = 4;
 pub(super) const HASHED_CLIENT: u8 = 5;
 pub(super) const HASHED_ANSWER: u8 = 6;
 
-/// The approximate size of an image with an inline value. It avoids a reallocation of the buffer.
+/// The approximate encoded size of an `Image` with an inline value. `hash` reserves this much to avoid a reallocation.
 const IMAGE_BYTES: usize = 128;
 
 impl Image {

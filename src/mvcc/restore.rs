@@ -1,18 +1,19 @@
 //! Restores a backup: creates a new state with the keys and leases of the backup.
 //!
 //! ```text
-//! kept       latest, its large values, lease, lease_keys
-//! dropped    history (ev, kidx, gone, old large values), log position, members, kept answers
-//! new        revision + bump, lease and client ids + bump; compact_revision = the new revision, with a marker in `ev`
+//! kept       current keys and values, leases, and the key list of each lease
+//! dropped    history with its old values, log position, members, answers kept for retried requests
+//! new        revision + bump, lease and client ids + bump; compact_revision = the new revision
 //! ```
 //!
 //! The new group has a new log, but its clients can still hold numbers from the old group. No number may be used twice:
 //! revisions, which are also fencing tokens, and ids of leases and clients. The restore therefore adds `bump` to each
-//! of these counters. `bump` is more than the old group can have counted since the backup was taken. A watch from a
-//! revision of the old group gets the error that it is compacted.
+//! of these counters. `bump` is more than the old group can have counted since the backup was taken. The new history
+//! (the table `ev`) has only a marker row at the new revision, so a watch from a revision of the old group fails with
+//! `Compacted`.
 //!
 //! Invariants
-//! - A key keeps its value, lease, revisions, version and sequence number.
+//! - A key keeps its value, lease, revisions, version, and the sequence number of its last change.
 //! - The state is created only after the whole backup was verified, and is then durable.
 //! - The same backup and the same bump always give the same state with the same hash.
 
@@ -61,7 +62,7 @@ impl Restorer {
         bump: u64,
         sync: lmdb::Sync,
     ) -> Result<Self, Fault> {
-        // Refuse an impossible bump before anything is created.
+        // Refuse a `bump` that is 0 or too large before any file is created.
         bumped(0, bump)?;
         let env = open_environment(folder, map_bytes, sync)?;
         let tables = Tables::make(&env)?;
@@ -110,7 +111,7 @@ impl Restorer {
         tables.put_meta(&mut txn, &head)?;
         txn.commit().map_err(lmdb::failed(&env))?;
         let store = Store::of(env, tables);
-        // The verifier has checked the backup. This checks what was written to disk.
+        // The verifier has checked the bytes of the backup. Now check the rows that were written to disk.
         let checked = check_sums(&store.view()?, store.bytes()? <= VERIFIED_BYTES);
         checked.map_err(|error| match error {
             LoadError::Malformed(_) => {
@@ -126,7 +127,7 @@ impl Restorer {
     }
 }
 
-/// Writes a row if it belongs to the current state.
+/// Writes a row of the backup if it holds a current key, value or lease. Skips all other rows.
 fn keep(txn: &mut RwTxn<'_>, tables: Tables, row: &SnapshotRow) -> Result<(), Fault> {
     let SnapshotRow { table, key, row } = row;
     let is_kept = match table {
@@ -141,7 +142,7 @@ fn keep(txn: &mut RwTxn<'_>, tables: Tables, row: &SnapshotRow) -> Result<(), Fa
     if is_kept { tables.append_raw(txn, *table, key, row) } else { Ok(()) }
 }
 
-/// Adds the bump to a number of the old group.
+/// Adds `bump` to a counter of the old group. Fails if `bump` is 0 or the result is too large.
 fn bumped(number: u64, bump: u64) -> Result<u64, Fault> {
     // Stay within half of `COUNT_MAX`, so that the new group can still increase the counter.
     let bumped = number.checked_add(bump).filter(|bumped| bump > 0 && *bumped <= COUNT_MAX / 2);

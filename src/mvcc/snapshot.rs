@@ -15,15 +15,16 @@
 //! this member.
 //!
 //! [`SnapshotLoader`] writes a stream to a new folder and trusts nothing in it. [`SnapshotParser`] checks each row and
-//! the trailer, and at the end the rows must add up to the hash in their own head. Only then does the loader return a
-//! [`Store`]. A folder that is not complete is never opened ([`Generations`](super::Generations)).
+//! the trailer. At the end the hashes of the rows must add up to the hash in the *head*, the row of `meta` with the
+//! counters of the state. Only then does the loader return a [`Store`]. A folder that is not complete is never opened
+//! ([`Generations`](super::Generations)).
 //!
 //! ```text
 //! bytes in pieces of any size ──▶ SnapshotParser::push ──▶ next ──▶ row ──▶ row ──▶ … ──▶ finish
 //!                                                            └─ refusal: the error, its byte offset, and its row
 //! ```
 //!
-//! A [backup](super::backup) is the same stream after another header.
+//! A [backup](super::backup) is the same stream with an additional header in front.
 //!
 //! Invariants
 //! - The table `meta` is the last one, so that a partly loaded folder has no head and cannot be opened.
@@ -31,7 +32,7 @@
 //!   for it.
 //! - A row is returned only if its table is known, its checksum is right, its content is valid and its key is higher
 //!   than the previous one.
-//! - After a refusal the parser returns only refusals.
+//! - Once the parser has returned an error (a *refusal*), all later calls fail too.
 
 use super::records::{LargeValue, Table, TableRow, Tombstone};
 use super::store::{Store, open_environment};
@@ -53,7 +54,7 @@ pub(super) const HEADER_BYTES: usize = MAGIC.len() + 1;
 pub(super) const TRAILER: u8 = 0xff;
 pub(super) const TRAILER_BYTES: usize = 1 + 8 + 4;
 pub(super) const ROW_HEADER_BYTES: usize = 1 + 2;
-/// The maximum size of a row. The largest rows are those of large values, and those with the kept answers of a client.
+/// The maximum size of a row. The largest rows hold a large value, or the answers kept for the retries of a client.
 pub(super) const ROW_BYTES_MAX: usize = 2 * limits::VALUE_BYTES_MAX;
 /// The maximum size of the data that the loader writes in one transaction.
 pub(super) const LOAD_BYTES: usize = 8 * 1024 * 1024;
@@ -63,7 +64,7 @@ pub(super) const LOAD_BYTES: usize = 8 * 1024 * 1024;
 #[derive(Debug)]
 pub(crate) struct SnapshotReader {
     view: View,
-    /// What follows the bytes in `ready`.
+    /// The part of the stream to encode next, after the bytes that are buffered in `ready`.
     next: Next,
     ready: BytesMut,
     rows: u64,
@@ -73,14 +74,15 @@ pub(crate) struct SnapshotReader {
 
 #[derive(Debug)]
 enum Next {
-    /// The rows of a table after a key: the index of the table, the key, and the number of rows up to it.
+    /// The remaining rows of a table. The fields are its index in `Table::ALL`, the last key that was read, and the
+    /// number of its rows that were read.
     Rows(usize, Bound<Vec<u8>>, u64),
     Trailer,
     Nothing,
 }
 
 impl SnapshotReader {
-    /// Creates a reader. The view must contain only flushed data, because the stream consists of rows.
+    /// Creates a reader. The view must contain only flushed data, because the reader reads the tables and no memtable.
     pub(crate) fn new(view: View) -> Self {
         assert!(view.is_flushed(), "a snapshot needs a view of flushed data");
         let mut ready = BytesMut::from(&MAGIC[..]);
@@ -110,7 +112,7 @@ impl SnapshotReader {
         Ok((length > 0).then(|| self.ready.split_to(length).freeze()))
     }
 
-    /// Encodes rows until there are `bytes_max` bytes or the table ends. Returns what follows.
+    /// Encodes rows until `ready` has `bytes_max` bytes or the table ends. Returns where the stream continues.
     fn read_rows(
         &mut self,
         index: usize,
@@ -152,7 +154,7 @@ impl SnapshotReader {
     }
 }
 
-/// Whether a row belongs to the state. Otherwise it is compacted, but physical compaction has not deleted it yet.
+/// Whether a row belongs in the snapshot. Returns false for a compacted row that this member has not deleted yet.
 fn is_needed(view: &View, table: Table, key: &[u8], row: &[u8]) -> Result<bool, Fault> {
     let kept = view.compact_revision();
     match table {
@@ -170,8 +172,8 @@ fn is_needed(view: &View, table: Table, key: &[u8], row: &[u8]) -> Result<bool, 
                 // The put is not compacted. So the value is current, or a later change in the history refers to it.
                 return Ok(true);
             };
-            // The put of this value is older than the history. The value is needed if the key still had it when the
-            // history begins.
+            // The put of this value is compacted. The value is needed only if the key still had it just before the
+            // compact revision.
             let value = LargeValue::decode(key, row)?;
             let image = view.reader().image_at(&value.key, Revision::from(before))?;
             Ok(image.is_some_and(|image| image.modified == at))
@@ -244,7 +246,7 @@ pub(crate) struct SnapshotLoader {
     env: lmdb::Env,
     tables: Tables,
     stream: SnapshotParser,
-    /// The loader writes a transaction when it has this number of bytes.
+    /// The loader writes a transaction when it has buffered this many bytes of the stream.
     batch_bytes: usize,
 }
 
@@ -329,11 +331,11 @@ fn of_draft(error: LoadError) -> LoadError {
     }
 }
 
-/// Checks that the rows add up to the hash in their head, and that rows without a checksum match the others. A member
-/// must not spread damaged data.
+/// Checks that the hashes of the rows add up to the hash in the head, and that the index rows, which have no checksum,
+/// match the rows that they refer to. A member must not spread damaged data.
 ///
-/// A small state is verified completely, because the node verifies it at its next start and would fail then on damage
-/// that was accepted here.
+/// A small state gets the complete `View::verify`. The node runs that check on a small state at each start, so damage
+/// that was accepted here would make the next start fail.
 pub(super) fn check_sums(view: &View, is_small: bool) -> Result<(), LoadError> {
     const WHAT: &str = "the rows of the snapshot do not match each other";
     let wrong = |_| LoadError::Malformed(WHAT);
@@ -362,7 +364,7 @@ pub(super) struct SnapshotParser {
 #[derive(Debug)]
 enum Progress {
     Header,
-    /// The rows. Contains the key of the last one.
+    /// The parser is reading rows. Holds the table and the key of the previous row.
     Rows(Option<(Table, Bytes)>),
     Done,
     Failed,
@@ -379,7 +381,7 @@ pub(super) struct SnapshotRow {
 /// Why a stream is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SnapshotRefusal {
-    /// The version is unknown. The text names it.
+    /// The stream or a row has an unsupported version. The string is the error message, which names the version.
     Version(String),
     /// The stream is damaged at this offset, and in this row if it is known.
     Damaged { what: &'static str, offset: u64, row: Option<(Table, Bytes)> },
@@ -491,7 +493,7 @@ impl SnapshotParser {
         }
         let Err(fault) = check_row(*table, key, row) else { return Ok(()) };
         match fault.reason() {
-            // The checksum is right, so another version has written the row.
+            // The checksum is right, so the row is not damaged: another version of quorate has written it.
             Reason::UnreadableFormat { detail } => Err(SnapshotRefusal::Version(detail.clone())),
             _ => Err(self.damaged("a row of the snapshot is damaged", row_id())),
         }
@@ -527,7 +529,8 @@ fn trailer(pushed: &[u8]) -> Option<(Piece, usize)> {
 }
 
 fn row(pushed: &[u8]) -> Result<Option<(Piece, usize)>, &'static str> {
-    // Check the lengths first. A wrong one must not make the parser buffer the rest of the stream.
+    // Check each length before waiting for its bytes. Otherwise a damaged length could make the parser buffer the rest
+    // of the stream.
     let Some((header, rest)) = pushed.split_first_chunk::<ROW_HEADER_BYTES>() else {
         return Ok(None);
     };

@@ -1,6 +1,8 @@
 //! The state on disk, the versions that readers see, and the flushes from memory to disk.
 //!
-//! A [`Flush`] writes a frozen memtable to the tables in one transaction:
+//! A *memtable* collects applied changes in memory, and is *frozen* when it takes no more. The *head* is the row with
+//! the counters and the log position of the state. A [`Flush`] writes a frozen memtable to the tables (described in
+//! `tables.rs`) in one transaction:
 //!
 //! ```text
 //! memtable  all changes, in the order of history ──▶ ev, val, kidx       appended
@@ -12,8 +14,8 @@
 //! `latest` are written in key order, so that each page is written once.
 //!
 //! Invariants
-//! - The log position in the tables is that of the frozen memtable. The log must be on disk up to there before the
-//!   flush begins.
+//! - After a flush, the log position in the tables is that of the last entry in the frozen memtable. The log must be on
+//!   disk up to this entry before the flush begins.
 //! - Only one thread writes to the tables.
 
 use super::dedup::{ChangedClients, ClientRow};
@@ -33,9 +35,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-/// The maximum number of simultaneous views.
+/// The maximum number of simultaneous views. Each `View` holds a read transaction of LMDB.
 const VIEWS_MAX: u32 = 1024;
-/// Read transactions that are reserved for other purposes: applying, opening and checks.
+/// The number of read transactions that views cannot take. They are reserved for applying, opening and checks.
 const READERS_SPARE: u32 = 16;
 
 /// A state on disk. Cheap to clone.
@@ -75,13 +77,14 @@ impl Store {
         Self { env, tables, newest, views, walks }
     }
 
-    /// Whether both are the same tables. The path identifies them, because a node uses no folder name twice.
+    /// Whether `self` and `other` are handles of the same tables. Compares paths, because a node uses no folder name
+    /// twice.
     pub(crate) fn is(&self, other: &Self) -> bool {
         self.env.path() == other.env.path()
     }
 
-    /// Whether both contain the same state: equal heads, members, row counts and ends of history. The beginning of the
-    /// history can differ, because it depends on the progress of physical compaction.
+    /// Whether both stores contain the same state, judged by their heads, members, row counts and newest changes. Their
+    /// oldest changes can differ, because each store deletes compacted rows at its own pace.
     pub(crate) fn has_state_of(&self, other: &Self) -> Result<bool, Fault> {
         Ok(self.read_head()? == other.read_head()? && self.outline()? == other.outline()?)
     }
@@ -107,8 +110,8 @@ impl Store {
         Table::ALL.into_iter().map(|table| self.tables.bytes(txn, table)).sum()
     }
 
-    /// Marks a full scan as running until the result is dropped. If the process dies of a damaged page in the meantime,
-    /// the next start checks all pages.
+    /// Records that a scan of all rows is running, until the result is dropped. If a damaged page crashes the process
+    /// during the scan, the next start finds the marker and checks all pages.
     pub(crate) fn walk(&self) -> lmdb::ScanMarker {
         lmdb::mark_full_scan(&self.env, &self.walks)
     }
@@ -123,7 +126,7 @@ impl Store {
         Ok(self.env.real_disk_size()?)
     }
 
-    /// The maximum size of the file. It can be lower than the requested one.
+    /// The maximum size of the file. It can be lower than the `map_bytes` that was passed to `open`.
     pub(crate) fn map_bytes(&self) -> u64 {
         self.env.info().map_size as u64
     }
@@ -150,7 +153,8 @@ impl Store {
         Ok((self.tables.meta(&txn)?, self.tables.find_meta(&txn)?))
     }
 
-    /// A read transaction for internal purposes. It does not count as a view, so one is always available.
+    /// A read transaction for internal purposes. It uses a reserved reader slot, so it is available even at
+    /// `VIEWS_MAX`.
     pub(super) fn writers_txn(&self) -> Result<lmdb::ReadTxn<'_>, Fault> {
         Ok(self.env.read_txn()?)
     }
@@ -170,7 +174,7 @@ impl Store {
     }
 }
 
-/// Counts as one view until it is dropped.
+/// Counts as one view towards `VIEWS_MAX` until it is dropped.
 pub(super) struct ViewPermit(Arc<AtomicU32>);
 
 impl Drop for ViewPermit {
@@ -193,8 +197,8 @@ pub(super) fn open_environment(
     lmdb::open(folder, options)
 }
 
-/// The head in the newest transaction that was read. Views of the same transaction share it, because reading the head
-/// each time would take a third of the time of a key lookup.
+/// Caches the head of the newest commit that a view has read, with the id of that commit. Reading the head for each
+/// view would take a third of the time of a key lookup.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NewestHead(Arc<RwLock<Option<(usize, Head)>>>);
 
@@ -202,9 +206,9 @@ impl NewestHead {
     /// The head that a read transaction sees.
     ///
     /// A transaction id identifies the committed rows as long as the environment is open. But when LMDB begins a read
-    /// transaction, it reads the id first and the roots of the tables afterwards, so the roots can belong to a later
-    /// commit. If the newest commit still has this id afterwards, the roots belong to that commit, and the cached head
-    /// can be used. Otherwise the head is read from the tables.
+    /// transaction, it reads the id first and the root pages of the tables afterwards, so the roots can belong to a
+    /// later commit. The cache is therefore used only if the id of `txn` is still that of the newest commit. Otherwise
+    /// the head is read from the tables.
     pub(super) fn of(
         &self,
         env: &lmdb::Env,
@@ -267,7 +271,7 @@ impl StateVersion {
 /// The approximate size of an empty memtable.
 const EMPTY_BYTES: usize = 32 << 10;
 
-/// A frozen memtable on its way to the tables.
+/// A frozen memtable, with the other data that is written to the tables in the same transaction.
 #[derive(Debug)]
 pub(crate) struct Flush {
     pub(super) store: Store,
@@ -277,7 +281,7 @@ pub(crate) struct Flush {
     pub(super) membership: Option<MembershipRow>,
     pub(super) memtable: Arc<Memtable>,
     pub(super) clients: ChangedClients,
-    /// The flushes before this one.
+    /// The read cache with the changes of earlier flushes.
     pub(super) recent: RecentFlushes,
 }
 
@@ -287,14 +291,13 @@ impl Flush {
         self.head.applied.map(|at| at.index)
     }
 
-    /// Returns the recent flushes, including this one. Moves them out of `self`, because defragmentation can hold a
-    /// `Flush` for a long time, which would keep them in memory.
+    /// Returns the read cache of recent flushes, with this flush added. Moves the cache out of `self`, because
+    /// defragmentation can hold a `Flush` for a long time, which would keep the old cache in memory.
     pub(crate) fn take_recent(&mut self) -> RecentFlushes {
         std::mem::take(&mut self.recent).followed_by(&self.memtable)
     }
 
-    /// Whether this flush continues from the state of `store`: no earlier flush is missing, and this one was not
-    /// written yet.
+    /// Whether this flush is the next one to write to `store`: the store contains all earlier flushes, and no others.
     pub(crate) fn is_next_for(&self, store: &Store) -> Result<bool, Fault> {
         Ok(store.read_head()?.0 == self.from)
     }

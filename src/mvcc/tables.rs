@@ -5,7 +5,7 @@
 //! gone        user key             -> Tombstone     the last change of each deleted key, until it is compacted
 //! val         position             -> LargeValue    values that are too long for an Image
 //! ev          position             -> KeyChange     history: each change with the state that it replaced
-//! kidx        esc(key) ++ position -> nothing       history by key: one of 64 changes of each key
+//! kidx        esc(key) ++ position -> nothing       history by key: every 64th change of each key
 //! lease       lease id             -> LeaseRow
 //! lease_keys  lease id ++ user key -> nothing       the keys of each lease
 //! dedup       client id            -> ClientRow     kept answers to recent requests
@@ -50,7 +50,7 @@ type RawTable = heed::Database<'static, Raw, Raw>;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tables([RawTable; Table::ALL.len()]);
 
-/// The key and the content of a row, unchecked.
+/// The key and the bytes of a row, *unchecked*: the checksum of the row has not been verified.
 pub(super) type RawRow<'txn> = (&'txn [u8], &'txn [u8]);
 
 /// The rows of a range of a table, in order.
@@ -74,7 +74,8 @@ impl Tables {
         })
     }
 
-    /// Opens all tables in one transaction. If there is a format row, `check` gets it before any table is created.
+    /// Opens all tables in one transaction. If the row `format` exists, calls `check` on it before any table is
+    /// created.
     fn open_or_make(
         env: &lmdb::Env,
         check: impl FnOnce(&[u8]) -> Result<(), Fault>,
@@ -116,8 +117,8 @@ impl Tables {
         Ok(Self(opened.unwrap_commit()))
     }
 
-    /// Writes the first rows of `meta` if they are missing. Fails if they are missing although a table has rows,
-    /// because this means that they were lost.
+    /// Writes the rows `format` and `head` of an empty state, unless they exist. Fails if they are missing although a
+    /// table has rows, because this means that they were lost.
     fn make_empty_state(&self, env: &lmdb::Env) -> Result<(), Fault> {
         let mut txn = env.write_txn()?;
         if self.find_meta::<Format>(&txn)?.is_some() {
@@ -139,7 +140,7 @@ impl Tables {
         &self.0[table as usize - 1]
     }
 
-    /// The content of a row, unchecked.
+    /// The bytes of a row. Does not verify the checksum.
     pub(super) fn raw<'txn>(
         &self,
         txn: &'txn RoTxn<'_>,
@@ -149,7 +150,7 @@ impl Tables {
         Ok(self.rows(table).get(txn, key)?)
     }
 
-    /// The rows between two keys, unchecked.
+    /// The rows between two keys. Does not verify their checksums.
     pub(super) fn range<'txn>(
         &self,
         txn: &'txn RoTxn<'_>,
@@ -165,7 +166,7 @@ impl Tables {
         Ok(self.rows(table).range(txn, &(start, end))?)
     }
 
-    /// The first row at or after a key, unchecked.
+    /// The first row at or after a key. Does not verify its checksum.
     pub(super) fn seek<'txn>(
         &self,
         txn: &'txn RoTxn<'_>,
@@ -175,7 +176,7 @@ impl Tables {
         Ok(self.rows(table).get_greater_than_or_equal_to(txn, key)?)
     }
 
-    /// The last key of a table, unchecked.
+    /// The last key of a table. Does not verify the checksum of its row.
     pub(super) fn last<'txn>(
         &self,
         txn: &'txn RoTxn<'_>,
@@ -206,7 +207,7 @@ impl Tables {
         row.map(|row| R::decode(key, row)).transpose()
     }
 
-    /// The row under a key to which another row refers. A missing row is a fault.
+    /// Reads a row that must exist, for example because another row refers to it. A missing row is a fault.
     fn must_find<R: TableRow>(&self, txn: &RoTxn<'_>, key: &[u8]) -> Result<R, Fault> {
         self.find(txn, key)?.ok_or_else(|| R::TABLE.missing(key))
     }
@@ -225,7 +226,7 @@ impl Tables {
         }))
     }
 
-    /// The change of `key` at a position to which another row refers.
+    /// Reads the change of `key` at position `at`. Fails if the row is missing or belongs to another key.
     pub(super) fn change(
         &self,
         txn: &RoTxn<'_>,
@@ -341,12 +342,12 @@ impl Tables {
     }
 }
 
-/// Refuses the tables of another version before anything is changed.
+/// Fails if the row `format` names a format that this program does not support. Runs before any write to the tables.
 fn check_format(row: &[u8]) -> Result<(), Fault> {
     Format::decode(Format::KEY, row)?.check()
 }
 
-/// The bounds of a range of user keys in a table whose keys are user keys.
+/// Converts a range of user keys to the bounds for a scan of `latest` or `gone`.
 pub(super) fn bounds(range: &crate::types::KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
     let end = range.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&**end));
     (Bound::Included(&*range.start), end)
@@ -365,7 +366,7 @@ const END: [u8; 2] = [0, 1];
 /// Follows each zero byte of an escaped key.
 const ZERO: u8 = 0xff;
 
-/// The key in `ev` of a change, and in `val` of its large value.
+/// Encodes a position as a row key. A change in `ev` and its large value in `val` have the same row key.
 pub(super) fn position_key(position: Position) -> [u8; POSITION_BYTES] {
     let mut bytes = [0; POSITION_BYTES];
     bytes[..8].copy_from_slice(&position.revision.get().to_be_bytes());

@@ -14,8 +14,8 @@
 //! exist. The comparison between members does not detect it either, because each member updates its hash without
 //! reading the rows.
 //!
-//! [`View::verify`] also checks the references between rows. It runs for small states at each start, and after each
-//! step of the tests:
+//! [`View::verify`] also checks the references between the tables, which `tables.rs` describes. It runs for small
+//! states at each start, and after each step of the tests:
 //!
 //! ```text
 //! latest ◀──▶ lease_keys ──▶ lease          latest ──▶ val      a key has the state of its last change, and each
@@ -25,10 +25,11 @@
 //!             kidx
 //! ```
 //!
-//! Invariant: all rows come from one view of the flushed state. Otherwise the sums would not match.
+//! Invariant: all rows come from one view of the flushed state. Otherwise the computed hash and the row counts would
+//! not match the stored ones.
 //!
-//! While this view exists, LMDB cannot reuse pages. With a separate sum for each part of the rows, each part could be
-//! read from a view of its own. But then every flush would have to say which rows of which part it changes.
+//! The cost is that LMDB cannot reuse pages during a scan. If the state stored one hash per range of rows, a scan could
+//! use a short-lived view for each range, but every flush would have to track which rows of which range it changes.
 
 use super::dedup::ClientRow;
 use super::hash;
@@ -57,12 +58,12 @@ const HASHED: [Table; 4] = [Table::Latest, Table::Leases, Table::Dedup, Table::M
 #[derive(Debug)]
 pub(crate) struct FullScan<V> {
     view: V,
-    /// The remaining tables. The scan is in the first one.
+    /// The tables that are left to scan, beginning with the current table.
     tables: &'static [Table],
     /// The last key that was read in the current table, and the number of rows so far.
     last: Option<Vec<u8>>,
     rows: u64,
-    /// A head with the counters and hashes of the rows so far.
+    /// A copy of the state's counters, in which the scan recomputes `rows_hash`, `keys` and `clients` from the rows.
     sum: Head,
 }
 
@@ -144,7 +145,7 @@ impl<V: Borrow<View>> FullScan<V> {
     }
 }
 
-/// Checks that a table has as many rows as the scan has found.
+/// Checks that the number of rows that a scan has `found` equals LMDB's own count for the table.
 pub(super) fn check_count(state: &Reader<'_>, table: Table, found: u64) -> Result<(), Fault> {
     let all = state.tables.count(state.txn, table)?;
     if found == all {
@@ -154,8 +155,8 @@ pub(super) fn check_count(state: &Reader<'_>, table: Table, found: u64) -> Resul
     Err(Fault::damaged(format!("table {name} has {found} rows, and should have {all}")))
 }
 
-/// Adds a row to the hash of the state, unless its table is not part of the hash. Returns the size of the large value
-/// that was read for this row, or 0.
+/// Adds a row to the hash and the counters in `sum`, if its table is part of the hash. If the row refers to a value in
+/// the table `val`, checks this value and returns its size. Otherwise returns 0.
 fn add(
     sum: &mut Head,
     state: &Reader<'_>,
@@ -193,7 +194,7 @@ fn add(
     Ok(0)
 }
 
-/// Checks the value of an image against its digest. Returns the size of the value if it has a row of its own.
+/// Checks the value of a key against the digest in `image`. Returns the size of the value, or 0 if it is stored inline.
 pub(super) fn check_digest(state: &Reader<'_>, key: &[u8], image: &Image) -> Result<usize, Fault> {
     let value = state.value(key, image)?;
     if StoredValue::of(&value) == image.value {
@@ -275,7 +276,8 @@ fn check_leases(state: &Reader<'_>) -> Result<(), Fault> {
     })
 }
 
-/// Checks that no change is missing in the history, and that `kidx` contains exactly those with sequence 0.
+/// Checks that no change is missing in the history, and that the index `kidx` contains exactly the changes with
+/// `sequence` 0, which is every 64th change of a key.
 fn check_events(state: &Reader<'_>) -> Result<(), Fault> {
     let mut last: Option<Position> = None;
     let mut restored = None;
@@ -285,13 +287,14 @@ fn check_events(state: &Reader<'_>) -> Result<(), Fault> {
             tables::parse_position_key(row_key).ok_or_else(|| Table::Events.corrupt(row_key))?;
         let change = KeyChange::decode(row_key, row)?;
         let follows = match last {
-            // The history of a restored state begins with its marker.
+            // In a state that was restored from a backup, the history begins with a marker row that changes no key.
             None if change.is_restore() => {
                 restored = Some(at.revision);
                 at.sub == 0 && at.revision <= state.compact_revision
             }
             Some(_) if change.is_restore() => false,
-            // Physical compaction can stop at any change below the compact revision, also inside a revision.
+            // The deletion of compacted rows can have stopped at any change below the compact revision, also inside a
+            // revision.
             None => at.revision <= first_kept(state),
             Some(last) if at.revision == last.revision => {
                 at.sub == last.sub + 1 && restored != Some(at.revision)
@@ -318,10 +321,10 @@ fn first_kept(state: &Reader<'_>) -> Revision {
     state.compact_revision.max(Revision::FIRST.next())
 }
 
-/// Checks the chains of changes: each change replaced the state of the previous one, and the last one made the current
-/// state. Exactly one row refers to each change that is not compacted.
+/// Checks the history of each key: each change replaced the state that the previous change wrote, and the last change
+/// wrote the current state. Exactly one row must refer to each change that is not compacted.
 fn check_chains(state: &Reader<'_>) -> Result<(), Fault> {
-    // Compare the sum over all positions with the sum over all references to them.
+    // `all` sums the hashed positions of all changes, and `known` those that rows refer to. The sums must be equal.
     let (mut all, mut known) = (0u128, 0u128);
     let sum = |sum: &mut u128, at: Position| {
         if state.is_kept(at) {
@@ -375,7 +378,7 @@ fn check_chains(state: &Reader<'_>) -> Result<(), Fault> {
     ensure(all == known, || Fault::damaged("the history contains a change that no key refers to"))
 }
 
-/// The position of the first row of the history. It can be a compacted one.
+/// The position of the first row of the history. This row may be compacted and not yet deleted.
 fn first_there(state: &Reader<'_>) -> Result<Option<Position>, Fault> {
     let first = state.tables.seek(state.txn, Table::Events, &[0])?;
     let parse =
@@ -383,8 +386,8 @@ fn first_there(state: &Reader<'_>) -> Result<Option<Position>, Fault> {
     first.map(parse).transpose()
 }
 
-/// Checks that a key or change refers to each large value. The other direction was checked before: each reference to a
-/// value finds it, and no value is referred to twice.
+/// Checks that a key or a change refers to each value in the table `val`. Comparing counts is enough, because earlier
+/// checks have shown that each reference finds its value and that no value is referred to twice.
 fn check_values(state: &Reader<'_>) -> Result<(), Fault> {
     let mut needed = 0;
     let mut need = |image: Option<&Image>| {

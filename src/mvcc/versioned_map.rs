@@ -11,8 +11,8 @@
 //! b in version 4: entry 3    b in version 3: entry 3 does not exist yet, so entry 2    b in version 0: none
 //! ```
 //!
-//! An entry links to the previous entry of its key and to one further back. With these links a reader finds an old
-//! entry in a logarithmic number of steps (Myers, An applicative random-access stack, 1983).
+//! An entry has two links: to the previous entry of its key, and to an older entry of that key. With these links a
+//! reader finds an old entry in a logarithmic number of steps (Myers, An applicative random-access stack, 1983).
 //!
 //! The storage grows in chunks that never move, so references to entries stay valid.
 //!
@@ -28,8 +28,8 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering as Memory};
 use std::sync::{Arc, OnceLock};
 
-/// The minimum number of entries in the first chunk, and the number in the second one. Each further chunk has twice as
-/// many as the one before it. This is also the minimum number of slots in a hash table.
+/// The first chunk holds at least this many entries, and the second chunk exactly this many. Each further chunk is
+/// twice as large as the previous chunk. This is also the minimum number of slots in a hash table.
 const FIRST_CHUNK: u64 = 64;
 /// Enough chunks for all entry numbers.
 const CHUNKS: usize = 26;
@@ -56,7 +56,7 @@ struct BackLinks {
     before: u32,
     /// The number of an older entry of the key. A search follows this link to skip the entries in between.
     far: u32,
-    /// The number of older entries of the key.
+    /// How many older entries the key has.
     count: u32,
 }
 
@@ -112,7 +112,7 @@ impl<V> VersionedMap<V> {
         BackLinks { before, far, count: count(before) + 1 }
     }
 
-    /// The entry with a number.
+    /// The entry with this number. Entries are numbered from 0 in the order in which they were added.
     pub(super) fn entry(&self, number: u32) -> Option<&MapEntry<V>> {
         self.entries.get(number)
     }
@@ -122,12 +122,12 @@ impl<V> VersionedMap<V> {
         self.index.key_hash(key)
     }
 
-    /// The number of the newest entry of a key whose hash is known.
+    /// The number of the newest entry of `key`, for a caller that has already computed `key_hash`.
     pub(super) fn newest_hashed(&self, key_hash: u32, key: &[u8]) -> Option<u32> {
         self.index.slot(&self.entries, key_hash, key).1
     }
 
-    /// The hash of each key with the number of its newest entry. The map must not grow any more.
+    /// The hash of each key with the number of its newest entry. Call this only after the last `put`.
     pub(super) fn key_hashes(&self) -> impl Iterator<Item = (u32, u32)> {
         let table = self.index.table(self.index.current.load(Memory::Acquire));
         table.iter().filter_map(|slot| unpack_slot(slot.load(Memory::Acquire)))
@@ -152,8 +152,8 @@ impl<V> VersionedMap<V> {
         Some(self.entry(number)?.back?.before)
     }
 
-    /// The oldest entry of a key for which `holds` is true, searched backwards from `newest`. `holds` must be true for
-    /// all newer entries than the result.
+    /// Searches the entries of a key backwards from `newest`, and returns the oldest entry for which `holds` is true.
+    /// `holds` must be monotonic: if it is true for an entry, it must be true for all newer entries.
     pub(super) fn oldest(&self, newest: u32, holds: impl Fn(u32, &V) -> bool) -> Option<u32> {
         let at = |number: u32| self.entry(number).filter(|entry| holds(number, &entry.value));
         let mut oldest = None;
@@ -189,14 +189,15 @@ impl<V> VersionedMap<V> {
         Range { map: self, version, runs }
     }
 
-    /// The order of all keys of a version. It can also contain keys of later versions.
+    /// Returns the sorted keys of `version`, and sorts new keys first if needed. Keys of later versions can be
+    /// included.
     fn ordered(&self, version: u32) -> Arc<KeyOrder> {
         let now = self.order.load_full();
         if now.upto >= version {
             return now;
         }
         let extended = Arc::new(now.extended(self, version));
-        // Another reader may have sorted more keys meanwhile. Keep the longer order.
+        // Another reader may have sorted more keys meanwhile. Keep the `KeyOrder` that covers more entries.
         self.order.rcu(|now| Arc::clone(if now.upto > extended.upto { now } else { &extended }));
         extended
     }
@@ -257,9 +258,9 @@ impl<'a, V> Iterator for Range<'a, V> {
 /// The keys in sorted runs. Each run is at most about half as long as the one before it.
 #[derive(Debug, Default)]
 struct KeyOrder {
-    /// The order contains the keys of all entries below this number.
+    /// `runs` contains the keys of the first `upto` entries of the map.
     upto: u32,
-    /// The number of the first entry of each key, sorted by key.
+    /// Each run is sorted by key, and represents a key by the number of its first entry.
     runs: Vec<Arc<[u32]>>,
 }
 
@@ -299,7 +300,7 @@ fn merged(one: &[u32], two: &[u32], compare: impl Fn(&u32, &u32) -> Ordering) ->
 /// A list that grows in chunks. Entries never move.
 #[derive(Debug)]
 struct ChunkedList<T> {
-    /// The number of entries in the first chunk. The second one has [`FIRST_CHUNK`].
+    /// The capacity of the first chunk. The second chunk holds [`FIRST_CHUNK`] entries.
     first_chunk: u32,
     chunks: [OnceLock<Box<[OnceLock<T>]>>; CHUNKS + 1],
     length: AtomicU32,
@@ -384,7 +385,7 @@ impl HashIndex {
         self.tables[number].get_or_init(empty)
     }
 
-    /// The hash of a key. Tables of all sizes use it.
+    /// The hash of a key. It does not depend on the size of the table, so `grow` does not have to hash keys again.
     fn key_hash(&self, key: &[u8]) -> u32 {
         hash::seeded(self.seed, key) as u32
     }
@@ -446,7 +447,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
-        /// Readers look at the versions in any order.
+        /// The test reads the versions in random order, and compares each with a `BTreeMap`.
         #[test]
         fn each_version_matches_a_simple_map(
             puts in vec((0u8..40, any::<u32>()), 0..300),
@@ -480,7 +481,7 @@ mod tests {
         }
     }
 
-    /// Otherwise a read of an old revision would take time for each later change of the key.
+    /// With a linear search, a read of an old revision would take one step for each later change of the key.
     #[test]
     fn an_old_entry_among_many_is_found_in_few_steps() {
         const PUTS: u32 = 100_000;

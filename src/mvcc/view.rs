@@ -10,8 +10,8 @@
 //!                  View: revision 42, its data, its log position, its members
 //! ```
 //!
-//! While a view exists, LMDB cannot reuse the pages of its transaction, and the file grows. Drop it soon. The number of
-//! simultaneous views is limited, so the number of requests that hold one must be limited too.
+//! While a view exists, LMDB cannot reuse the pages of its transaction, and the file grows. Drop each view soon. The
+//! number of simultaneous views is limited, so callers must also limit the number of requests that hold a view.
 
 use super::events::Events;
 use super::head::Head;
@@ -127,7 +127,7 @@ impl View {
         Ok(state.run(&plan)?)
     }
 
-    /// One step of a watch: the events from the cursor up to and including `upto`. See [`Events`].
+    /// Reads the next events of a watch, from the cursor up to and including revision `upto`. See [`Events`].
     pub(crate) fn events(
         &self,
         cursor: &Cursor,
@@ -250,20 +250,21 @@ impl StateVersion {
         self.head.is_short_of_room
     }
 
-    /// Whether history is left for compaction by age, so that the leader must keep proposing `HistoryTick` commands.
+    /// Whether compaction by age still has work to do. While this is true, the leader keeps proposing `HistoryTick`
+    /// commands, which measure the age of the history.
     pub(crate) fn has_aging_history(&self) -> bool {
         let Head { revision, compact_revision, history_ticks, .. } = &self.head;
         let is_compacted = compact_revision == revision && history_ticks.are_all(*revision);
         *revision != Revision::FIRST && !is_compacted
     }
 
-    /// An opaque value that a member compares to notice that a `HistoryTick` was applied. While history is left, a
-    /// `Compact` command does not change the value.
+    /// An opaque value that changes when a `HistoryTick` has an effect. A member compares two such values to notice a
+    /// tick. A `Compact` command does not change the value as long as `has_aging_history` stays true.
     pub(crate) fn history_ticks(&self) -> impl PartialEq + use<> {
         (self.head.history_ticks, self.has_aging_history())
     }
 
-    /// The number of applied `ClientTick` commands.
+    /// The number of applied `ClientTick` commands. The leader proposes them at intervals to expire idle clients.
     pub(crate) fn client_ticks(&self) -> u64 {
         self.head.client_ticks
     }

@@ -1,4 +1,4 @@
-//! Access to single parts of a write and of a read, for the micro-benchmarks in `bench/`.
+//! Exposes the individual stages of a write and of a read to the micro-benchmarks in `bench/`.
 //!
 //! This module needs the feature `bench`, is hidden, and is no part of the API. It may change in any version. The
 //! benchmarks measure internal types, which are private, so this module wraps them. The wrapped values are created
@@ -7,7 +7,7 @@
 //! ```text
 //! a write    Request ──▶ bytes ──▶ framed ══▶ unframed ──▶ Request ──▶ Entry ──▶ bytes ──▶ State::apply(&Batch) ··▶ flush
 //! a read     State::ask(&Question) ──▶ Answer               opens a view, reads from it, and drops it
-//! a watch    State::events(range, from)                     the same in steps, up to the newest revision
+//! a watch    State::events(range, from)                     opens a view, reads events up to the newest revision
 //! ```
 //!
 //! The functions contain no logic of their own. They only check that the measured work was done.
@@ -29,9 +29,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The address space for a state. No benchmark needs more.
+/// The size of LMDB's memory map for a state. No benchmark needs more.
 const MAP_BYTES: usize = 16 << 30;
-/// The maximum bytes per step of a watch.
+/// The maximum size of the events that a watch reads in one step (one call of `View::events`).
 const STEP_BYTES: usize = 1024 * 1024;
 
 /// The applied state of a member, in a folder.
@@ -44,7 +44,8 @@ pub struct State {
 }
 
 impl State {
-    /// Creates an empty state. If it is durable, flushes are synced like those of a member, otherwise never.
+    /// Creates an empty state. With `is_durable`, flushes are synced to disk as in a member. Without it, nothing is
+    /// synced.
     pub fn create(folder: &Path, is_durable: bool) -> Result<Self> {
         let sync = if is_durable { Sync::LastCommitMayBeLost } else { Sync::Never };
         let core = Core::new(Store::open_with(folder, MAP_BYTES, sync)?, 0)?;
@@ -201,7 +202,7 @@ impl Entry {
         Self(raft::Entry { log_id, payload })
     }
 
-    /// Encodes the entry. The proposal in it is encoded already.
+    /// Encodes the entry. This does not include encoding the proposal, which the entry already holds as bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         self.0.to_bytes()

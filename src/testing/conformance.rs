@@ -16,7 +16,7 @@ impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for Builder {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let log = LogStore::open(&folder.path().join("raft"), 64 << 20).expect("an empty log");
         let state = State::open(folder.path(), 64 << 20).expect("an empty state");
-        // The suite applies entries that are in no log.
+        // The state machine gets no log (`None`), because the suite applies entries without appending them to the log.
         Ok((folder, log, StateMachine::new(state, None)))
     }
 }

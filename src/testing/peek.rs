@@ -1,4 +1,4 @@
-//! Lets a simulation read the state of a member between two steps.
+//! Lets a simulation read the state of a member between two steps of the simulation.
 //!
 //! This module needs the feature `sim`, and is no part of the API. Its functions never wait, and never change the
 //! member.
@@ -39,7 +39,7 @@ pub struct Peek {
     pub durable: Option<u64>,
     /// The index of the last applied entry that was flushed to the tables.
     pub durable_state: Option<u64>,
-    /// The log index of the last snapshot that was installed since the start.
+    /// The log index of the last snapshot that the member has installed since it started.
     pub installed: Option<u64>,
     /// The newest revision.
     pub revision: u64,
@@ -47,7 +47,8 @@ pub struct Peek {
     pub compacted: u64,
     /// The hash of the state at the newest revision.
     pub hash: u128,
-    /// The log index at which the members have different states and no majority has the same one.
+    /// Set if the state hashes of the members differ and no majority agrees on a hash: the log index of that
+    /// comparison.
     pub states_differ_at: Option<u64>,
     /// The format level of the group: which log entries, rows and messages its members may use.
     pub level: u16,

@@ -13,9 +13,9 @@
 //!                                        └──────────── yields: idle, or a busy disk ────────── worker thread
 //! ```
 //!
-//! A worker keeps its own thread, because LMDB binds transactions to a thread. But the worker runs only while its pump,
-//! a task of the member that resumes the worker, waits for it. So only one thread runs at any time, and a run depends
-//! only on its seed.
+//! A worker keeps its own thread, because LMDB binds transactions to a thread. Each worker has a *pump*: a task of the
+//! member that resumes the worker and blocks until the worker suspends itself. So only one thread runs at any time, and
+//! a run depends only on its seed.
 //!
 //! Invariants
 //! - Without a [`World`] everything works as without the feature. So normal tests and simulations share one build.
@@ -56,14 +56,15 @@ pub trait World: Send + Sync + 'static {
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Port>>;
 }
 
-/// A test's callbacks for [points](Point) and [bugs](Bug).
+/// A test's callbacks for [points](Point), the named places in the code at which a test can inject a fault, and for
+/// [bugs](Bug) that a test enables on purpose.
 pub trait Hook: Send + Sync + 'static {
-    /// The member that is running now has reached a point.
+    /// Called when the member that is running now reaches `point`.
     fn point(&self, point: Point);
     /// Whether to enable a known bug, to show that the checks of the test find it.
     fn bug(&self, bug: Bug) -> bool;
-    /// Whether to defragment files as soon as a few of their pages are free. Tests with real processes last only
-    /// seconds, and would never reach the normal limits.
+    /// Whether members defragment their files as soon as a few pages are free. Tests with real processes last only
+    /// seconds, and would never reach the normal thresholds for defragmentation.
     fn shrinks_early(&self) -> bool {
         false
     }
@@ -95,7 +96,8 @@ pub(crate) fn world() -> Option<&'static dyn World> {
     WORLD.get().map(|world| &**world)
 }
 
-/// Gives cancelled tasks time to end. In a simulation no other task runs while a thread waits for a lock.
+/// In a simulation, sleeps so that cancelled tasks can end. Call this before a blocking wait for something that these
+/// tasks hold, because no task can run while the simulation's only thread is blocked.
 pub(crate) async fn let_others_end() {
     if world().is_some() {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -105,19 +107,19 @@ pub(crate) async fn let_others_end() {
 /// How often each worker runs in [`give_way`]. This is enough to write, sync and publish a flush.
 const GIVE_WAY_ROUNDS: usize = 4;
 
-/// Whether the worker or its pump runs.
+/// Whether a worker is running, or else why it has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BatonState {
     /// The worker runs, and its pump waits.
     Worker,
     /// The worker waits for messages.
     Idle,
-    /// The worker waits this long for its disk.
+    /// The worker is suspended for this time, to simulate a busy disk.
     Stalled(Duration),
     Ended,
 }
 
-/// Alternates between a worker and its pump, so that only one of them runs.
+/// Passes control back and forth between a worker thread and its pump task, so that only one of them runs.
 #[derive(Debug)]
 pub(crate) struct Baton {
     state: Mutex<BatonState>,
@@ -127,9 +129,9 @@ pub(crate) struct Baton {
 }
 
 thread_local! {
-    /// On the thread of a worker: its baton.
+    /// Set on a worker thread: the `Baton` with which this worker suspends itself.
     static HELD: RefCell<Option<Arc<Baton>>> = const { RefCell::new(None) };
-    /// On the simulation's thread: the batons of all workers.
+    /// Set on the simulation's thread: the `Baton` of each worker, with which the simulation resumes that worker.
     static WORKERS: RefCell<Vec<Weak<Baton>>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -205,26 +207,27 @@ impl Baton {
         }
     }
 
-    /// On the worker's thread, before it reads its next messages.
+    /// Suspends the worker until its pump resumes it. The worker thread calls this before it reads its next messages.
     pub(crate) fn idle(&self) {
         self.give(BatonState::Idle);
     }
 
-    /// On the worker's thread, at its start. While the returned guard lives, the thread uses the clock of the member.
+    /// Suspends a new worker until its pump first resumes it. The worker thread calls this at its start, and uses the
+    /// clock of the member while the returned guard lives.
     pub(crate) fn hold(self: &Arc<Self>) -> EnterGuard<'_> {
         HELD.with_borrow_mut(|held| *held = Some(Arc::clone(self)));
         self.give(BatonState::Idle);
         self.runtime.enter()
     }
 
-    /// On the worker's thread, at its end.
+    /// Returns control to the pump for good. The worker thread calls this before it exits.
     pub(crate) fn end(&self) {
         *self.lock_state() = BatonState::Ended;
         self.changed.notify_all();
     }
 }
 
-/// Runs a worker as a task of its member. When this is dropped, the worker finishes its messages and ends.
+/// Owns the task that resumes a worker. When the `Pump` is dropped, the worker finishes its messages and ends.
 #[derive(Debug)]
 pub(crate) struct Pump {
     baton: Arc<Baton>,
@@ -242,13 +245,13 @@ impl Pump {
         Arc::clone(&self.baton)
     }
 
-    /// Called when the worker's thread was started.
+    /// Spawns the task that resumes the worker. Call this after spawning the worker thread.
     pub(crate) fn start(&mut self) {
         let worker = Drained::new(self.baton());
         self.task.spawn_on(pump(worker), &self.baton.runtime);
     }
 
-    /// Called when there is a new message.
+    /// Tells the pump that the worker has a new message.
     pub(crate) fn wake(&self) {
         self.baton.wanted.notify_one();
     }
@@ -258,13 +261,15 @@ impl Drop for Pump {
     fn drop(&mut self) {
         let is_own = HELD
             .with_borrow(|held| held.as_ref().is_some_and(|held| Arc::ptr_eq(held, &self.baton)));
-        // If a worker drops its own sender, it ends when it looks for the next message.
+        // If the worker thread itself drops the pump, it cannot wait for its own end. It ends when it looks for the
+        // next message.
         while !is_own && self.baton.resume() != BatonState::Ended {}
     }
 }
 
-/// Finishes the messages of a worker when the runtime of its member is dropped. The thread would not end by itself
-/// then, and its remaining messages may hold the last references to it.
+/// A guard that lets a worker finish its messages when the runtime of its member is dropped. Without the guard the
+/// worker thread would never end: no pump resumes it, and its queued messages may hold the last references to the
+/// worker.
 struct Drained(Arc<Baton>);
 
 impl Drained {
@@ -285,8 +290,8 @@ impl Drop for Drained {
         if self.0.drain() == BatonState::Ended {
             return;
         }
-        // While finishing its messages, this worker may have sent work to other workers, whose pumps were dropped
-        // before.
+        // While finishing its messages, this worker may have sent work to other workers whose pump tasks are already
+        // dropped. Run those workers too.
         loop {
             let mut others = workers_of(self.0.runtime.id());
             others.retain(|other| other.wanted.notified().now_or_never().is_some());
@@ -332,7 +337,7 @@ mod tests {
         Drained::new(baton)
     }
 
-    /// Otherwise the workers would keep the state of the member and its files open.
+    /// Unprocessed messages would keep the state of the member and its files open.
     #[test]
     fn work_that_one_worker_sends_to_another_is_done_when_the_member_ends() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -1,4 +1,4 @@
-//! Sockets that use TCP, or the simulated network if there is one.
+//! Sockets that use the simulated network if a simulation has installed it, and TCP otherwise.
 
 use crate::sim::{self, Io, Port};
 use std::future::poll_fn;
@@ -56,7 +56,7 @@ impl Stream {
     }
 }
 
-/// Calls the same method on both kinds of sockets.
+/// Evaluates `$call` on the inner socket, whether it is a TCP socket or a simulated socket.
 macro_rules! either {
     ($self:ident, $socket:ident => $call:expr) => {
         match $self.get_mut() {

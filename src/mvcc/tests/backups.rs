@@ -25,7 +25,7 @@ fn origin() -> BackupOrigin {
     BackupOrigin { group: 0x11, name: "jobs".into() }
 }
 
-/// A state with rows in all tables, current and replaced large values, and a partly compacted history.
+/// A state with keys, leases, members, current and replaced large values, and a partly compacted history.
 fn lab() -> Lab {
     let mut lab = Lab::new();
     let lease = lab.grant();
@@ -78,7 +78,7 @@ pub(super) fn restore(bytes: &[u8], bump: u64) -> Result<(TempDir, Store), Fault
     Ok((folder, store))
 }
 
-/// The offset and the text of a refusal.
+/// The byte offset and the message of the error for a damaged backup.
 fn refusal_of(refused: Result<BackupInfo, Fault>) -> (u64, String) {
     let error = Error::from(refused.expect_err("it was touched"));
     assert_eq!(error.kind(), ErrorKind::Storage, "{error}");
@@ -143,8 +143,8 @@ fn each_flipped_byte_is_refused_with_its_offset() {
             }
             let (offset, detail) = refusal_of(inspect(&bytes, 999));
             assert!(offset <= bytes.len() as u64, "{at}: {detail}");
-            // A row without a checksum is noticed only by the sums at the end. A wrong length is noticed at the end of
-            // the stream or in the next row.
+            // The verifier notices two kinds of damage only at a later offset: damage in a row without a checksum, at
+            // the end of the stream, and a wrong length, in the next row or at the end of the stream.
             let is_late = [
                 "the checksum",
                 "too early",
@@ -222,7 +222,8 @@ fn a_wrong_length_reserves_no_memory() {
     assert!(matches!(refused.reason(), Reason::BadOption { .. }), "{refused}");
 }
 
-/// The rows are undamaged but belong to another state. Only the sums can show this.
+/// The test leaves out one row at a time. All checksums stay correct, so the verifier can notice the loss only by
+/// comparing the rows with each other.
 #[test]
 fn undamaged_rows_of_another_state_are_refused() {
     let header = whole().windows(4).position(|it| it == b"QSNP").unwrap();
@@ -231,7 +232,7 @@ fn undamaged_rows_of_another_state_are_refused() {
     assert_eq!([head, &stream_of_rows(&all)].concat(), whole());
     for left_out in 0..all.len() {
         let (number, ..) = all[left_out];
-        // No sum includes these tables, because only the changes refer to their rows.
+        // Skip these two tables: they only index the history, and the verifier does not compare them with other rows.
         if number == Table::Tombstones as u8 || number == Table::History as u8 {
             continue;
         }
@@ -260,7 +261,7 @@ fn manipulated_rows_with_correct_checksums_are_refused() {
     };
     let whole = edited(&mut |_, _, _| {});
     restore(&whole, BUMP).unwrap();
-    // The last key of its table, so that the changed key is still in order.
+    // Edit the last key of the table, so that the rows stay sorted.
     let too_long = edited(&mut |table, key, _| {
         if table == Table::Latest as u8 && key.starts_with(b"z") {
             *key = vec![b'z'; 1025];
@@ -312,7 +313,7 @@ fn a_restored_state_has_current_keys_and_no_history() {
     let lease = LeaseId::from(1);
     assert_eq!(view.lease(lease).unwrap(), old.lease(lease).unwrap());
 
-    // Compare all rows: those kept from the backup, the restore marker, the format and the head.
+    // Compare all rows: those kept from the backup, the marker row that begins the history, and the rows of `meta`.
     let values: Vec<_> =
         [3u64, 8].map(|at| tables::position_key(Position::start_of(at.into()))).into();
     let kept = |(table, key, _): &(Table, Vec<u8>, Vec<u8>)| match table {
@@ -409,7 +410,7 @@ fn the_history_of_a_restored_state_begins_with_its_next_write() {
     assert_eq!(then(before), Err(Reason::Compacted { at: base }));
     assert_eq!(then(base), Ok(all_keys(&lab().view())));
 
-    // A member that is behind gets the restored state with its marker. Compaction deletes the marker.
+    // A snapshot of a restored state includes the marker row that begins its history. Compaction deletes this row.
     let load = |view: View| {
         let folder = tempfile::tempdir().unwrap();
         let mut loader = SnapshotLoader::new_with(folder.path(), MAP_BYTES, Sync::Never).unwrap();
@@ -453,7 +454,8 @@ fn an_empty_state_and_a_restored_state_can_be_restored() {
     assert_eq!(all_keys(&twice.view().unwrap()), all_keys(&lab().view()));
 }
 
-/// A marker is valid only at the beginning of the history and at a compacted revision.
+/// The marker row that a restore writes is valid only as the first row of the history, and not above the compact
+/// revision.
 #[test]
 fn a_restore_marker_inside_the_history_is_refused() {
     for revision in [2u64, 3] {
@@ -478,7 +480,7 @@ proptest! {
         cases: 200, failure_persistence: None, ..ProptestConfig::default()
     })]
 
-    /// Like the fuzz target: random changes with corrected checksums.
+    /// Runs the fuzz target `backup` on a backup with random bytes changed and its checksums corrected.
     #[test]
     fn random_changes_with_correct_checksums_are_refused_or_restored(
         edits in proptest::collection::vec((0..whole().len(), any::<u8>()), 1..4),

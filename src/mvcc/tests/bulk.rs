@@ -12,7 +12,8 @@ use bytes::Bytes;
 
 const MAP_BYTES: usize = 1 << 30;
 
-/// Reads a watch up to the newest revision. Returns the events with joined fragments, and the number of steps.
+/// Calls `View::events` until a watch reaches the newest revision. Returns the events, with the parts of each split
+/// revision joined, and the number of calls (steps).
 fn follow(view: &View, range: impl Into<KeyRange>, bytes_max: usize) -> (Vec<Changes>, u64) {
     let mut cursor = cursor(range, 0);
     let (mut all, mut steps) = (Vec::<Changes>::new(), 0);
@@ -126,8 +127,8 @@ fn a_revision_that_is_too_large_for_a_step_is_fragmented() {
         }
     }
 
-    // A step that ends inside a revision is marked as a fragment even without events. The step that completes the
-    // revision also returns an entry for it, even without events.
+    // A step (one call of `View::events`) that ends inside a revision sets `fragment`, even without matching events.
+    // The step that completes the revision returns an entry for the revision, also without matching events.
     assert_eq!(
         steps(&view, "k0999", revision),
         [(4096, true, vec![0]), (8192, true, vec![0]), (0, false, vec![10])]
@@ -138,8 +139,8 @@ fn a_revision_that_is_too_large_for_a_step_is_fragmented() {
     );
 }
 
-/// The steps of a watch through one revision: the position where each ends, whether it is a fragment, and its numbers
-/// of events.
+/// Watches `prefix` through one revision. Returns for each call of `View::events`: the index of the next change,
+/// whether the revision is still incomplete, and the number of events in each returned entry.
 fn steps(view: &View, prefix: &str, revision: u64) -> Vec<(u32, bool, Vec<usize>)> {
     let mut cursor = cursor(KeyRange::prefix(prefix), revision);
     let mut steps = Vec::new();
@@ -184,8 +185,8 @@ fn a_page_ends_at_its_size_limit_and_the_next_one_continues() {
     }
 }
 
-/// Data that the newest revision has replaced can be deleted only after another revision. If it counted as used, a full
-/// quota could block that revision forever.
+/// Compaction can delete the data that the newest revision has replaced only after another write. If that data counted
+/// as used, a full quota could block this write forever.
 #[test]
 fn data_replaced_by_the_newest_revision_does_not_count_as_used() {
     let mut lab = Lab::new();
@@ -216,7 +217,7 @@ fn compaction_continues_where_it_stopped_also_after_a_restart() {
     }
     assert!(lab.store().compact_step(10).unwrap(), "nothing to do");
     lab.apply(Command::Compact(Revision::from(20))).unwrap();
-    // 27 rows are below revision 20: nine large values and eighteen small ones.
+    // 27 changes are below revision 20: nine puts of large values and eighteen puts of small values.
     for done in [false, false, true] {
         assert_eq!(lab.store().compact_step(10).unwrap(), done);
         lab.view().verify().unwrap();
@@ -307,7 +308,8 @@ fn a_transaction_with_a_too_large_answer_is_rejected_without_effect() {
     assert_eq!(lab.run(Op::delete(KeyRange::prefix("p"))).unwrap().0, deleted(12));
 }
 
-/// If a transaction deletes or moves the entries of a page that is cut off, the next entries move into it.
+/// If a transaction deletes or reorders keys before it reads a page with a limit, other entries take their place in the
+/// page. These entries can be much larger.
 #[test]
 fn entries_that_move_into_a_page_count_for_the_answer_limit() {
     let mut lab = Lab::with_map(MAP_BYTES);
@@ -338,7 +340,7 @@ fn entries_that_move_into_a_page_count_for_the_answer_limit() {
     lab.txn([], all, []).expect("it is not reckoned larger than it can be");
 }
 
-/// All members do the comparisons and reads of a write, and apply nothing else meanwhile.
+/// The limit exists because every member runs the comparisons and reads of a write, and applies nothing else meanwhile.
 #[test]
 fn a_write_that_scans_too_many_keys_is_rejected() {
     let mut lab = Lab::with_map(MAP_BYTES);
@@ -358,7 +360,7 @@ fn a_write_that_scans_too_many_keys_is_rejected() {
     assert_eq!(lab.txn([exist(), exist()], [put()], []).map(drop), refused);
     let nested = [put(), Op::txn([exist()], [Op::range(all()).count_only()], [])];
     assert_eq!(lab.txn([], nested, []).map(drop), refused);
-    // A scan of an old revision also counts the current keys.
+    // In a scan of an old revision, keys that were created later also count towards the limit.
     let once_op =
         RangeOp { at: Some(Revision::from(2)), shows: Shows::Count, ..RangeOp::new(all()) };
     let once = || Op(OpKind::Range(once_op.clone()));
@@ -375,14 +377,15 @@ fn a_write_that_scans_too_many_keys_is_rejected() {
     for _ in 0..2 {
         lab.txn([], [put(), once()], []).unwrap();
         assert_eq!(lab.txn([], [put(), once(), once()], []).map(drop), refused);
-        // The transaction writes first, so the revision before it counts as an old one.
+        // After the put, the revision at which the transaction began is an old revision, so its scan counts deleted
+        // keys.
         let present = RangeOp { at: Some(lab.view().revision()), ..once_op.clone() };
         let present = || Op(OpKind::Range(present.clone()));
         assert_eq!(lab.txn([], [put(), present(), present()], []).map(drop), refused);
         lab.txn([], [present(), present(), put()], []).unwrap();
         lab.reopen();
     }
-    // Compared values count by their size.
+    // A compared value counts towards the limit in proportion to its size.
     let value = "v".repeat(limits::VALUE_BYTES_MAX);
     lab.put("large", &value);
     let differs = |count: u64| (0..count).map(|_| Compare::value("large").differs("v"));
@@ -406,8 +409,8 @@ fn deleted(count: u64) -> OpResult {
     OpResult::Deleted { count, prev: Vec::new() }
 }
 
-/// A lease ends with all its keys in one revision, so their number is limited. If several leases end at once, some of
-/// them are left for the next entry.
+/// All keys of a lease are deleted in one revision, so the number of keys per lease is limited. An `Expire` command
+/// that has deleted many keys leaves its remaining leases to a later command.
 #[test]
 fn a_full_lease_rejects_keys_and_an_expiry_can_leave_leases_for_later() {
     let mut lab = Lab::with_map(MAP_BYTES);
@@ -428,7 +431,7 @@ fn a_full_lease_rejects_keys_and_an_expiry_can_leave_leases_for_later() {
     assert_eq!(revision(lab.run(put("more", full))), is_full);
     let nested = TxnOp { then: vec![put("more", full)], ..TxnOp::default() };
     assert_eq!(revision(lab.run(Op(OpKind::Txn(nested)))), is_full);
-    // The count comes from the state, so it is the same after a restart.
+    // The number of keys of the lease is read from the state, so the lease is still full after a restart.
     lab.reopen();
     assert_eq!(revision(lab.run(put("more", full))), is_full);
     lab.run(put("00000/00", full)).expect("it has that one already");

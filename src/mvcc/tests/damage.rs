@@ -10,7 +10,7 @@ use crate::types::{LeaseId, Op, OpKind, OpResult, Page, RangeOp, Revision, Shows
 use bytes::Bytes;
 use std::fs;
 
-/// A state with rows in all tables but `dedup`.
+/// A state with small and large values, a deleted key, a lease and members, but no registered client.
 fn lab() -> Lab {
     let mut lab = Lab::new();
     let lease = lab.grant();
@@ -37,7 +37,7 @@ fn remove(store: &Store, table: Table, key: &[u8]) {
     txn.commit().unwrap();
 }
 
-/// The results of all kinds of reads. An `Err` is the kind of a fault.
+/// Runs reads of all kinds and returns their results as text. A read that fails gives its `ErrorKind`.
 fn answers(view: &View) -> Vec<Result<String, ErrorKind>> {
     let mut all = Vec::new();
     let mut answer = |found: Result<String, Fault>| {
@@ -72,7 +72,7 @@ fn a_flipped_byte_of_a_row_leads_to_a_fault_or_the_right_answer() {
             let mut damaged = row.clone();
             damaged[at] ^= 1 << (at % 8);
             write(store, table, &key, &damaged);
-            // Opening a view reads the head.
+            // Opening a view reads rows of the table `meta`, and fails if the damaged row is among them.
             if let Ok(view) = store.view() {
                 let kinds = answers(&view);
                 for (answer, right) in kinds.iter().zip(&right) {
@@ -240,7 +240,7 @@ fn a_full_disk_is_a_fault_and_the_last_flush_stays_complete() {
     view.verify().unwrap();
 }
 
-/// The pages of an open LMDB file that lead to others. `lmdb/audit.rs` describes their layout.
+/// The bytes of an LMDB file, with methods that find and damage its pages. `lmdb/audit.rs` describes their layout.
 struct Pages(Vec<u8>);
 
 impl Pages {
@@ -263,7 +263,7 @@ impl Pages {
         pages.filter(is_kind).filter(holds).collect()
     }
 
-    /// The offset of a node of a page.
+    /// The file offset of an entry (a *node* in LMDB) of the page at offset `page`.
     fn node(&self, page: usize, number: usize) -> usize {
         page + self.short(page + 16 + 2 * number)
     }
@@ -273,7 +273,8 @@ impl Pages {
         (leaf + 12, vec![self.0[leaf + 12].wrapping_sub(2)])
     }
 
-    /// Makes the key that leads to the second child page too high.
+    /// Raises the separator key of the second child of a branch page, so that lookups miss the first keys of this
+    /// child.
     fn with_late_key(&self, branch: usize) -> (usize, Vec<u8>) {
         let node = self.node(branch, 1);
         let end = node + 8 + self.short(node + 6);
@@ -287,10 +288,11 @@ impl Pages {
     }
 }
 
-/// A change of the page at an offset: where to write, and which bytes.
+/// Takes the offset of a page and returns the damage for it: a file offset, and the bytes to write there.
 type Damage = fn(&Pages, usize) -> (usize, Vec<u8>);
 
-/// The file changes while it is open, so the check at the opening cannot find it. All rows are still in the file.
+/// The test damages the file while it is open, so the check in `Store::open` cannot find the damage. All rows are still
+/// in the file, but lookups miss some of them.
 #[test]
 fn a_damaged_inner_page_is_found_by_a_full_scan() {
     use std::os::unix::fs::FileExt;
@@ -325,13 +327,14 @@ fn a_damaged_inner_page_is_found_by_a_full_scan() {
             }
             let (at, other) = damage(&pages, page);
             file.write_all_at(&other, at as u64).unwrap();
-            // Unused pages can have the same content. Continue until a page in use was damaged.
+            // The damaged page may be a free page with old content. Check the scan only if the damage hides a key.
             if there() < 2000 {
                 let fault = all(lab.view()).unwrap_err();
                 assert!(fault.is_of_tables(), "{fault:?}");
                 let mut reader = SnapshotReader::new(lab.view());
                 let sent = std::iter::from_fn(|| reader.next_chunk(4096).transpose());
-                // A complete scan can still reach the rows whose key in the branch page is too high.
+                // The snapshot succeeds only with damage 1 (`with_late_key`), because a sequential scan ignores
+                // separator keys.
                 let is_whole = sent.collect::<Result<Vec<_>, _>>().is_ok();
                 assert_eq!(is_whole, number == 1, "damage {number}");
                 times += 1;

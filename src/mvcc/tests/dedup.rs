@@ -1,4 +1,8 @@
-//! Tests for repeated requests. The [`model`](super::model) compares random ones.
+//! Tests for requests that a client sends more than once. The [`model`](super::model) test covers random sequences of
+//! such requests.
+//!
+//! The tuple that `send` takes holds the client id, the sequence number of the request, and the client's *lowest
+//! outstanding number*: the lowest sequence number whose answer the client still waits for.
 
 use super::kit::{Lab, TERM};
 use crate::api::{Applied, CLIENT_TICKS, Command, Proposal, RequestOrigin};
@@ -39,10 +43,10 @@ fn a_repeated_request_is_applied_once_and_gets_the_same_answer() {
     let first = send(&mut lab, (client, 1, 1), Op::put("k", "1").prev());
     lab.reopen();
     assert_eq!(send(&mut lab, (client, 1, 1), Op::put("k", "1").prev()), first);
-    // The number identifies a request, not its content.
+    // A request with the same sequence number counts as a retry, even if its content differs.
     assert_eq!(send(&mut lab, (client, 1, 1), Op::delete("k")), first);
     assert_eq!(lab.get("k").unwrap().version, 1);
-    // A rejection is kept as well, even if the request would succeed now.
+    // The retry of a rejected request gets the same rejection, even if the request would succeed now.
     let refused = send(&mut lab, (client, 2, 1), Op::put("new", "").ignore_value());
     assert_eq!(refused, Err(Reason::KeyNotFound));
     lab.put("new", "there");
@@ -52,7 +56,7 @@ fn a_repeated_request_is_applied_once_and_gets_the_same_answer() {
     for (who, sequence) in [(client, 4), (other, 1), (client, 3), (other, 4)] {
         send(&mut lab, (who, sequence, 1), Op::put(format!("{who}.{sequence}"), "v")).unwrap();
     }
-    // The client has received the answers below its lowest outstanding number, so they are forgotten.
+    // With lowest outstanding number 4 the client confirms the answers 1 to 3, so the state machine forgets them.
     send(&mut lab, (client, 5, 4), Op::put("k", "5")).unwrap();
     for sequence in 1..4 {
         let late = send(&mut lab, (client, sequence, 1), Op::put("k", "late"));
@@ -96,7 +100,7 @@ fn kept_answers_are_limited_but_the_lowest_outstanding_request_is_accepted() {
     let requests: Vec<_> = (2..=far)
         .map(|sequence| request(&mut lab, (client, sequence, 1), Op::put("k", "v")))
         .collect();
-    // Each batch reads and writes all answers that are kept, so there are few batches.
+    // Use large batches to keep the test fast: each `Store::apply` reads and writes all stored answers of the client.
     for batch in requests.chunks(1000) {
         let outcomes = lab.store().apply(batch).unwrap().outcomes;
         assert!(outcomes.iter().all(|outcome| matches!(outcome, Some(Ok(_)))));
@@ -107,7 +111,7 @@ fn kept_answers_are_limited_but_the_lowest_outstanding_request_is_accepted() {
     send(&mut lab, (client, 1, 1), Op::put("k", "lowest")).unwrap();
     assert_eq!(lab.get("k").unwrap().value, "lowest");
     send(&mut lab, (client, far + 1, 2), Op::put("k", "far")).unwrap();
-    // Impossible numbers.
+    // Invalid pairs of sequence number and lowest outstanding number are rejected.
     for (sequence, lowest) in [(0, 0), (5, 0), (5, 6), (u64::MAX, 1), (u64::MAX, u64::MAX)] {
         let refused = send(&mut lab, (client, sequence, lowest), Op::put("k", "wild"));
         assert!(refused.is_err(), "{sequence}, {lowest}");
@@ -116,7 +120,7 @@ fn kept_answers_are_limited_but_the_lowest_outstanding_request_is_accepted() {
     lab.view().verify().unwrap();
 }
 
-/// Only the revision of a large answer is kept.
+/// The retry of a request with a large answer is not applied again, and gets `AnswerNotKept` with the revision.
 #[test]
 fn only_the_revision_of_a_large_answer_is_kept() {
     let mut lab = Lab::new();

@@ -1,6 +1,6 @@
-//! The rules as one story, step by step, and the odd cases that a real etcd showed.
+//! Tests the rules of the state machine with one numbered sequence of commands, and with edge cases observed on etcd.
 //!
-//! Every number here was replayed on a real etcd, except where the difference is on purpose.
+//! The expected results were checked against a real etcd, except where quorate differs on purpose.
 
 use super::kit::{Lab, cursor, show, show_changes, txn};
 use crate::api::{Applied, Command, Position};
@@ -34,12 +34,12 @@ fn the_golden_trace() {
     assert_eq!(lab.run(Op::put("b", "1").lease(lease)).unwrap().1, 4);
     assert_eq!(lab.lease_keys(lease), ["b"]);
 
-    // 4: a delete that hits nothing.
+    // 4: a delete of a missing key creates no revision and no event.
     let nothing = OpResult::Deleted { count: 0, prev: vec![] };
     assert_eq!(lab.run(Op::delete("z")), Ok((nothing, 4)));
     assert_eq!(show_changes(&lab.watch(.., 5).unwrap().changes), [""; 0]);
 
-    // 5: one transaction, one revision, and its reads see its writes.
+    // 5: a transaction creates one revision, and its reads see its earlier writes.
     let outcome = lab
         .txn(
             [Compare::version("a").equals(2u64)],
@@ -82,7 +82,7 @@ fn the_golden_trace() {
     assert_eq!(lab.put("a", "9"), 7);
     assert_eq!(show(&lab.get("a").unwrap()), "a{7,7,1}=9");
 
-    // 10: a watch of everything, before and after the rows below 3 are really gone.
+    // 10: a watch of all keys gets the same events before and after the rows below revision 3 are deleted.
     let history = [
         "3: put a{2,3,2}=2 was a{2,2,1}=1".to_owned(),
         format!("4: put {b}"),
@@ -138,7 +138,7 @@ fn the_golden_trace() {
     assert_eq!(outcome.revision, rev(11));
     assert!(lab.get("m").is_none() && lab.get("o").is_some());
 
-    // 19: count heeds neither limit nor filters.
+    // 19: `count` ignores the limit and the filters.
     let page = lab.page(Op::range(..).limit(1));
     assert_eq!((page.entries.len(), page.more, page.count), (1, true, 3));
     let page = lab.page(edit_range(Op::range(..), |op| op.mod_revision_min = Some(rev(11))));
@@ -146,7 +146,7 @@ fn the_golden_trace() {
     assert_eq!(shown, ["n{11,11,1}=1", "o{11,11,1}=1"]);
     assert_eq!((page.more, page.count), (false, 3));
 
-    // 20: the same value again.
+    // 20: a put of an unchanged value still creates a revision and an event.
     assert_eq!(lab.put("a", "9"), 12);
     assert_eq!(show(&lab.get("a").unwrap()), "a{7,12,2}=9");
     assert_eq!(
@@ -406,12 +406,12 @@ fn history_is_forgotten_ten_slices_of_time_after_it_was_the_present() {
     assert_eq!(later, [0; 8]);
     lab.put("k", "3");
     assert_eq!(age(&mut lab), 0);
-    // The newest revision of ten ticks ago is still readable. Older ones are compacted.
+    // Each `HistoryTick` compacts up to the revision that was the newest ten ticks ago. That revision stays readable.
     assert_eq!(age(&mut lab), 2);
     assert_eq!(show(&lab.page(Op::range("k").at(rev(2))).entries[0]), "k{2,2,1}=1");
     assert_eq!(age(&mut lab), 3);
     assert_eq!(lab.watch(.., 2).unwrap_err(), Reason::Compacted { at: rev(3) });
-    // A command that an earlier leader proposed has no effect. The new leader begins to count again.
+    // A tick that was decided in an earlier term is rejected, because the new leader measures the interval anew.
     let late = Command::HistoryTick { deciding_term: super::kit::TERM - 1 };
     assert_eq!(lab.apply(late), Err(Reason::LeaderChanged));
     // A `HistoryTick` never moves the compact revision back.
@@ -439,7 +439,7 @@ fn without_room_whatever_takes_none_goes_on() {
     lab.reopen();
     let put = || Op::put("k0", "2");
     assert_eq!(lab.run(put()), Err(Reason::NoSpace));
-    // The rule also holds for branches that are not taken, and for nested transactions.
+    // A put causes `NoSpace` even in a branch that is not taken, or in a nested transaction.
     let when = || [Compare::exists("missing")];
     assert_eq!(lab.txn(when(), [put()], []), Err(Reason::NoSpace));
     assert_eq!(lab.txn([], [], [Op::txn([], [put()], [])]), Err(Reason::NoSpace));

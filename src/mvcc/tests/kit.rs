@@ -133,7 +133,7 @@ impl Lab {
     }
 }
 
-/// Whether `make thorough` runs the tests. The expensive ones then try more cases.
+/// Whether the tests run under `make thorough`, in which expensive tests try more cases.
 pub(super) fn is_thorough() -> bool {
     std::env::var_os("THOROUGH").is_some()
 }

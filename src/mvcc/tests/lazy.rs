@@ -1,4 +1,4 @@
-//! A state that flushes from time to time, as in a member.
+//! A test state that flushes applied entries to disk only from time to time, as a real member does.
 
 use super::kit::{MAP_BYTES, open};
 use crate::mvcc::fuzz::tape::Tape;
@@ -26,8 +26,8 @@ impl Lazy {
         View::open(|| Ok(Arc::clone(&version))).unwrap()
     }
 
-    /// Does one of the things that the threads of a member do between two entries: freezes, flushes, ends a flush,
-    /// compacts, or crashes and applies the rest of the log again.
+    /// Runs one background action of a member, chosen by the random bytes of `tape`: freezes the memtable, writes it to
+    /// the tables, ends the flush, compacts, or crashes and applies the unflushed entries of `log` again.
     pub(super) fn step(&mut self, tape: &mut Tape<'_>, log: &[CommittedEntry]) {
         match tape.below(6) {
             0 if !self.core.is_flushing() => self.flush = self.core.freeze(),

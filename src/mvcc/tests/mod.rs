@@ -1,5 +1,6 @@
-//! Tests of the state machine: stories with exact results ([`golden`]), random commands against a model ([`model`]),
-//! large amounts of data ([`bulk`]), and damaged files and streams ([`damage`], [`snapshots`], [`backups`]).
+//! Tests of the state machine: fixed scenarios with exact results ([`golden`]), random commands against a model
+//! ([`model`]), large amounts of data ([`bulk`]), and damaged files and streams ([`damage`], [`snapshots`],
+//! [`backups`]).
 
 mod backups;
 mod bulk;

@@ -1,4 +1,4 @@
-//! A simple model of the rules, and a comparison with the real state after every step.
+//! Runs random commands on a simple model and on the real state machine, and compares the two after every step.
 //!
 //! The model keeps a map with the whole state of each revision, and a list of all events. A transaction works on a
 //! copy, which is dropped if an operation fails. The model shares no code with the implementation: it has no chains of
@@ -30,7 +30,7 @@ type Keys = BTreeMap<Bytes, KeyValue>;
 
 #[derive(Clone)]
 struct Model {
-    /// The keys at each revision. The first entry is revision 0, which has none.
+    /// The keys at each revision, indexed by revision. Revision 0 has no keys.
     states: Vec<Keys>,
     /// The events of each revision.
     events: Vec<Vec<Event>>,
@@ -46,7 +46,7 @@ struct Model {
     client_ticks: u64,
 }
 
-/// The kept answers of a client.
+/// A registered client, with the answers that are kept for its retries.
 #[derive(Clone, Default)]
 struct Client {
     lowest_outstanding: u64,
@@ -99,7 +99,7 @@ impl Model {
         Revision::from(self.revision())
     }
 
-    /// Carries out a command. A repeated request gets its kept answer.
+    /// Carries out a command. A repeated request gets the stored answer of its first attempt.
     fn propose(&mut self, proposal: &Proposal) -> Outcome {
         let Some(origin) = proposal.origin else { return self.apply(&proposal.command) };
         let age = self.client_ticks;
@@ -432,7 +432,7 @@ fn page(keys: &Keys, op: &RangeOp, revision: Revision) -> Page {
     Page { entries, more, count, revision }
 }
 
-/// The model with two real states: one flushes after each batch, the other from time to time.
+/// The model and two real states: `lab` flushes after each batch, and `lazy` only from time to time.
 struct Pair {
     lab: Lab,
     lazy: Lazy,
@@ -577,7 +577,7 @@ impl Pair {
     }
 }
 
-/// Reads a watch up to the newest revision, and joins the fragments.
+/// Reads a watch up to the newest revision, and joins the parts of each revision that was split over several reads.
 fn watch(view: &View, mut cursor: Cursor, bytes_max: usize) -> Result<Vec<Changes>, Reason> {
     let mut all: Vec<Changes> = Vec::new();
     loop {
@@ -624,8 +624,8 @@ proptest! {
     }
 }
 
-/// The chain of changes is so long that searches use its index. The history is flushed and compacted in between, and it
-/// contains deletes. The test reads and watches from every fifth revision, and a thorough one from each.
+/// One key changes so often that reads of old revisions use the index table `kidx`. Between the puts the test deletes
+/// the key, flushes and compacts. It reads and watches from every fifth revision, or from each under `make thorough`.
 #[test]
 fn a_long_history_of_a_key_is_readable_at_each_revision() {
     const CHANGES: u64 = 500;

@@ -1,4 +1,4 @@
-//! Tests for snapshots: a loaded one is equal to the original state, and a damaged one is refused.
+//! Tests for snapshots: loading a snapshot reproduces the original state, and the loader refuses a damaged snapshot.
 
 use super::kit::{Lab, MAP_BYTES, cursor, show_changes};
 use crate::api::Command;
@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use std::path::Path;
 use std::sync::OnceLock;
 
-/// A state with rows in all tables, small and large values, and a partly compacted history.
+/// A state with small and large values, deleted keys, a lease, members, and a partly compacted history.
 fn lab() -> Lab {
     let mut lab = Lab::new();
     let lease = lab.grant();
@@ -124,7 +124,7 @@ fn the_bytes_of_a_stream_do_not_change() {
     golden.extend(crc32c::crc32c(b"\x09format\x01\x00\x04\x00\x01").to_be_bytes());
     let mut head = vec![1, 0]; // version, nothing applied
     head.extend([0, 0, 0, 0, 0, 0, 0, 1]); // revision
-    // compact revision, keys, last lease id, last client id, clients, their age, ages, shortage, hash
+    // compact revision, keys, last lease id, last client id, clients, client ticks, history ticks, space alarm, hash
     head.extend([0; 8 + 8 + 8 + 3 * 8 + 80 + 1 + 16]);
     let sum = crc32c::crc32c_append(crc32c::crc32c(b"\x09head"), &head);
     golden.extend(b"\x09\x00\x04head\x00\x00\x00\x9f");

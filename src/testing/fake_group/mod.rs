@@ -1,7 +1,9 @@
-//! A fake group for unit tests of the client and the recipes: one map in memory that answers the same requests.
+//! A fake group for unit tests of the client and the recipes. It answers the requests of a real group from a map in
+//! memory.
 //!
 //! It follows the rules that the client relies on: revisions, transactions, history, leases by tokio's clock, and watch
-//! streams that repeat a step if its answer was lost. On request it injects every failure that a network can cause.
+//! streams. A *stream* carries several watches, each with a *cursor* that holds its position. A *step* is one numbered
+//! answer of a stream, and is repeated if it was lost. A test can inject every failure that a network can cause.
 
 mod streams;
 
@@ -28,7 +30,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The kinds of calls, for faults and for the log of calls.
+/// The kind of a call. Tests use it to choose which call fails, and to count calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Propose,
@@ -53,13 +55,13 @@ pub(crate) enum Fault {
     Hang,
     /// The request is carried out after this time.
     Delay(Duration),
-    /// The request is carried out, and the answer takes this time.
+    /// The request is carried out at once, and the answer is delayed by this time.
     DelayAnswer(Duration),
-    /// `Watch` calls: the stream is unknown.
+    /// For `Watch` calls: the group forgets all streams and answers `UnknownStream`.
     Forget,
     /// `Watch` calls: the previous answer is repeated.
     Repeat,
-    /// `Watch` calls: an answer is lost, but counts as received.
+    /// For `Watch` calls: the group drops one step and answers with the following step, so the client sees a gap.
     Skip,
 }
 
@@ -78,31 +80,32 @@ pub(crate) struct World {
     leases: BTreeMap<u64, (Duration, Instant)>,
     lease_ids: u64,
     client_ids: u64,
-    /// The answers to writes with request ids.
+    /// The stored answers for retried writes, by client id and sequence number.
     answers: HashMap<(u64, u64), Result<Applied, Reason>>,
-    /// Clients with ids up to this one are forgotten.
+    /// Writes of clients with an id up to and including this value fail with `ClientForgotten`.
     pub(crate) forgotten: u64,
     pub(crate) streams: HashMap<u64, Stream>,
     faults: VecDeque<(Kind, Fault)>,
     /// All calls fail with this reason.
     outage: Option<Reason>,
-    /// The most events of one cursor in one answer.
+    /// The maximum number of events per cursor in one watch answer.
     pub(crate) fragment: usize,
-    /// How long the transfer of a byte takes. A watch answer with changes is delayed as if it had `bytes_max` bytes.
+    /// The simulated transfer time per byte. A watch answer with changes is delayed as if it had the maximum size that
+    /// its request allows (`bytes_max`).
     pub(crate) byte_takes: Duration,
     /// The size of the answer that the latest `Watch` call has requested.
     pub(crate) asked_bytes: u32,
-    /// This many revisions before the position of a cursor are sent again.
+    /// Makes watches deliver duplicates: each read begins this many revisions before the position of its cursor.
     pub(crate) stale: u64,
-    /// The most entries of one page.
+    /// The maximum number of entries in one page of a range.
     pub(crate) page: usize,
     /// All calls, each with its number of items, such as proposals, queries, added cursors or leases.
     pub(crate) calls: Vec<(Kind, usize)>,
     last_step: Option<WatchResponse>,
     cut_off: Option<LeaseId>,
-    /// Streams are forgotten after their first answer.
+    /// If set, the group answers `UnknownStream` to each call that continues a stream after its first answer.
     pub(crate) forgetful: bool,
-    /// The minimum revision of the latest read.
+    /// The `revision_min` of the latest query: the oldest revision from which the client accepts an answer.
     pub(crate) revision_min: Option<Revision>,
 }
 
@@ -181,7 +184,8 @@ impl Fake {
         }))
     }
 
-    /// A client of several independent fake groups. `asked` selects the one that gets the next call.
+    /// A client of several independent fake groups. `asked` is the index in `members` of the group that gets the next
+    /// call.
     pub(crate) fn client_of(members: Vec<Self>, asked: Arc<AtomicUsize>) -> Client {
         let service = tower::service_fn(move |call| {
             let fake = members[asked.load(atomic::Ordering::Relaxed)].clone();
@@ -221,7 +225,7 @@ impl Fake {
         self.world().faults.push_back((kind, fault));
     }
 
-    /// Lets all calls fail, or ends the outage.
+    /// `Some` makes all calls fail with the given reason. `None` ends the outage.
     pub(crate) fn outage(&self, reason: Option<Reason>) {
         self.world().outage = reason;
         self.committed.notify_waiters();
@@ -260,7 +264,7 @@ impl Fake {
         self.world().cut_off = Some(lease);
     }
 
-    /// Gives each lease its full time again, like a new leader.
+    /// Restarts the time to live of each lease, as a new leader does.
     pub(crate) fn change_leader(&self) {
         let now = Instant::now();
         self.world().leases.values_mut().for_each(|(ttl, until)| *until = now + *ttl);
@@ -337,7 +341,8 @@ impl Fake {
             Some(Fault::Repeat) => {
                 let last = self.world().last_step.clone();
                 match (&call.request, last) {
-                    // Repeat only a step that the client has received. A network never mixes up answers of calls.
+                    // Repeat only a step that the client has acknowledged. A newer step would be the answer to another
+                    // call, and a network never delivers an answer to the wrong call.
                     (
                         Request::Watch(WatchRequest { after, .. }),
                         Some(last @ WatchResponse::Step { number, .. }),
@@ -539,7 +544,7 @@ impl World {
     fn txn(&mut self, txn: &TxnOp) -> Result<TxnOutcome, Reason> {
         let succeeded = txn.when.iter().all(|compare| self.holds(compare));
         let ops = if succeeded { &txn.then } else { &txn.otherwise };
-        // If a later operation is refused, nothing is written.
+        // Keep a copy of the keys, to roll back earlier operations if a later operation is rejected.
         let backup = self.keys.clone();
         let mut events = Vec::new();
         let mut results = Vec::new();

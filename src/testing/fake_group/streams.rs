@@ -1,4 +1,5 @@
-//! The watch streams of a fake group.
+//! The watch streams of a fake group. A stream carries several watches, each with a *cursor* that holds its position in
+//! the history. The client polls the stream, and each numbered answer is a *step*.
 
 use super::{Stream, World};
 use crate::api::{Cursor, CursorUpdate, Position, WatchRequest, WatchResponse};
@@ -6,8 +7,8 @@ use crate::error::Reason;
 use crate::types::{Changes, Event, Revision};
 
 impl World {
-    /// Returns the next step of a stream, or `None` if there are no changes yet. If `last` is set, the wait of the call
-    /// is over, and a step is returned even without changes.
+    /// Returns the next step of a stream, or `None` if there are no changes yet. `last` means that the call has waited
+    /// as long as it may, and gets a step even without changes.
     pub(super) fn step(&mut self, watch: &WatchRequest, last: bool) -> Option<WatchResponse> {
         if self.forgetful && watch.after > 0 {
             return Some(WatchResponse::UnknownStream);
@@ -56,7 +57,7 @@ impl World {
         Some(WatchResponse::Step { number, progress: Revision::from(progress), updates })
     }
 
-    /// Reads the changes after the position of a cursor, and advances it.
+    /// Reads the changes from the position of a cursor on, and advances the cursor.
     fn read(&self, cursor: &mut Cursor) -> Option<CursorUpdate> {
         if cursor.next.revision.get() < self.compacted {
             return Some(CursorUpdate::Ended(Reason::Compacted {
@@ -71,7 +72,8 @@ impl World {
         }
         let start = self.history.partition_point(|it| it.revision < from.revision);
         if from.sub > 0 {
-            // A revision that continues is sent even if none of its remaining events match.
+            // The previous step ended inside this revision. Send the revision even if none of its remaining events
+            // match.
             changes.push(Changes { revision: from.revision, events: Vec::new() });
         }
         'all: for all in &self.history[start..] {

@@ -1,4 +1,4 @@
-//! Replays the inputs in `tests/corpus`, and generates the initial ones.
+//! Replays the stored fuzz inputs in `tests/corpus`, and generates the seed inputs with which the corpus begins.
 
 use super::{Codec, Heap, MIB, TARGETS, Target, target};
 use crate::api::level::Level;
@@ -52,7 +52,7 @@ fn corpus(target: &Target) -> BTreeMap<String, Vec<u8>> {
     files.map(named).collect()
 }
 
-/// Runs a target once, counting the heap of this thread.
+/// Runs a target on one input, and checks the peak heap use of this thread against the limit of the target.
 fn check(target: &Target, input: &[u8]) {
     target.check(input, |run| allocation_counter::measure(run).bytes_max);
 }
@@ -411,7 +411,7 @@ fn responses() -> Seeds {
         ("unknown", Err(Error::from(Reason::ConnectionLost).unknown_outcome())),
     ];
     let mut seeds: Seeds = all.iter().map(|(name, it)| seed(name, it.to_bytes())).collect();
-    // Each known reason, with numbers in its fields.
+    // One error response for each known `Reason`. The size of its fields is found by trying lengths until one decodes.
     for number in 1..=64 {
         let fields = [&[0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2][..], &[0; 24]].concat();
         for length in [0, 1, 4, 8, 12, 16, 40] {

@@ -1,4 +1,4 @@
-//! Provides a temporary folder for the fuzz targets that need a disk. There is one per thread, which all runs reuse.
+//! Provides a temporary folder for the fuzz targets that need a disk. Each thread has one folder for all its runs.
 
 use std::cell::OnceCell;
 use std::fs;
@@ -19,7 +19,7 @@ impl Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // An error has no consequences.
+        // Ignore errors: at worst a temporary folder remains.
         let _ = fs::remove_dir_all(&self.0);
     }
 }

@@ -1,12 +1,13 @@
-//! Fuzz targets for what the log reads from its disk. Called by [`mod@crate::fuzz`].
+//! Fuzz targets for the files of the Raft log. Called by [`mod@crate::fuzz`]. A *batch* is a list of records that the
+//! log writes together, split into blocks.
 //!
 //! The inputs of the targets:
 //!
 //! ```text
 //! log_record   the content of one batch
 //! log          a list of items, each: what: u8 ++ length: u16 ++ bytes
-//!              0 appends a batch, in valid blocks       1 begins the next file, whatever the bytes
-//!              2 flips bits of a byte of the current file: at: u16 ++ with: u8
+//!              what 0: appends the bytes as a batch, in valid blocks       what 1: begins the next file
+//!              what 2: XORs the byte `at` of the current file with a mask; the bytes are at: u16 ++ mask: u8
 //! ```
 
 use super::block;
@@ -25,9 +26,9 @@ use bytes::Bytes;
 use std::fs;
 use std::path::Path;
 
-/// The size of the log's files. With small files, new ones are begun more often.
+/// The size of each log file. It is small, so that the log often has to begin a new file.
 const SEGMENT_BYTES: u64 = 16 << 10;
-/// The maximum number of items in one input. More items find nothing new.
+/// The maximum number of items that `log` reads from one input. Longer inputs would find no further bugs.
 const ITEMS_MAX: usize = 64;
 
 /// Parses the records of one batch, and checks that each is written back as the same bytes.
@@ -68,7 +69,7 @@ fn read_value(name: Meta, value: Bytes) {
     }
 }
 
-/// Opens a log, reads all its entries, appends one, and opens it again.
+/// Builds log files from the input, opens the log, reads all entries, appends an entry, and opens the log again.
 pub(crate) fn log(folder: &Path, input: &[u8]) {
     let folder = folder.join("log");
     let _ = fs::remove_dir_all(&folder);
@@ -90,7 +91,7 @@ pub(crate) fn log(folder: &Path, input: &[u8]) {
     assert_eq!(read(&found).ok(), Some(next + 1));
 }
 
-/// Reads all entries, and returns the index of the next one.
+/// Reads all entries, and returns the index after the last entry.
 fn read(found: &OpenedLog) -> Result<u64, crate::error::Fault> {
     let (first, end) = (found.index.first(), found.index.next());
     let mut next = first;

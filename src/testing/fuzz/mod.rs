@@ -41,19 +41,22 @@ struct Heap {
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
 
-/// For decoders of flat records. Small items are larger in memory, and a list exists twice while it grows.
+/// The heap limit for decoders of flat records. A small item is larger in memory than in the input, and a growing list
+/// briefly holds both its old and its new buffer.
 const RECORDS: Heap = Heap { for_each_byte: 64, constant: 64 * KIB };
-/// For responses to a client, whose number of items is not limited. The status of an unknown lease is one byte in the
-/// response, and 64 bytes in memory.
+/// The heap limit for decoders of responses, which can have any number of items. In the worst case, the status of an
+/// unknown lease, one byte of the response takes 64 bytes in memory.
 const ANSWERS: Heap = Heap { for_each_byte: 256, constant: 64 * KIB };
-/// For structs that are decoded with serde. The decoder trusts lengths up to 1 MiB, for a list and for its items.
+/// The heap limit for structs that serde decodes. A length in the input can make the decoder reserve up to 1 MiB for a
+/// list, and as much again for an item of the list.
 const COLD: Heap = Heap { for_each_byte: 64, constant: 2 * MIB + 64 * KIB };
-/// For targets that load a state or a log. The heap holds only responses and a part of a stream. The rows of a state
-/// are in LMDB's pages and do not count.
+/// The heap limit for targets that load a state or a log. The heap holds only responses and a part of a stream. The
+/// rows of a state are in LMDB's pages and do not count.
 const STATE: Heap = Heap { for_each_byte: 64, constant: 256 * KIB };
-/// For commands. A single byte can create a value of thousands of bytes, and read it repeatedly.
+/// The heap limit for targets that apply commands. One input byte can generate a put or a read of a value with
+/// thousands of bytes.
 const COMMANDS: Heap = Heap { for_each_byte: 4 * KIB, constant: MIB };
-/// For targets whose input is a list of patches to a much larger file.
+/// The heap limit for targets whose input is a list of patches to a much larger file.
 const FILE: Heap = Heap { for_each_byte: 64, constant: 4 * MIB };
 
 /// All targets.
@@ -124,7 +127,7 @@ impl Target {
     }
 }
 
-/// A request, as a server reads it: the method number, and the body.
+/// Decodes a request as a server does. The input is the method number followed by the body.
 fn request(input: &[u8]) {
     let Some((method, body)) = input.split_first() else { return };
     let method = u16::from(*method);
@@ -133,25 +136,25 @@ fn request(input: &[u8]) {
     request.write_body(&mut again);
     assert_eq!(request.method(), method);
     assert_eq!(again, body, "the encoded body differs: {request:?}");
-    // The group's shortest lease is three seconds.
+    // Validate the request as a group with a minimum lease time of three seconds would.
     let _ = api::check(&request, Duration::from_secs(3));
 }
 
-/// A response, as a client reads it.
+/// Decodes a response as a client does.
 fn response(input: &[u8]) {
     type Answer = Result<Response, Error>;
     let Ok(answer) = Answer::from_bytes(Bytes::copy_from_slice(input)) else { return };
     if let Err(error) = &answer {
         let _ = (error.to_string(), error.kind(), error.is_retryable());
     }
-    // The text of a known reason is not kept, so the first encoding may differ from the input. The second must equal
-    // the first.
+    // Decoding drops the message text of an error with a known `Reason`, so `written` may differ from the input. A
+    // second round trip must reproduce `written`.
     let written = answer.to_bytes();
     let again = Answer::from_bytes(written.clone()).expect("what was written can be read");
     assert_eq!(again.to_bytes(), written, "the encoded response differs: {answer:?}");
 }
 
-/// A command with its origin, as it is stored in the log, or its outcome.
+/// Decodes the input as a proposal (a command with its request id, as in the log), and as the outcome of a transaction.
 fn command(input: &[u8]) {
     let bytes = Bytes::copy_from_slice(input);
     if let Ok(proposal) = Proposal::from_bytes(bytes.clone()) {
@@ -164,13 +167,13 @@ fn command(input: &[u8]) {
     }
 }
 
-/// The value of a key, decoded as different types. Applications choose the types of their typed maps and
+/// Decodes the JSON value of a key as several types, because applications choose the types of their typed maps and
 /// configurations.
 fn value(input: &[u8]) {
     values(Codec::Json, input);
 }
 
-/// The same for values that are encoded with bincode.
+/// Like `value`, for values that are encoded with bincode.
 fn value_bincode(input: &[u8]) {
     values(Codec::Bincode, input);
 }

@@ -25,10 +25,10 @@ use openraft::raft::{
 };
 use std::fmt::Debug;
 
-/// The member at the other end of the connection.
+/// The node id of the member that sends the fuzzed messages.
 const FROM: u64 = 1;
 
-/// Decodes the parts of a log entry.
+/// Decodes a log entry, a vote, a membership or a log id. The first byte selects the type.
 pub(crate) fn entry(input: &[u8]) {
     let Some((what, bytes)) = input.split_first() else { return };
     let bytes = Bytes::copy_from_slice(bytes);
@@ -115,7 +115,7 @@ pub(crate) fn peer_call(input: &[u8]) {
 }
 
 /// Decodes a record, and checks that encoding and decoding it again gives an equal record. The encoded bytes may differ
-/// from the input, because a set in memory can be an unsorted list in the input.
+/// from the input, because the input can list the elements of a set in any order.
 fn round_trips<T: Layout + Debug>(bytes: Bytes) -> Option<T> {
     let record = T::from_bytes(bytes).ok()?;
     let written = record.to_bytes();
@@ -125,7 +125,7 @@ fn round_trips<T: Layout + Debug>(bytes: Bytes) -> Option<T> {
     Some(record)
 }
 
-/// Decodes the messages and records of the bootstrap.
+/// Decodes the messages and stored records with which nodes create a new group or join a group.
 pub(crate) fn founding(input: &[u8]) {
     let Some((what, bytes)) = input.split_first() else { return };
     match what {

@@ -32,7 +32,8 @@ pub(crate) fn preamble(input: &[u8]) {
         Some((1, bytes)) => answer(bytes),
         Some((2, bytes)) => {
             let Ok(hello) = Hello::from_payload(Bytes::copy_from_slice(bytes)) else { return };
-            // Additional fields of a newer version are not kept.
+            // Compare decoded values and not bytes, because decoding drops the fields that a newer version has
+            // appended.
             assert_eq!(Hello::from_payload(hello.to_payload()), Ok(hello));
         }
         Some((3, bytes)) => {
@@ -97,7 +98,7 @@ fn decode(stream: &[u8], cut: usize, accept: FrameLimits) -> Decoded {
     Decoded { frames, end: Ok(buffer) }
 }
 
-/// Decodes the content of a frame like its receiver.
+/// Checks that a frame survives encoding and decoding, and decodes its payload as the receiver would.
 fn take(frame: Frame, accept: FrameLimits) {
     let mut bytes = BytesMut::new();
     frame.encode(&mut bytes);

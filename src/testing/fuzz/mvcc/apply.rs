@@ -1,7 +1,7 @@
 //! Fuzzes committed commands, and queries of the resulting state.
 //!
-//! All members apply each log entry, again after each restart. A command that causes a fault would therefore stop the
-//! group. Commands can be rejected, but they must never fail.
+//! Every member applies each log entry, and can apply it again after a restart. A command that causes a `Fault` would
+//! therefore stop the whole group. The state machine may reject a command, but must never return a `Fault` for it.
 
 use super::super::{CommittedEntry, EntryBody, LogPosition, Store};
 use super::tape::{TERM, Tape};
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The maximum number of entries. A longer log finds no further errors.
+/// The maximum number of log entries per input. A longer log would find no further bugs.
 const ENTRIES_MAX: usize = 256;
 
 /// Applies a log and queries the state.
@@ -45,7 +45,7 @@ impl Log {
         }
     }
 
-    /// Applies commands and runs queries that are generated from a tape.
+    /// Applies commands and runs queries, which `tape` generates from the bytes of the fuzz input.
     fn play(&mut self, tape: &mut Tape<'_>) {
         while !tape.is_empty() && self.index < ENTRIES_MAX as u64 {
             if tape.once_in(3) {

@@ -1,7 +1,7 @@
 //! Fuzzes backup files.
 //!
-//! A refused file must be reported as damaged or as one of another version, and never as a fault of the disk. A
-//! restored state must pass all checks and accept further commands.
+//! If the restore refuses a file, the error must say that the file is damaged or has an unsupported version, and never
+//! that the disk has failed. A restored state must pass all checks and accept further commands.
 
 use super::super::Store;
 #[cfg(test)]
@@ -51,8 +51,8 @@ fn restore(folder: &Path, bytes: &[u8], cut: usize) -> Result<Store, Fault> {
     restorer.finish().map(|(store, _)| store)
 }
 
-/// Whether the file was refused. `BadOption` counts too: the restore reports it if the revision of the backup is too
-/// high to be increased.
+/// Whether the fault blames the backup file and not this member. `BadOption` counts too: the restore reports it if the
+/// revision of the backup is too high to be increased.
 fn is_refusal(fault: &Fault) -> bool {
     let reason = fault.reason();
     matches!(

@@ -1,7 +1,7 @@
 //! Fuzzes the file of LMDB.
 //!
-//! LMDB trusts all numbers in its file, so the file is checked before it is opened. A file that passes this check must
-//! not crash the process. Its rows can be refused, and what is written to it must be readable again.
+//! LMDB trusts all numbers in its file, so the store checks the file before opening it. A file that passes this check
+//! must not crash the process. Reads may report damaged rows, but after a successful write the file must open again.
 
 use super::super::{CommittedEntry, EntryBody, LogPosition, SnapshotReader, Store};
 use super::{MAP_BYTES, close, emptied, open};
@@ -16,13 +16,14 @@ use std::time::Duration;
 
 /// The size of the header of a patch: `how` and `offset` (see `patched`).
 const PATCH_HEAD_BYTES: usize = 4;
-/// The size of a page, and of its start: the header and the first node offsets, which LMDB follows unchecked.
+/// The size of an LMDB page. `PAGE_HEAD_BYTES` covers the page header and the offsets of the first entries, which LMDB
+/// follows without a check.
 const PAGE_BYTES: usize = 4096;
 const PAGE_HEAD_BYTES: usize = 160;
 /// The maximum number of patches per file.
 const PATCHES_MAX: usize = 32;
 
-/// Opens and uses a patched file.
+/// Damages a valid LMDB file with the patches in the input, and then opens, reads and writes the file.
 pub(crate) fn lmdb_file(folder: &Path, input: &[u8]) {
     let Some((which, patches)) = input.split_first() else { return };
     let images = images(folder);
@@ -60,7 +61,7 @@ fn use_it(store: &Store) -> bool {
     is_written
 }
 
-/// Writes that use free pages, split pages and merge pages.
+/// Operations that make LMDB reuse free pages, split pages and merge pages.
 fn changes() -> [Op; 4] {
     [
         Op::put("k05", vec![5; 10]),
@@ -70,13 +71,13 @@ fn changes() -> [Op; 4] {
     ]
 }
 
-/// Applies the patches to a copy of a valid LMDB file.
+/// Applies the patches to a copy of a valid LMDB file. Each patch is `how: u8 ++ offset: u24 ++ bytes`:
 ///
 /// ```text
-/// how: u8      0xff              the file is cut off at `offset`
-///              0x80 and above    the low four bits: number of bytes; `offset`: a page (u8) and one in its header
-///              otherwise         the number of bytes; `offset`: one in the file
-/// offset: u24 ++ bytes
+/// how = 0xff            truncates the file at `offset`
+/// how = 0x80 to 0xfe    overwrites `how & 0xf` bytes near the start of a page; `offset` is the page number (u8)
+///                       and an offset in this page (u16, modulo PAGE_HEAD_BYTES)
+/// how = 0x00 to 0x7f    overwrites `how` bytes at `offset` in the file
 /// ```
 fn patched(image: &[u8], patches: &[u8]) -> Vec<u8> {
     let (mut file, mut rest) = (image.to_vec(), patches);
@@ -144,7 +145,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         [&[which, how][..], &offset[1..], bytes].concat()
     };
     let seed = |name: &str, bytes: Vec<u8>| (name.to_owned(), bytes);
-    // The offsets of these numbers are described in `lmdb/audit.rs`.
+    // The page size, and the offsets of three fields in a page. `lmdb/audit.rs` describes the layout.
     let (page, flags, lower, nodes) = (4096, 10, 12, 16);
     let mut all = vec![
         seed("small", vec![0]),

@@ -1,11 +1,12 @@
-//! Fuzz targets for the state machine, used by [`mod@crate::fuzz`].
+//! Fuzz targets for the state machine, used by [`mod@crate::fuzz`]. Each line shows a target, the format of its input,
+//! and what the input stands for:
 //!
 //! ```text
 //! tables      table: u8 ++ how: u8 (1: add a checksum) ++ key length: u16 ++ key ++ row     a single row
-//! snapshot    how: u8 (bit 0: repair the sums; the rest: size of the pieces) ++ a stream    the state of a member
-//! backup      how: u8 (bit 0: repair the sums; the rest: size of the pieces) ++ a backup    a file to restore
-//! apply       how: u8 (bit 0: a tape, else proposals; the rest: size of batches) ++ …       a committed log
-//! lmdb_file   which: u8 ++ patches: how: u8, offset: u24, bytes                              a damaged file
+//! snapshot    how: u8 (bit 0: fix checksums; other bits: number of chunks) ++ a stream      the state of a member
+//! backup      how: u8 (bit 0: fix checksums; other bits: number of chunks) ++ a backup      a file to restore
+//! apply       how: u8 (bit 0: generate commands, else decode; other bits: batch size) ++ …  a committed log
+//! lmdb_file   base file: u8 ++ patches, each: how: u8 ++ offset: u24 ++ bytes               a damaged file
 //! ```
 //!
 //! All targets use the same folder and empty it first.
@@ -33,10 +34,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The address space for a state. No input needs more.
+/// The size of LMDB's memory map for a state. No input needs more.
 const MAP_BYTES: usize = 64 << 20;
 
-/// Deletes the last state and returns the path for the next one.
+/// Deletes the LMDB files of the previous run, and returns the folder for a new state.
 fn emptied(folder: &Path) -> PathBuf {
     let state = folder.join("state");
     for file in ["data.mdb", "lock.mdb"] {

@@ -103,7 +103,7 @@ pub(in crate::mvcc) fn rows(stream: &[u8]) -> Vec<(u8, Vec<u8>, Vec<u8>)> {
     rows
 }
 
-/// Corrects all checksums of a stream, and the hash in its head.
+/// Corrects all checksums of a stream, and the hash and the key count in its `Head` row.
 pub(in crate::mvcc) fn repaired(stream: &[u8]) -> Vec<u8> {
     let mut rows = rows(stream);
     let (mut keys, mut sum) = (0, 0u128);
@@ -174,7 +174,7 @@ pub(in crate::mvcc) fn written(rows: &[(u8, Vec<u8>, Vec<u8>)]) -> Vec<u8> {
     stream
 }
 
-/// The stream of a state with rows in all tables but `dedup`, and with a partly compacted history.
+/// The stream of a state with small and large values, a deleted key, a lease, members, and a partly compacted history.
 #[cfg(test)]
 pub(super) fn stream_of_everything() -> Vec<u8> {
     use crate::mvcc::tests::kit::Lab;
@@ -192,7 +192,7 @@ pub(super) fn stream_of_everything() -> Vec<u8> {
     read(lab.view())
 }
 
-/// The stream of a state with one key and an edited head.
+/// The stream of a state with one key of the given version. `edit` changes the counters of the state.
 #[cfg(test)]
 fn stream_of(version: u64, edit: impl FnOnce(&mut Head)) -> Vec<u8> {
     use super::super::records::{Format, KeyChange, StoredValue};

@@ -41,7 +41,7 @@ fn read_key(key: &[u8]) {
     }
 }
 
-/// Checks that `peek` returns the same key and kind as the complete decoder.
+/// Checks that `KeyChange::peek` and the complete decoder agree on the key, and on whether the change is a put.
 fn peek(key: &[u8], content: &[u8]) {
     let peeked = KeyChange::peek(content);
     if let Ok(change) = KeyChange::decode_content(key, content) {

@@ -24,8 +24,8 @@ pub(in crate::mvcc) struct Tape<'bytes> {
     pub(in crate::mvcc) clients: u64,
 }
 
-/// There are few keys, so that commands affect each other. They contain zero bytes and prefixes of each other, to test
-/// the escaping.
+/// The generator uses only these few keys, so that commands often touch the same key. The keys contain zero bytes and
+/// are prefixes of each other, to test how the history index escapes keys.
 const KEYS: [&[u8]; 8] =
     [b"a", b"b", b"a\0", b"ab", b"a\0b", b"b\xff", b"\xff\xff", b"a\0\x01\xff"];
 
@@ -95,7 +95,8 @@ impl<'bytes> Tape<'bytes> {
         self.once_in(4).then(|| self.revision())
     }
 
-    /// Usually the current term.
+    /// The term in which a leader decided on a command: usually `TERM`, and sometimes the previous term, so that the
+    /// command is rejected.
     fn deciding_term(&mut self) -> u64 {
         if self.once_in(4) { TERM - 1 } else { TERM }
     }
@@ -136,7 +137,7 @@ impl<'bytes> Tape<'bytes> {
         let (ignore_value, ignore_lease) = (self.once_in(6), self.once_in(6));
         PutOp {
             key: self.key(),
-            // An ignored value must be empty, so this command is sometimes invalid.
+            // A put with `ignore_value` must have an empty value. Break this rule now and then, to test the rejection.
             value: if ignore_value && !self.once_in(20) { Bytes::new() } else { self.value() },
             lease: (!self.leases.is_empty() && self.once_in(3) && !ignore_lease)
                 .then(|| self.lease()),
@@ -202,7 +203,7 @@ impl<'bytes> Tape<'bytes> {
         Proposal { origin, command: self.command() }
     }
 
-    /// There are few clients and numbers, so that requests are repeated.
+    /// Generates a request id. It draws from few client ids and sequence numbers, so that many requests are retries.
     fn origin(&mut self) -> RequestOrigin {
         let client = self.below(self.clients.clamp(1, 3) as usize + 1) as u64;
         let sequence = 1 + self.below(6) as u64;

@@ -35,14 +35,14 @@ use std::time::Duration;
 
 /// The most reads in one [`Request::Queries`].
 pub(crate) const QUERIES_MAX: usize = 128;
-/// The most bytes that the ranges of one watch stream may have. A client uses at most half of this, because the node
-/// may learn late that watches were closed. If a node refused the stream, the client would have to start it again with
-/// all its cursors.
+/// The limit for the total size of the key ranges in one watch stream (all watches of one client). A client uses at
+/// most half of this, because the node may still count watches that the client has closed. If the node refused the
+/// stream, the client would have to send all its watches again.
 pub(crate) const RANGE_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
-/// The most bytes of a client's write that shares a call with others. Batching saves little for a larger write.
+/// The size in bytes up to which a client batches a write with other writes. Batching saves little for a larger write.
 const SMALL: usize = 16 * 1024;
 
-/// The most leases in a renewal that shares a call with others.
+/// A renewal is batched with other renewals only if it has at most this many leases.
 const FEW_LEASES: usize = 16;
 
 /// A request, and how long the caller waits for the answer.
@@ -64,11 +64,12 @@ pub(crate) enum Request {
     /// for, in the order of the reads. A result that does not fit into the response is replaced by `ResultTooLarge`,
     /// and the client can repeat that read in a call of its own.
     Queries(Vec<Query>),
-    /// Wait until a cursor of the caller's watch stream has events, then return them.
+    /// Wait until any of the caller's watches has events, then return the events.
     Watch(WatchRequest),
     /// Renew leases. The leader answers from memory, after a quorum has confirmed that it leads.
     KeepAlive { leases: Vec<LeaseId>, forwarded: bool },
-    /// Renew the leases of a remote client's sessions, and bind them to the connection that carries this request.
+    /// Renew the leases of a remote client's sessions, and bind the sessions to the connection that carries this
+    /// request: the leader ends them soon after that connection closes.
     RenewSessions(SessionRenewal),
     /// Report that these client connections have closed, and end the sessions that are bound to them. The leader
     /// answers.
@@ -108,7 +109,7 @@ pub(crate) enum Response {
     ReadIndex(u64),
     Status(Box<Status>),
     Bootstrap(Bytes),
-    /// The id of the new member, and the encoded bootstrap record of the group.
+    /// The id of the new member, and the encoded record of how the group was founded.
     Join {
         node: NodeId,
         bootstrap: Bytes,
@@ -118,21 +119,23 @@ pub(crate) enum Response {
     EndSessions,
     RenewSessions {
         renewed: Vec<Result<Duration, Reason>>,
-        /// The term of the leader. 0 if the member knows no leader, or if sessions cannot be bound to its connections.
+        /// The term of the leader. 0 if the answering member knows no leader, or if sessions cannot be bound to that
+        /// member's connections (see `SessionRenewal`).
         term: u64,
     },
 }
 
-/// A remote client's renewal of its sessions. The leader binds the sessions to the connection, and ends them soon after
-/// it closes. The client promises to count them as lost in that case, unless a later renewal succeeds.
+/// A remote client's renewal of its sessions. The leader binds the sessions to the connection that carries the renewal,
+/// and ends them soon after that connection closes. After such a close the client must treat the sessions as lost,
+/// unless a later renewal succeeds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct SessionRenewal {
     /// If this is empty, the request is a ping, which the member answers without the leader.
     pub(crate) leases: Vec<LeaseId>,
-    /// Grows with each renewal that the client sends, so that the leader recognizes a renewal that was overtaken.
+    /// The client's sequence number of this renewal. It lets the leader detect renewals that arrive out of order.
     pub(crate) number: u64,
-    /// The latest term that the client knows, or 0. Only the leader of this term binds the sessions: a later leader may
-    /// not have seen the renewals that have overtaken this one.
+    /// The latest term that the client knows, or 0. Only the leader of this term binds the sessions. A later leader
+    /// could not tell whether this renewal is stale, because newer renewals may have gone to its predecessor.
     pub(crate) term: u64,
     /// The number of the client's connection. A member sets it when it forwards the request to the leader.
     pub(crate) connection: Option<u64>,
@@ -143,12 +146,12 @@ pub(crate) struct SessionRenewal {
 pub(crate) struct Query {
     pub(crate) txn: TxnOp,
     pub(crate) consistency: Consistency,
-    /// The read must see at least this revision, even if it is serializable. So a client never reads an older state
-    /// than before.
+    /// The read must see at least this revision, even if it is serializable. A client sets this so that it never reads
+    /// an older state than it has already seen.
     pub(crate) revision_min: Option<Revision>,
 }
 
-/// The id of a cursor in a watch stream. The client never uses an id twice in a stream.
+/// The id of a cursor (one watch) in a watch stream (all watches of a client). An id is never reused within a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct CursorId(pub(crate) u64);
 
@@ -161,8 +164,8 @@ pub(crate) struct CursorId(pub(crate) u64);
 ///   sent a newer one, that answer was lost, and the node sends its events again.
 /// - With `after` = 0 the client starts the stream again, with all its cursors. It has to do so if the node does not
 ///   know the stream.
-/// - `call` numbers the calls, from 1. The node ignores a call that arrives after a later one. Otherwise it would take
-///   back the answer to the later call, and send other events under the same number.
+/// - `call` numbers the calls, from 1. The node ignores a call that arrives after a later call. Otherwise the stale
+///   `after` would make the node treat its latest answer as lost, and reuse that answer's number for other events.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct WatchRequest {
     pub(crate) stream: u64,
@@ -211,7 +214,7 @@ pub(crate) enum CursorUpdate {
 }
 
 impl Response {
-    /// Removes what a caller at `level` cannot read.
+    /// Removes the fields that a caller with this format level (protocol version) cannot decode.
     pub(crate) fn at_level(mut self, level: Level) -> Self {
         if level == Level::FIRST
             && let Self::Status(status) = &mut self
@@ -241,13 +244,13 @@ impl Request {
         match self {
             Self::Query(query) => query.txn.as_get().is_some(),
             Self::KeepAlive { leases, .. } => leases.len() <= FEW_LEASES,
-            // The follower has checked these proposals before it forwarded them.
+            // Batch forwarded proposals whatever their number and size: the follower has already validated them.
             Self::Propose { proposals, forwarded: true } => {
                 proposals.iter().all(|proposal| proposal.command.is_small())
             }
             Self::Propose { proposals, forwarded: false } => match &proposals[..] {
-                // Other commands get a call of their own, because the leader can refuse them by a rule of its own: a
-                // lease with too short a time to live, for example.
+                // Batch only a single transaction. The leader may refuse another command, such as a lease with too
+                // short a time to live, and the refusal would fail the whole batch.
                 [Proposal { command: Command::Txn(txn), .. }] => {
                     is_small_txn(txn) && txn_bytes(txn) <= SMALL
                 }
@@ -335,7 +338,7 @@ impl TxnOp {
     }
 }
 
-/// A command, with the client request that it belongs to. Commands without an origin are not checked for repetition.
+/// A command, with the id of the client's write. The state machine deduplicates only commands that have an `origin`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Proposal {
     pub(crate) origin: Option<RequestOrigin>,
@@ -345,13 +348,14 @@ pub(crate) struct Proposal {
 /// Identifies a write of a client. If the client sends it again, the group recognizes it, and applies it only once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RequestOrigin {
-    /// The id that the group has answered to [`Command::Register`].
+    /// The client's id, which the group has assigned in its answer to [`Command::Register`].
     pub(crate) client: u64,
     pub(crate) sequence: u64,
-    /// The client has received the answers to all writes with a smaller sequence, so the group can forget them.
+    /// The client has the answers to all its writes with a `sequence` below this, so the group can discard those
+    /// answers.
     pub(crate) lowest_outstanding: u64,
-    /// Whether this is a retry. An earlier attempt may have been applied, so a retry goes to the log even while the
-    /// group has no space: the state machine may have the stored answer.
+    /// Whether this is a retry. The leader appends a retry to the log even while the group has no space, because an
+    /// earlier attempt may have been applied, and the state machine then returns the stored answer.
     pub(crate) again: bool,
 }
 
@@ -376,8 +380,8 @@ pub(crate) enum Command {
     /// End a lease, and delete its keys.
     Revoke(LeaseId),
     /// End leases that have expired by the clock of the leader of `deciding_term`. The command has no effect in another
-    /// term: a leader that was paused after its decision must not end leases that its successor has renewed. Never
-    /// forwarded.
+    /// term: a leader that was paused after its decision must not end leases that its successor has renewed. A member
+    /// never forwards this command.
     Expire { deciding_term: u64, leases: Vec<LeaseId> },
     /// Remove the history before a revision.
     Compact(Revision),
@@ -385,22 +389,23 @@ pub(crate) enum Command {
     /// Applying it removes the history that is older than [`HISTORY_TICKS`] such ticks. The command has no effect in
     /// another term, whose leader measures the interval again. Never forwarded.
     HistoryTick { deciding_term: u64 },
-    /// Give an id to a client, so that the group can recognize repeated writes of it.
+    /// Assign an id to a client, so that the group can deduplicate the client's retried writes.
     Register,
-    /// Marks that a tenth of `CLIENT_IDLE` has passed, by the clock of the leader of `deciding_term`. Applying it
-    /// removes the clients that have not written for more than `CLIENT_TICKS` such ticks. The command has no effect in
-    /// another term. Never forwarded.
+    /// Marks that a tenth of `limits::CLIENT_IDLE` has passed, by the clock of the leader of `deciding_term`. Applying
+    /// it removes the deduplication state of clients that have not written for more than `CLIENT_TICKS` such ticks. The
+    /// command has no effect in another term. A member never forwards this command.
     ClientTick { deciding_term: u64 },
     /// Raise or clear the alarm that the group has no space left. While it is raised, commands that need space are
     /// refused. The leader proposes it when its state reaches the quota, or its disk is nearly full. Never forwarded.
     SpaceAlarm { is_raised: bool },
-    /// The group uses this [level] from here on, because all its members support it. Never forwarded.
+    /// From this entry on, the group uses the log, storage and message formats of this [level]. The leader proposes the
+    /// command when all members support the level. A member never forwards this command.
     RaiseLevel { level: Level },
 }
 
 /// The number of `HistoryTick` commands that the leader proposes, evenly spaced, during the history's retention time.
 pub(crate) const HISTORY_TICKS: usize = 10;
-/// The group forgets a client that has not written during more than this number of `ClientTick` commands.
+/// The group removes the deduplication state of a client after more than this many `ClientTick`s without a write.
 pub(crate) const CLIENT_TICKS: u64 = 10;
 
 impl Command {
@@ -420,7 +425,7 @@ impl Command {
         }
     }
 
-    /// Whether the answer is little more than a revision, and comes as soon as the command is applied.
+    /// Whether the command may be batched: its answer contains no keys or values, and is ready once it is applied.
     fn is_small(&self) -> bool {
         match self {
             Self::Txn(txn) => is_small_txn(txn),
@@ -434,8 +439,7 @@ impl Command {
         }
     }
 
-    /// Whether the group refuses the command while it has no space: one of its branches puts a key, or it creates a
-    /// lease.
+    /// Whether the command may put a key or create a lease. The group refuses such commands while it has no space.
     pub(crate) fn needs_space(&self) -> bool {
         match self {
             Self::Txn(txn) => may_put(txn),
@@ -461,7 +465,7 @@ fn may_put(txn: &TxnOp) -> bool {
     })
 }
 
-/// Whether the answer to a transaction is little more than a revision.
+/// Whether a transaction may be batched: it returns no keys or values, and attaches no key to a lease.
 fn is_small_txn(txn: &TxnOp) -> bool {
     txn.operations().all(|op| match &op.0 {
         OpKind::Put(put) => !put.prev && put.lease.is_none(),
@@ -471,7 +475,7 @@ fn is_small_txn(txn: &TxnOp) -> bool {
     })
 }
 
-/// The most bytes that an operation takes in a message, besides its keys and values.
+/// An upper bound for the encoded size of one operation or comparison, not counting its keys and values.
 const OPERATION: usize = 64;
 
 /// The size of a transaction in a message. This is an estimate that is never too low.
@@ -508,7 +512,7 @@ pub(crate) enum Applied {
         leases: Vec<LeaseId>,
         revision: Revision,
     },
-    /// The result of the other commands that only the leader proposes.
+    /// The result of `HistoryTick`, `ClientTick`, `SpaceAlarm` and `RaiseLevel`.
     Acknowledged {
         revision: Revision,
     },
@@ -564,7 +568,7 @@ pub(crate) enum MembershipChange {
     Promote(NodeId),
     /// Remove a voter or learner from the group.
     Remove(NodeId),
-    /// Remove `old` and make `new` a voter, in one step. Without `new` the only learner of the group is taken.
+    /// Remove `old` and make `new` a voter, in one step. If `new` is `None`, the group's only learner becomes a voter.
     Replace { old: NodeId, new: Option<NodeId> },
 }
 

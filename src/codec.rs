@@ -2,8 +2,9 @@
 //!
 //! - [`layout`] is a binary format that is defined in this crate. It encodes everything that is frequent or must stay
 //!   readable by later versions: log entries, table rows and requests. Tests contain the expected bytes of each type.
-//! - [`encode`] and [`decode`] use bincode. They encode structs that are rare and have a version number next to them,
-//!   and values of applications that choose this format. Only this file uses bincode, so that it can be replaced.
+//! - [`encode`] and [`decode`] use bincode. It encodes internal structs that are rarely written and are stored with a
+//!   version number, and values of applications that choose bincode. Only this file uses bincode, so that the
+//!   dependency can be replaced.
 //!
 //! Decoding a [`layout`] type never panics and allocates memory only in proportion to the length of the input. bincode
 //! trusts the length of a list or string up to a limit of bytes ([`COLD_BYTES_MAX`]). It does not limit the depth of
@@ -108,7 +109,7 @@ fn decode_with<T: DeserializeOwned>(
     Ok((value, decoder.borrow_reader().rest.len()))
 }
 
-/// The error for types that ask the format for the type of the next element.
+/// The error message for a type that needs a self-describing format (serde's `deserialize_any`), which bincode is not.
 const DESCRIBES_ITSELF: &str = "the type can only be read from a format that describes itself, which bincode does not: so it is with \
      a JSON `Value`, `flatten`, and enums that are untagged or have their tag inside";
 
@@ -125,7 +126,7 @@ impl Stack {
         Self { began: Self::position(), most }
     }
 
-    /// Whether more than the maximum was used.
+    /// Whether the stack has grown by more than `most` bytes since `up_to` created this value.
     pub(crate) fn is_used_up(self) -> bool {
         Self::position().abs_diff(self.began) > self.most
     }
@@ -141,7 +142,7 @@ impl Stack {
 /// The error for a value that exceeds the limit of the stack.
 pub(crate) const TOO_DEEP: &str = "it nests too deep to be read again";
 
-/// Collects the encoded bytes until the limit of the stack is exceeded.
+/// Collects encoded bytes. A write fails if the encoder has recursed beyond the stack limit.
 pub(crate) struct GuardedWriter {
     pub(crate) bytes: Vec<u8>,
     stack: Stack,

@@ -53,7 +53,7 @@ struct Inner {
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
-/// The class of an [`Error`], by what has to be done about it.
+/// The class of an [`Error`]. Errors of one class need the same reaction from the application.
 ///
 /// ```
 /// # #[tokio::main]
@@ -74,7 +74,7 @@ pub enum ErrorKind {
     InvalidInput,
     /// The call names something that does not exist.
     NotFound,
-    /// The call would create something that exists already, or another client was faster.
+    /// The call would create something that exists already, or it lost a race with another client.
     Conflict,
     /// The revision is not in the history that the group keeps.
     Compacted,
@@ -89,11 +89,11 @@ pub enum ErrorKind {
     Unavailable,
     /// The deadline passed before an answer came. A write may have happened or not.
     Timeout,
-    /// The peer belongs to another group, is another member, or speaks another protocol version.
+    /// The peer belongs to another group, is not the expected member, or speaks another protocol version.
     WrongGroup,
     /// One side does not trust the certificate of the other. Replace the certificate, or add its authority.
     Unauthenticated,
-    /// A stored value does not decode as the requested type, or a new value was refused because it would not.
+    /// A stored value does not decode as the requested type, or the client refused to write a value that would not.
     Codec,
     /// The disk failed, the data folder is in use, or it holds data that this version cannot read.
     Storage,
@@ -160,16 +160,16 @@ pub enum Reason {
     },
     /// The transaction has too many comparisons or operations.
     TooManyOperations {
-        /// How many it has.
+        /// The number of comparisons or operations in the transaction.
         actual: u64,
         /// The most that are allowed.
         limit: u64,
     },
     /// Two operations of the transaction would change the same key. A key can change only once per revision.
     DuplicateKey,
-    /// A put that keeps the current value was given a value.
+    /// A put has both the option `ignore_value` and a non-empty value.
     ValueProvided,
-    /// A put that keeps the current lease was given a lease.
+    /// A put has both the option `ignore_lease` and a lease.
     LeaseProvided,
     /// The time to live is too short: the lease would expire during a change of leader.
     TtlTooSmall {
@@ -204,7 +204,7 @@ pub enum Reason {
         /// The address, and what is wrong.
         detail: String,
     },
-    /// The put keeps the current value or lease of a key, and the key does not exist.
+    /// A put has the option `ignore_value` or `ignore_lease`, but the key does not exist.
     KeyNotFound,
     /// The lease is unknown, revoked or expired.
     LeaseNotFound {
@@ -247,7 +247,7 @@ pub enum Reason {
     },
     /// The group has no leader at the moment.
     NoLeader,
-    /// The asked member is not the leader, and the request was not to be forwarded.
+    /// The contacted member is not the leader, and may not forward this request to the leader.
     NotLeader {
         /// The leader, if the member knows it.
         leader: Option<NodeId>,
@@ -261,9 +261,9 @@ pub enum Reason {
     },
     /// The node is starting, and does not answer requests yet.
     Starting,
-    /// The group does not remember this client, because the client has not written for an hour, or the group was
-    /// restored from a backup. The client registers again with its next write. Its earlier writes without an answer may
-    /// have been applied.
+    /// The group can no longer deduplicate this client's writes, because the client has not written for an hour, or the
+    /// group was restored from a backup. The client registers again with its next write. Its earlier writes without an
+    /// answer may have been applied.
     ClientForgotten,
     /// A write reached the group after the client had reported that it no longer waits for the answer. The group does
     /// not apply this copy of the write. The client handles this error itself.
@@ -275,13 +275,14 @@ pub enum Reason {
         /// The revision of the write.
         revision: Revision,
     },
-    /// This client, or all clients together, have more writes under way than the group keeps answers for.
+    /// This client, or all clients together, have too many writes in flight. The number is limited, because the group
+    /// stores the answer to each of these writes in case the client retries.
     TooManyOutstanding {
-        /// The most writes of one client.
+        /// The most writes that one client may have in flight.
         limit: u64,
     },
-    /// The group already remembers the most clients that it can. Further clients send each write only once, because the
-    /// group could not recognize their retries.
+    /// The group has reached its limit of clients whose writes it deduplicates. Further clients send each write only
+    /// once, because the group could not recognize their retries.
     TooManyClients {
         /// The most clients that the group remembers.
         limit: u64,
@@ -295,7 +296,7 @@ pub enum Reason {
     ConnectionLost,
     /// The peer or the data folder belongs to another group.
     GroupMismatch,
-    /// The peer or the data folder is another member than expected.
+    /// The peer or the data folder has a different member id than expected.
     NodeMismatch {
         /// The member that was found.
         actual: NodeId,
@@ -328,18 +329,19 @@ pub enum Reason {
     },
     /// Another change of the members is in progress. Call again when it is finished.
     MembersAreChanging,
-    /// The change was refused, because the voters that answer now would not be a majority after it, and the group would
-    /// stop.
+    /// The leader refused a membership change, because the voters that are reachable now would not be a majority after
+    /// the change, and the group would become unavailable.
     QuorumAtRisk {
-        /// How many voters answer, and how many there would be.
+        /// How many voters are reachable, and how many voters the group would have after the change.
         detail: String,
     },
-    /// The nodes do not agree about the founders of the group.
+    /// The nodes do not agree about the initial members of the group.
     FoundersDiffer {
         /// The difference.
         detail: String,
     },
-    /// The members have different heartbeats or election timeouts. Their leases would expire at different times.
+    /// The members have different heartbeat intervals or election timeouts. They refuse each other, because they would
+    /// disagree about when a lease expires.
     TimingDiffers,
     /// The peer and this node have no protocol version in common. Only version 0.1.0 reports this; later ones report
     /// [`VersionsDiffer`](Self::VersionsDiffer).
@@ -349,7 +351,7 @@ pub enum Reason {
         /// The expected message or record.
         what: String,
     },
-    /// A stored value does not decode as the requested type, or a new value was refused because it would not.
+    /// A stored value does not decode as the requested type, or the client refused to write a value that would not.
     WrongType {
         /// The key, and what is wrong.
         detail: String,
@@ -362,8 +364,8 @@ pub enum Reason {
     },
     /// Data on the disk has changed since it was written.
     ///
-    /// If the state of a member is damaged and the group has other members, the text says so. Start the member again:
-    /// it then gets the state from another member first.
+    /// If the state of a member is damaged and the group has other members, the error message says so. Restart the
+    /// member: it then fetches the state from another member before it serves requests.
     ///
     /// If the log is damaged, or there is no other member, acknowledged writes may be lost.
     /// [Replace](crate::Client::replace_member) the member, or restore a backup.
@@ -386,7 +388,7 @@ pub enum Reason {
     BackupDamaged {
         /// The byte at which the damage begins.
         offset: u64,
-        /// What is wrong, and where: the byte, and the table and row if it is in one.
+        /// What is wrong, and where: the byte offset, and the table and row if the damage is inside a row.
         detail: String,
     },
     /// A backup cannot be restored into a folder that has data of a member. The text names the file that is in the way.
@@ -400,8 +402,8 @@ pub enum Reason {
         /// The folder.
         path: String,
     },
-    /// This member has another state than a majority of the members at the same log index. Its memory or disk has
-    /// failed, or there is a bug. It has stopped. Start it again: it then gets the state from another member first.
+    /// This member has stopped, because its state differs from that of a majority at the same log index. Its memory or
+    /// disk has failed, or there is a bug. Restart the member: it then fetches the state from another member.
     StateDiffers {
         /// The log index at which the states were compared.
         index: u64,
@@ -410,8 +412,8 @@ pub enum Reason {
         /// The hash of the majority.
         others: u128,
     },
-    /// The transfer of a snapshot, or of a state for repair, was given up because it was too slow. There is a limit,
-    /// because the sender's state file and log grow as long as a transfer lasts. The transfer starts again.
+    /// The transfer of a snapshot, or of a state that repairs a damaged member, was too slow. It was aborted, because
+    /// the sender's state file and log grow as long as a transfer lasts. The transfer starts again.
     ///
     /// A transfer has to reach an eighth of the sender's [`snapshot_rate`](crate::NodeBuilder::snapshot_rate). If the
     /// connection is slower than that, lower the rate. If the transfer was given up because the sender's state file
@@ -434,16 +436,17 @@ pub enum Reason {
         /// The text of the reason.
         text: String,
     },
-    /// Two nodes support no common level of formats, because one of them has a version that is too old for the group.
+    /// Two nodes support no common version of the message and storage formats (format level). One of the nodes runs a
+    /// version of quorate that is too old for the group.
     VersionsDiffer {
-        /// The levels of both sides, and where to start a newer version.
+        /// The format levels of both nodes, and which node needs the upgrade.
         detail: String,
     },
 }
 
 impl Reason {
-    /// Whether the detection of repeated writes has caused this error. The state machine returns these errors when it
-    /// applies a command, so they prove that the command is in the log.
+    /// Whether this error comes from the deduplication of retried writes. The state machine returns these errors when
+    /// it applies a command, so they prove that the command is in the log.
     pub(crate) fn is_of_clients(&self) -> bool {
         matches!(
             self,
@@ -532,7 +535,7 @@ impl Error {
         Self(Arc::new(Inner { reason, may_have_applied: false, source: None }))
     }
 
-    /// Marks the error as one after which the write may have been applied.
+    /// Marks the outcome of the failed write as unknown: `may_have_applied` then returns true.
     #[must_use]
     pub(crate) fn unknown_outcome(mut self) -> Self {
         Arc::make_mut(&mut self.0).may_have_applied = true;
@@ -585,8 +588,8 @@ impl Error {
     /// - the member in the client's process failed or was removed during the write;
     /// - an answer was lost, and then the client's only endpoint refused the client permanently, for example because
     ///   its certificate has expired;
-    /// - an answer was lost, and the group had [forgotten](Reason::ClientForgotten) the client or could not remember
-    ///   it;
+    /// - an answer was lost, and the group had [forgotten](Reason::ClientForgotten) the client or had reached its limit
+    ///   of clients;
     /// - the answer was lost and [not kept](Reason::AnswerNotKept): then the write was applied;
     /// - the call was a change of the members.
     #[must_use]
@@ -614,7 +617,7 @@ impl fmt::Debug for Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.0.reason, &self.0.source) {
-            // A client can be closed without a shutdown. The source then says why.
+            // The text of `Closed` is "shut down". If the client was closed for another cause, print only that cause.
             (Reason::Closed, Some(source)) => write!(f, "{source}")?,
             (reason, Some(source)) => write!(f, "{reason}: {source}")?,
             (reason, None) => reason.fmt(f)?,

@@ -3,8 +3,8 @@
 //! Without the feature `sim`, the functions are empty, and the compiler removes them. With it they call the installed
 //! hook (`src/testing/sim.rs`).
 //!
-//! - The code passes a [`Point`]. The hook counts it, and can crash or suspend the member there. The behaviour of the
-//!   code must not depend on a point. A point is never passed while a lock is held that another thread needs.
+//! - When the code reaches a [`Point`], the hook counts the visit, and can crash or suspend the member there. The
+//!   behaviour of the code must not depend on a point. At a point the code must hold no lock that another thread needs.
 //! - A [`Bug`] is a defect that this library or a similar system has had. A test switches it on to prove that the
 //!   checks of the simulation find it. If no check finds it, a check is missing.
 
@@ -32,7 +32,7 @@ macro_rules! named {
 }
 
 named! {
-    /// A point in the code, grouped by area.
+    /// A place in the code at which a test can crash or suspend a member.
     Point {
         // The log, and its writer thread.
         LogAppend, LogAppended, LogVote, LogVoteSaved, LogTruncate, LogTruncated, LogPurge, LogPurged,
@@ -64,9 +64,9 @@ named! {
         // The network, and forwarded requests.
         PeerCall, PeerAnswered, PeerAsked, PeerAnswers, ForwardCall, ForwardAnswered, ConvoyLeaves, Proposed,
         ProposalApplied,
-        // The start.
+        // The start of a node.
         StartLocked, StartLogOpen, StartStateOpen, StartFounded, StartServes,
-        // The level of the group.
+        // The group switches to newer log, storage and message formats.
         LevelRaised,
         // The process of another member has ended.
         LeaderEnded, SessionsEnd,

@@ -15,11 +15,11 @@ use tokio::time::Instant;
 
 /// The time between two reminders of the same condition.
 const REMIND_EVERY: Duration = Duration::from_secs(60);
-/// How many times within [`REMIND_EVERY`] a condition may be logged as new. This bounds the log of a connection that
-/// breaks every second.
+/// How many times within [`REMIND_EVERY`] the beginning of a condition may be logged. Without this limit, a connection
+/// that breaks every second would flood the log.
 const BURST: usize = 3;
 
-/// A condition that may last, and when it was logged.
+/// Rate-limits the log records about one lasting condition, such as a member that is down.
 #[derive(Debug)]
 pub(crate) struct LoggedCondition {
     /// A condition that is over sooner than this is not logged.
@@ -28,7 +28,7 @@ pub(crate) struct LoggedCondition {
     since: Option<Instant>,
     /// When the condition was last logged, if it holds now.
     logged: Option<Instant>,
-    /// The last times at which the condition was logged as new, the oldest first.
+    /// The last `BURST` times at which a beginning of the condition was logged, the oldest first.
     begun: [Option<Instant>; BURST],
 }
 

@@ -1,4 +1,4 @@
-//! Parses and compares the addresses that applications pass: `host:port`, in every spelling that has only one meaning.
+//! Parses and compares the `host:port` addresses that applications pass. Every unambiguous spelling is accepted.
 //!
 //! ```text
 //! "http://a:7401/, 'b:7401'" ── parse_list() ──▶ "a:7401", "b:7401"   stored, shown, sent and connected to
@@ -11,7 +11,7 @@
 //! - An address keeps the spelling in which it was typed; parsing removes only quotes, white space, a scheme and the
 //!   like. The spelling matters, because existing groups have stored it, and applications search the list of members
 //!   for their own address.
-//! - Addresses are compared in canonical form, never byte by byte.
+//! - Addresses are compared in canonical form (lower-case names, IP addresses in standard notation), never as typed.
 //! - No name is resolved here, so an invalid address is refused at once.
 //! - An error quotes the address, but no user name, password or path of a URL.
 
@@ -20,7 +20,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Schemes that may stand before `host:port`. They are ignored: encryption is chosen by an option of its own.
+/// The URL schemes that may precede `host:port`. The parser ignores them: `https` does not enable encryption.
 const SCHEMES: &[&str] = &["http", "https", "tcp", "tls"];
 /// The longest host name.
 const NAME_BYTES_MAX: usize = 253;
@@ -28,7 +28,7 @@ const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
 /// The most characters of an address that an error quotes.
 const QUOTED_MAX: usize = 100;
-/// The advice in errors about an address of which no part is usable.
+/// The advice that an error gives if it cannot suggest a corrected form of the typed address.
 const EXAMPLE: &str = "write host:port, like 127.0.0.1:7401";
 const V6_EXAMPLE: &str = "write an IPv6 address like [::1]:7401, and others like 127.0.0.1:7401";
 
@@ -57,8 +57,8 @@ impl fmt::Display for Host<'_> {
     }
 }
 
-/// Returns all addresses in `typed`. Each text may contain several, separated by commas, semicolons or white space. An
-/// empty `typed` has none.
+/// Returns all addresses in `typed`. Each text may contain several addresses, separated by commas, semicolons or white
+/// space. If `typed` is an empty slice, the result is an empty list.
 ///
 /// # Errors
 /// If a text contains something else than addresses, or all texts are empty.
@@ -75,7 +75,7 @@ pub(crate) fn parse_list<A: AsRef<str>>(typed: &[A]) -> Result<Vec<String>, Reas
     }
 }
 
-/// Returns the address in `typed`, which has to be the only one.
+/// Returns the address in `typed`. Fails unless `typed` contains exactly one address.
 pub(crate) fn parse_one(typed: &str) -> Result<String, Reason> {
     let mut found = parse_list(&[typed])?;
     match found.len() {
@@ -107,12 +107,12 @@ pub(crate) fn check_reachable(address: &str) -> Result<(), Reason> {
     ))
 }
 
-/// Returns the canonical form of an address. Other texts, such as the empty address of a group of one, are returned
-/// unchanged.
+/// Returns the canonical form of an address. A text that is not an address is returned unchanged, for example the empty
+/// address of a single member that does not listen.
 pub(crate) fn canonical(address: &str) -> Cow<'_, str> {
     match parse(address) {
         Ok((host, port)) => Cow::Owned(format!("{host}:{port}")),
-        // Older versions stored addresses as they were typed, with a scheme or quotes.
+        // A stored address may still have a scheme or quotes, because older versions store it as it was typed.
         Err(_) => match parse_one(address) {
             Ok(clean) if clean != address => Cow::Owned(canonical(&clean).into_owned()),
             _ => Cow::Borrowed(address),
@@ -150,8 +150,8 @@ pub(crate) fn is_same(one: &str, other: &str) -> bool {
     canonical_list(&[one]) == canonical_list(&[other])
 }
 
-/// Returns the position of `address` in `list`. If the list does not contain it, `localhost` also matches 127.0.0.1 and
-/// \[::1\] with the same port, and each of these matches `localhost`, unless several entries match.
+/// Returns the position of `address` in `list`. If no entry has the same canonical form, `localhost` counts as equal to
+/// 127.0.0.1 and \[::1\] with the same port. Returns `None` if several entries match in this looser way.
 pub(crate) fn position_in<A: AsRef<str>>(list: &[A], address: &str) -> Option<usize> {
     let own = canonical(address);
     let found: Vec<Cow<'_, str>> = list.iter().map(|address| canonical(address.as_ref())).collect();
@@ -170,7 +170,7 @@ fn on_loopback(meaning: &str, ip: &str) -> Option<String> {
     Some(format!("{ip}:{}", meaning.strip_prefix("localhost:")?))
 }
 
-/// Whether only processes on the same machine can connect to the address, as far as the text shows it.
+/// Whether the host is a loopback IP address or `localhost`. Other names count as not loopback, without a lookup.
 pub(crate) fn is_loopback(address: &str) -> bool {
     match parse(&canonical(address)) {
         Ok((Host::Ip(ip), _)) => ip.is_loopback(),
@@ -286,7 +286,7 @@ fn ipv4(host: &str) -> Result<Ipv4Addr, String> {
     let is_whole = (1..=3).contains(&first.len())
         && first.iter().all(|number| *number < 256)
         && u64::from(*last) >> bits == 0
-        // `10.0.0` is valid and means 10.0.0.0. But more likely its last number is missing.
+        // Refuse `10.0.0`: the system reads it as 10.0.0.0, but the user has probably left out the last number.
         && (first.len() == 3 || *last > 0);
     if !is_whole {
         return Err(none.to_owned());

@@ -65,7 +65,8 @@ impl Layout for TxnOp {
     }
 
     fn read(input: &mut Input) -> Result<Self, Malformed> {
-        // This only limits the memory that a peer can make this process allocate. `check` applies the exact limits.
+        // This loose limit only bounds the memory that a peer can make this process allocate. `rules::check` applies
+        // the exact limits after decoding.
         let max = 4 * limits::TXN_OPERATIONS_MAX;
         Ok(Self {
             when: read_list(input, max)?,
@@ -307,7 +308,7 @@ layout!(enum Response {
     12 => Queries(outcomes), 13 => EndSessions, 14 => RenewSessions { renewed, term },
 });
 
-/// `may_have_applied ++ reason`
+/// An error is encoded as the flag `may_have_applied`, followed by the reason.
 impl Layout for Error {
     fn write(&self, out: &mut Vec<u8>) {
         self.may_have_applied().write(out);
@@ -321,7 +322,8 @@ impl Layout for Error {
     }
 }
 
-/// `text ++ u32 length ++ number and fields`. A reader that does not know the number uses the text.
+/// A reason is encoded as its message text, followed by a byte string with its variant number and fields. A decoder
+/// that does not know the number returns `Unrecognized` with the message text.
 impl Layout for Reason {
     fn write(&self, out: &mut Vec<u8>) {
         self.to_string().write(out);
@@ -336,15 +338,15 @@ impl Layout for Reason {
 }
 
 impl Reason {
-    /// Encodes the reason with an empty text. The words of the text may differ between versions, and this encoding has
-    /// to be the same on all members.
+    /// Encodes the reason with an empty message text, so that all members produce the same bytes. The wording of the
+    /// message may differ between versions.
     pub(crate) fn write_number(&self, out: &mut Vec<u8>) {
         String::new().write(out);
         Numbered::to_bytes(&Numbered(self.clone())).write(out);
     }
 }
 
-/// A reason that is encoded by its number.
+/// A reason that is encoded as its variant number and fields, without the message text.
 struct Numbered(Reason);
 
 macro_rules! reasons {
@@ -491,7 +493,7 @@ mod tests {
         assert_eq!(Proposal::from(raise).to_bytes()[..], [1, 0, 10, 0, 2]);
     }
 
-    /// A caller of version 0.1.0 refuses bytes after the fields that it knows.
+    /// These bytes must not change: other versions decode them, and refuse any bytes after the fields that they know.
     #[test]
     fn the_bytes_of_requests_about_sessions_are_golden() {
         let number = u64::to_be_bytes;

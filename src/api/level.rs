@@ -1,4 +1,4 @@
-//! Levels: which log entries, rows and messages the members of a group may use.
+//! Format levels. A level is a number that says which formats of log entries, table rows and messages a group may use.
 //!
 //! Each version of quorate that adds a format adds a level. A group uses the level that all its members support, so
 //! that they can be upgraded one at a time:
@@ -11,8 +11,8 @@
 //!                  the leader writes `RaiseLevel { 2 }` into the log. From this entry on, the group is at level 2
 //! ```
 //!
-//! The two sides of each connection tell each other what they support, in the preamble. A member refuses connections to
-//! members that do not support the level of the group.
+//! The two sides of a connection exchange their supported levels in the preamble, the first message of the handshake. A
+//! member refuses connections to members that do not support the level of the group.
 //!
 //! | level | first version | adds |
 //! |---|---|---|
@@ -20,7 +20,7 @@
 //! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state and in the status, `RenewSessions`, `EndSessions`, `LAST_LEADER` |
 //!
 //! Invariants
-//! - A level never falls. A member that does not support the level of its data folder does not open it.
+//! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
 //! - Members and clients receive only formats that they support. The log contains a new format only after the
 //!   `RaiseLevel` entry for its level, and a connection carries it only if the preambles have agreed on that level.
 
@@ -90,7 +90,7 @@ impl Levels {
     /// All levels that this version supports.
     pub(crate) const ALL: Self = Self { lowest: Level::FIRST, highest: Level::NEWEST };
 
-    /// A single level.
+    /// Accepts `level` and no other level.
     pub(crate) const fn only(level: Level) -> Self {
         Self { lowest: level, highest: level }
     }
@@ -101,7 +101,7 @@ impl Levels {
         (highest >= self.lowest && highest >= other.lowest).then_some(highest)
     }
 
-    /// The accepted level that is nearest to those of the other side.
+    /// Of the levels that this side accepts, returns the level that is nearest to the range `other`.
     pub(crate) fn nearest_to(self, other: Self) -> Level {
         if other.highest < self.lowest { self.lowest } else { self.highest.min(other.highest) }
     }

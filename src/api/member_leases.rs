@@ -4,7 +4,7 @@
 //! leases, even after a restart of the whole group. So the id of such a lease encodes the member:
 //!
 //! ```text
-//! 0 1 | 31 bits: the group and the member | 31 bits: a number. Each process counts from a random one
+//! 0 1 | 31 bits: hash of group id and member id | 31 bits: a counter, which each process starts at a random value
 //! ```
 //!
 //! The session leases of remote clients encode the member id 0, which no member has. So a new leader can tell them from
@@ -13,8 +13,8 @@
 //! The group chooses the ids of other leases in ascending order, from 1. If an application chooses a lease id at
 //! random, it falls into the range of a given member with a probability of 1 in 2^33.
 //!
-//! No process uses an id twice, because a late request of an old session could change a new one. Two processes of a
-//! member share an id with a probability of 1 in 2^31 for each session.
+//! No process uses a lease id twice, because a late request of an old session could otherwise affect a new session. A
+//! restarted member reuses an id of its earlier process with a probability of 1 in 2^31 for each session.
 
 use crate::types::LeaseId;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +26,7 @@ const NUMBERS: u64 = 1 << 31;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemberLeases(u64);
 
-/// The leases of one process of a member.
+/// Allocates the ids of session leases for one process of a member, from its start to its exit.
 #[derive(Debug)]
 pub(crate) struct ProcessLeases {
     member: MemberLeases,
@@ -44,7 +44,7 @@ impl MemberLeases {
         Self(MARK | ((mixed ^ (mixed >> 31)) % MARK / NUMBERS * NUMBERS))
     }
 
-    /// The leases of the sessions of remote clients.
+    /// The range of ids for the session leases of remote clients.
     pub(crate) fn of_remote_clients(group: u128) -> Self {
         Self::new(group, 0)
     }
@@ -60,13 +60,13 @@ impl ProcessLeases {
         Self { member, first: random % NUMBERS, count: AtomicU64::new(0) }
     }
 
-    /// The id for another session.
+    /// Allocates the lease id for a new session.
     pub(crate) fn next(&self) -> LeaseId {
         let count = self.count.fetch_add(1, Ordering::SeqCst);
         LeaseId::from(self.member.0 | ((self.first + count) % NUMBERS))
     }
 
-    /// Whether a lease belongs to an earlier process of the member.
+    /// Whether the lease id is in this member's range but was not allocated by this process, so it predates a restart.
     pub(crate) fn is_of_earlier_process(&self, lease: LeaseId) -> bool {
         let since_first = (lease.get() % NUMBERS + NUMBERS - self.first) % NUMBERS;
         self.member.contains(lease) && since_first >= self.count.load(Ordering::SeqCst)

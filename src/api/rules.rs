@@ -1,4 +1,4 @@
-//! The rules of requests. A request that breaks one is refused before it reaches the log.
+//! Validates requests. A member refuses an invalid request before it reaches the log.
 
 use super::{Command, Join, Proposal, QUERIES_MAX, Request, address};
 use crate::error::Reason;
@@ -105,7 +105,7 @@ pub(crate) fn check_txn(txn: &TxnOp) -> Result<(), Reason> {
         .try_for_each(|ops| changed_keys(ops).map(drop))
 }
 
-/// Whether the operations could change a key twice at all. The most frequent transaction is a single put, which cannot.
+/// Whether `ops` needs the check for keys that change twice. A single put, the most frequent case, skips the check.
 fn may_overlap(ops: &[Op]) -> bool {
     ops.len() > 1 || ops.iter().any(|op| matches!(op.0, OpKind::Txn(_)))
 }
@@ -208,8 +208,8 @@ struct ChangedKeys<'a> {
     deletes: Spans<'a>,
 }
 
-/// A set of key ranges, with those that touch or overlap joined. `None` is an open end. A lookup takes logarithmic
-/// time, because a client may send hundreds of thousands of ranges and keys.
+/// A set of key ranges, as a map from start to end (`None`: unbounded). Ranges that touch or overlap are merged. A
+/// lookup must take logarithmic time, because a client may send hundreds of thousands of ranges and keys.
 #[derive(Default)]
 struct Spans<'a>(BTreeMap<&'a [u8], Option<&'a [u8]>>);
 
@@ -372,7 +372,7 @@ mod tests {
         assert_eq!(check_ops([Op::delete("a".."m"), Op::delete("k".."z")]), Ok(()));
     }
 
-    /// Comparing each operation with every other would take minutes, and block a thread that other requests need.
+    /// If the check compared every pair of operations, it would take minutes and block a thread that requests need.
     #[test]
     fn a_transaction_with_thousands_of_nested_operations_is_checked_quickly() {
         let nested = |ops: Vec<Op>| -> Vec<Op> {
@@ -435,7 +435,7 @@ mod tests {
             deep = Op::txn([], [deep], []);
         }
         assert!(matches!(check_ops([deep]), Err(Reason::TooManyOperations { .. })));
-        // The limit for all operations counts those of both branches, and comparisons.
+        // The total limit counts the comparisons and the operations of both branches.
         let limit = limits::TXN_OPERATIONS_ALL_MAX as u64;
         let reads = |count: usize| (0..count).map(|_| Op::get("k"));
         let nested = |_| Op::txn([crate::types::Compare::exists("k")], reads(31), reads(31));

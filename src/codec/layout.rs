@@ -11,7 +11,7 @@
 //! variants. The numbers of variants are part of the formats on disk and on the wire, so never change or reuse one.
 //!
 //! Invariants
-//! - Decoding never panics, and it never allocates more memory than the remaining input could fill.
+//! - Decoding never panics, and allocates memory only in proportion to the input, whatever lengths the input claims.
 //! - The depth of nested values is limited ([`DEPTH_MAX`]), so that invalid bytes cannot overflow the stack.
 //! - Byte strings are decoded as slices of the input, without a copy.
 
@@ -64,7 +64,7 @@ impl Input {
         std::mem::take(&mut self.bytes)
     }
 
-    /// Decodes a nested value and counts its depth.
+    /// Runs `read` one nesting level deeper. Fails if the depth would exceed `DEPTH_MAX`.
     pub(crate) fn nested<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, Malformed>,
@@ -203,8 +203,8 @@ impl<T: Layout, E: Layout> Layout for Result<T, E> {
     }
 }
 
-/// Decodes a list of at most `count_max` items. Small items can take far more memory than their bytes, so callers must
-/// limit lists from untrusted sources.
+/// Decodes a list of at most `count_max` items. A decoded item can take far more memory than its encoding, so use this
+/// function for lists from untrusted sources.
 pub(crate) fn read_list<T: Layout>(
     input: &mut Input,
     count_max: usize,

@@ -4,11 +4,11 @@ use super::{Error, Reason};
 use std::path::Path;
 use std::{fmt, io};
 
-/// A failure of this member. It stops the node, and is never part of an answer that the group agrees on.
+/// A local failure of this member. It stops the node, and is never the replicated result of a command.
 #[derive(Clone, Debug)]
 pub(crate) struct Fault {
     error: Error,
-    /// Whether only the tables of the state are damaged. The member can then get them from another member.
+    /// Whether the damage is confined to the state machine's tables, which this member can fetch from another member.
     is_of_tables: bool,
 }
 
@@ -30,12 +30,12 @@ impl Fault {
         Self::from_reason(Reason::Corrupt { detail: what.into() })
     }
 
-    /// The tables of the state are damaged. Not for damage of the log, or a log that does not fit the state.
+    /// The state machine's tables are damaged. If the log is damaged or does not match the state, use `corrupt`.
     pub(crate) fn damaged(what: impl Into<String>) -> Self {
         Self { is_of_tables: true, ..Self::corrupt(what) }
     }
 
-    /// Marks the damage as one outside of the tables of the state, for example in a copy that is being made.
+    /// Records that the damage is not in the live tables of the state machine, but for example in an unfinished copy.
     pub(crate) fn elsewhere(self) -> Self {
         Self { is_of_tables: false, ..self }
     }
@@ -62,7 +62,7 @@ impl Fault {
         Self::from_reason(Reason::AssertionFailed { detail: detail.into() })
     }
 
-    /// A backup cannot be restored into the folder, because `name` in it belongs to a member.
+    /// A backup cannot be restored into `folder`, because the folder's entry `name` holds data of a member.
     pub(crate) fn not_empty(folder: &Path, name: &str) -> Self {
         let path = folder.display().to_string();
         let found = io::Error::other(format!("{name} is in the way"));

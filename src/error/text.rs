@@ -1,4 +1,4 @@
-//! The text of each reason: what happened, with the figures, and the next step if there is one.
+//! The error message for each `Reason`: what happened, the relevant numbers, and what the user can do about it.
 
 use super::Reason;
 use std::fmt;

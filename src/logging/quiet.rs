@@ -12,11 +12,12 @@
 //! subscriber and its levels are not changed.
 //!
 //! Invariants
-//! - If the application has no subscriber, none is set here either: tracing stops writing to the `log` crate once a
-//!   program sets any subscriber.
-//! - The choice is made at each poll, so a subscriber that is installed or reloaded later takes effect.
-//! - The application's subscriber is asked for its filter only after [`SILENCE`] is registered. [`Library::is_wanted`]
-//!   has the reason.
+//! - If the application has no subscriber, this module sets no subscriber either: tracing stops writing to the `log`
+//!   crate once a program sets any subscriber.
+//! - Each poll decides anew whether to discard records, so a subscriber that is installed or reloaded later takes
+//!   effect.
+//! - This module queries the application's filter only after it has registered [`SILENCE`], the discarding subscriber.
+//!   [`Library::is_wanted`] explains why.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -38,11 +39,11 @@ pub(crate) enum Library {
 impl Library {
     /// Whether the application's subscriber enables DEBUG for the library.
     fn is_wanted(self) -> bool {
-        // `event_enabled!` asks the filters of the application. A layer with its own filter
-        // (`tracing_subscriber::Layer::with_filter`) stores the answer until the next record, and drops that record if
-        // the answer was no. So this question could make the application lose a record. That cannot happen if tracing
-        // asks the filter again before each record, and tracing does so as long as the subscribers disagree about a
-        // callsite. `SILENCE` refuses all callsites, so a subscriber that wants one always disagrees with it.
+        // Register `SILENCE` first, or `event_enabled!` could make the application lose a record. A layer with its own
+        // filter (`tracing_subscriber::Layer::with_filter`) remembers a "no" to `event_enabled!`, and drops the next
+        // record unless tracing evaluates the filter again. tracing does so for each record only if the registered
+        // subscribers disagree about the record's callsite. `SILENCE` refuses all callsites, so it disagrees with the
+        // application about every callsite that the application enables.
         LazyLock::force(&SILENCE);
         match self {
             Self::Openraft => tracing::event_enabled!(target: "openraft", Level::DEBUG),
@@ -55,14 +56,14 @@ impl Library {
 struct Silence;
 
 impl Subscriber for Silence {
-    /// tracing disables a callsite only if all subscribers answer `never`. With any other answer from this one, no
-    /// callsite would be disabled. tracing would then ask the application's subscriber about each record, even at
-    /// callsites that the application has filtered out.
+    /// Answers `never`, because tracing disables a callsite only if all subscribers do. With any other answer, tracing
+    /// would ask the application's subscriber about each record, even at callsites that the application has filtered
+    /// out.
     fn register_callsite(&self, _: &'static Metadata<'static>) -> Interest {
         Interest::never()
     }
 
-    /// tracing uses the most verbose hint of all subscribers, so this one must not raise the level.
+    /// Returns `OFF`, because tracing takes the most verbose hint of all subscribers as the global maximum level.
     fn max_level_hint(&self) -> Option<LevelFilter> {
         Some(LevelFilter::OFF)
     }
@@ -82,9 +83,10 @@ impl Subscriber for Silence {
     fn exit(&self, _: &Id) {}
 }
 
-/// The subscriber that discards everything. It must be registered with tracing, and `Dispatch::none()` is not. If the
-/// application's subscriber were the only registered one, tracing would ask only the current subscriber about a new
-/// callsite. A callsite that is first reached under `Dispatch::none()` would then be disabled for the whole process.
+/// The subscriber that discards everything. `Dispatch::none()` cannot replace it, because tracing does not register
+/// `Dispatch::none()`. With a single registered subscriber, tracing asks only the thread's current subscriber about a
+/// new callsite. A callsite that is first reached under `Dispatch::none()` would then be disabled for the whole
+/// process.
 static SILENCE: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Silence));
 
 thread_local! {
@@ -138,7 +140,8 @@ pub(crate) async fn quietly<F: Future>(library: Library, future: F) -> F::Output
     poll_fn(|cx| quiet(library, || future.as_mut().poll(cx))).await
 }
 
-/// Polls a future of quorate that one of the libraries has called, so that its records reach the application's log.
+/// Polls `future` with the application's subscriber restored. Use it where openraft or tarpc calls back into quorate,
+/// so that quorate's records reach the application's log.
 pub(crate) async fn audible<F: Future>(future: F) -> F::Output {
     let mut future = pin!(future);
     poll_fn(|cx| {

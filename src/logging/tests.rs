@@ -14,7 +14,7 @@ use tracing::{Event, Level, Subscriber, info, warn};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::{Layer, Registry};
 
-/// The warnings of all tests in this process. A test finds its own by a folder or an address that no other test uses.
+/// The warnings of all tests in this process. To find its own warnings, a test filters by a unique folder or address.
 pub(crate) fn warnings() -> &'static Records {
     static WARNINGS: LazyLock<Records> = LazyLock::new(|| {
         let records = Records::up_to(Level::WARN);
@@ -24,7 +24,7 @@ pub(crate) fn warnings() -> &'static Records {
     &WARNINGS
 }
 
-/// All records up to INFO. Only for a test that has the process to itself.
+/// Installs a global subscriber that collects all records up to INFO. The calling test must run in its own process.
 pub(crate) fn process_log() -> Records {
     let records = Records::up_to(Level::INFO);
     set_global_default(records.clone()).expect("the process runs one test");
@@ -39,7 +39,7 @@ async fn a_condition_is_logged_when_it_begins_when_it_ends_and_once_a_minute() {
     assert_eq!(episode.ends(), None, "nothing has begun");
     let mut due = Vec::new();
     for second in 0..150 {
-        // A leader calls a member that is down about ten times a second.
+        // Report the condition ten times a second, about as often as a leader calls a member that is down.
         for _ in 0..10 {
             due.extend(episode.holds().map(|due| (second, due)));
             advance(SECOND / 10).await;
@@ -79,7 +79,7 @@ async fn a_condition_that_comes_and_goes_is_logged_a_few_times_a_minute() {
     assert_eq!((begun, ended), (10 * BURST, 10 * BURST));
 }
 
-/// Logs like openraft, and like quorate when openraft calls it.
+/// Writes log records from nested scopes, as if openraft called quorate, and quorate called tarpc.
 fn work() {
     let library = quietly(Library::Openraft, async {
         info!(target: "openraft", "a message");
@@ -113,7 +113,7 @@ fn an_application_that_wants_debug_gets_the_records_of_the_libraries() {
     assert_eq!(records.take().len(), 6);
 }
 
-/// tracing caches for each callsite whether any subscriber wants its records.
+/// tracing caches for each callsite whether it is enabled. A first use under `quiet` must not cache "disabled".
 #[test]
 fn silence_does_not_disable_the_callsite_for_the_application() {
     let records = Records::up_to(Level::INFO);
@@ -136,8 +136,8 @@ impl<S: Subscriber> Layer<S> for Counter {
     }
 }
 
-/// The application logs INFO to the terminal and DEBUG to a file. A layer with its own filter stores the answer of that
-/// filter until the next record.
+/// The test's subscriber has one layer for INFO and one for DEBUG. A layer remembers its filter's last answer until the
+/// next record, so the filter query that `quiet` makes could cause a layer to drop that record.
 #[test]
 fn an_application_with_a_level_per_layer_loses_no_record_after_a_call() {
     let (terminal, file) = (Counter::default(), Counter::default());

@@ -1,9 +1,9 @@
-//! The content of a backup, and the result of restoring one.
+//! The summary of a backup, and the result of restoring a backup.
 
 use super::Revision;
 
-/// The content of a backup, as [`Node::backup`](crate::Node::backup) and [`Backup::inspect`](crate::Backup::inspect)
-/// return it.
+/// A summary of a backup, returned by [`Node::backup`](crate::Node::backup) and
+/// [`Backup::inspect`](crate::Backup::inspect).
 ///
 /// ```
 /// # #[tokio::main]
@@ -19,7 +19,7 @@ use super::Revision;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupInfo {
-    /// The name of the group that the backup is of.
+    /// The name of the group from which the backup was taken.
     pub group_name: String,
     /// The id of that group.
     pub group: u128,
@@ -33,7 +33,8 @@ pub struct BackupInfo {
     pub leases: u64,
     /// The length of the backup in bytes.
     pub bytes: u64,
-    /// The hash of the state. [`Status::state_hash`](super::Status::state_hash) had this value at the same log index.
+    /// The hash of the saved state: the value of [`Status::state_hash`](super::Status::state_hash) at the log index at
+    /// which the backup was taken.
     pub state_hash: u128,
 }
 
@@ -56,9 +57,9 @@ pub struct BackupInfo {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Restored {
-    /// The content of the backup.
+    /// The summary of the backup that was restored.
     pub backup: BackupInfo,
-    /// The revision of the restored state. It is also the oldest that can be read and watched from.
+    /// The revision of the restored state. Clients cannot read or watch from an older revision.
     pub revision: Revision,
     /// The hash of the restored state.
     pub state_hash: u128,

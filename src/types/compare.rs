@@ -29,7 +29,7 @@ pub struct Compare {
     pub(crate) operand: Operand,
 }
 
-/// The relation between the stored side of a [`Compare`] and its operand.
+/// How the key's stored attribute must relate to the operand for a [`Compare`] to be true.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Relation {
     Equal,
@@ -49,7 +49,8 @@ pub(crate) enum Operand {
     Lease(u64),
 }
 
-/// The left side of a comparison. A relation with a value makes it a [`Compare`].
+/// The left side of a comparison: an attribute of a key. Call `equals`, `differs`, `below` or `above` to get a
+/// [`Compare`].
 ///
 /// ```
 /// # use quorate::Compare;
@@ -110,22 +111,22 @@ impl Compare {
 }
 
 impl<T> Comparand<T> {
-    /// True if the stored side equals `want`.
+    /// True if the key's attribute equals `want`.
     pub fn equals(self, want: impl Into<T>) -> Compare {
         self.compare(Relation::Equal, want)
     }
 
-    /// True if the stored side differs from `want`.
+    /// True if the key's attribute differs from `want`.
     pub fn differs(self, want: impl Into<T>) -> Compare {
         self.compare(Relation::NotEqual, want)
     }
 
-    /// True if the stored side is smaller than `want`.
+    /// True if the key's attribute is smaller than `want`.
     pub fn below(self, want: impl Into<T>) -> Compare {
         self.compare(Relation::Less, want)
     }
 
-    /// True if the stored side is larger than `want`.
+    /// True if the key's attribute is larger than `want`.
     pub fn above(self, want: impl Into<T>) -> Compare {
         self.compare(Relation::Greater, want)
     }

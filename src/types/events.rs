@@ -54,9 +54,9 @@ pub struct KeyValue {
 pub enum Event {
     /// The key was written.
     Put {
-        /// The key after the write.
+        /// The key with its value and metadata after the write.
         kv: KeyValue,
-        /// The key before the write, if it existed and the watch asked for it.
+        /// The key with its previous value, if the key existed and the watch asked for previous values.
         prev: Option<KeyValue>,
     },
     /// The key was deleted, by a request or because its lease ended.
@@ -65,7 +65,7 @@ pub enum Event {
         key: Bytes,
         /// The revision of the deletion.
         revision: Revision,
-        /// The key before the deletion, if the watch asked for it.
+        /// The key with its last value, if the watch asked for previous values.
         prev: Option<KeyValue>,
     },
 }
@@ -90,7 +90,7 @@ impl Event {
     }
 }
 
-/// All events of one revision. A watch yields a transaction as a whole.
+/// All events of one revision. A watch delivers the events of a transaction together.
 ///
 /// ```
 /// # #[tokio::main]

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-/// The unit of the large limits below. It is 250 in unit tests, so that they reach the limits with fewer keys.
+/// A factor in the large limits below. It is 250 in unit tests, so that the tests reach the limits with fewer keys.
 const THOUSAND: usize = if cfg!(test) { 250 } else { 1000 };
 
 /// The longest key, in bytes.
@@ -31,11 +31,11 @@ pub const TXN_OPERATIONS_MAX: usize = 128;
 pub const TXN_OPERATIONS_ALL_MAX: usize = 4096;
 /// The deepest nesting of transactions.
 pub const TXN_DEPTH_MAX: usize = 8;
-/// The most writes, cursors or leases in one call between processes.
+/// The most writes, watches or leases that one call between processes may list.
 pub const BATCH_MAX: usize = 4096;
 /// The most leases that one log entry expires.
 pub const EXPIRE_LEASES_MAX: usize = 1000;
-/// The most keys that are attached to one lease. They are all deleted in one revision when it ends.
+/// The most keys that may be attached to one lease. When the lease ends, the group deletes them all in one revision.
 pub const LEASE_KEYS_MAX: u64 = 100 * THOUSAND as u64;
 /// The longest time to live of a lease: 100 years.
 pub const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
@@ -48,8 +48,8 @@ pub const ANSWER_BYTES_MAX: usize = 12 * 1024 * 1024;
 /// The most keys that one transaction deletes. A key counts once for each range that it matches. A key that is deleted
 /// by name counts even if it does not exist.
 pub const DELETED_KEYS_MAX: u64 = 100 * THOUSAND as u64;
-/// The most keys that the comparisons and ranges of one write may examine, because every member examines them before it
-/// applies the next entry. Reads outside of a write have no such limit.
+/// The most keys that the comparisons and range reads of one write may examine. A longer scan would delay the next log
+/// entry on every member. Reads outside of a write have no such limit.
 ///
 /// A range that counts its keys examines all of them, even those beyond its limit or the end of its page. A read of a
 /// past revision examines the keys that exist now, and those that were deleted within the history that is kept. If the
@@ -57,10 +57,11 @@ pub const DELETED_KEYS_MAX: u64 = 100 * THOUSAND as u64;
 pub const READ_KEYS_MAX: u64 = 1000 * THOUSAND as u64;
 /// No key may begin with this byte: the group uses such keys itself.
 pub const RESERVED_FIRST_BYTE: u8 = 0;
-/// The most clients for which the group detects repeated writes. Further clients send each write only once.
+/// The most clients for which the group deduplicates retried writes. A client beyond this limit sends each write only
+/// once.
 pub const CLIENTS_MAX: usize = 100 * THOUSAND;
-/// The most writes of one client that are under way at the same time. Further ones wait.
+/// The most writes that one client may have in flight. Further writes wait in the client.
 pub const OUTSTANDING_MAX: usize = 4096;
-/// How long the group remembers a client that does not write. The leader measures this time in ten equal intervals. A
-/// new leader restarts the current interval, so a change of leader extends the time.
+/// How long the group keeps the deduplication state of a client after the client's last write. The leader measures this
+/// time in ten equal intervals. A new leader restarts the current interval, so a change of leader extends the time.
 pub const CLIENT_IDLE: Duration = Duration::from_secs(3600);

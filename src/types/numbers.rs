@@ -32,8 +32,8 @@ macro_rules! number {
 }
 
 number! {
-    /// A point in the history of the group. An empty group is at revision 1, and each write that changes a key takes
-    /// the next one.
+    /// A point in the history of the group. An empty group is at revision 1, and each write that changes a key
+    /// increments the revision.
     ///
     /// ```
     /// # use quorate::Revision;
@@ -52,7 +52,7 @@ number! {
     NodeId
 }
 number! {
-    /// The id of a lease. The group chooses it, unless the lease is granted with an id.
+    /// The id of a lease. The group chooses the id, unless the client passes an id when it requests the lease.
     ///
     /// ```
     /// # use quorate::LeaseId;

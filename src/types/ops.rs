@@ -70,7 +70,7 @@ pub(crate) struct RangeOp {
     pub(crate) create_revision_max: Option<Revision>,
 }
 
-/// What a range read returns. To count the keys, the whole range has to be read, however short the page is.
+/// What a range read returns. To count the keys, the member scans the whole range, even if it returns few entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shows {
     /// The entries, and the number of keys in the range.
@@ -99,7 +99,7 @@ impl RangeOp {
     }
 }
 
-/// If all conditions in `when` hold, `then` is carried out, otherwise `otherwise`.
+/// A transaction. If all conditions in `when` hold, the `then` branch runs. If not, the `otherwise` branch runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TxnOp {
     pub(crate) when: Vec<Compare>,
@@ -163,7 +163,7 @@ impl Op {
         self.edit_put(|put| put.ignore_lease = true)
     }
 
-    /// For a put or delete: returns the keys as they were before.
+    /// For a put or delete: also returns the affected keys with their previous values.
     pub fn prev(mut self) -> Self {
         match &mut self.0 {
             OpKind::Put(put) => put.prev = true,
@@ -232,23 +232,23 @@ impl Op {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum OpResult {
-    /// Of a put.
+    /// The result of a put.
     Put {
-        /// The key before the write, if it existed and was asked for.
+        /// The key with its previous value, if the key existed and the put had the option `prev`.
         prev: Option<KeyValue>,
     },
-    /// Of a get: the key, if it exists.
+    /// The result of a get: the key with its value, or `None` if the key does not exist.
     Get(Option<KeyValue>),
-    /// Of a delete.
+    /// The result of a delete.
     Deleted {
         /// How many keys were deleted.
         count: u64,
-        /// The keys before the deletion, in key order, if they were asked for.
+        /// The deleted keys with their last values, in key order, if the delete had the option `prev`.
         prev: Vec<KeyValue>,
     },
-    /// Of a range.
+    /// The result of a range read.
     Range(Page),
-    /// Of a nested transaction.
+    /// The result of a nested transaction.
     Txn(TxnOutcome),
 }
 

@@ -73,7 +73,7 @@ impl KeyRange {
         self.start.len() + self.end.as_ref().map_or(0, Bytes::len)
     }
 
-    /// The key, if the range can hold only one.
+    /// If this is the range of a single key, returns that key.
     pub(crate) fn as_key(&self) -> Option<&Bytes> {
         let end = self.end.as_ref()?;
         let (zero, stem) = end.split_last()?;

@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Consistency {
-    /// The read sees every write that was acknowledged before it began, on every member. It costs one round trip of the
-    /// leader to a quorum, which is shared by all reads that wait for it.
+    /// The read sees every write that was acknowledged before the read began, whichever member answers. The leader
+    /// needs one round trip to a quorum for this, and concurrent reads share that round trip.
     #[default]
     Linearizable,
-    /// The read sees the state that the asked member has applied. It may be old, but it is consistent, and needs no
-    /// leader.
+    /// The contacted member answers from its own applied state, without the leader. The result is consistent, but may
+    /// be stale.
     Serializable,
 }
 

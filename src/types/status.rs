@@ -23,7 +23,7 @@ use std::time::Duration;
 pub struct LeaseStatus {
     /// The lease.
     pub id: LeaseId,
-    /// The time to live that the group granted. Each renewal starts it again.
+    /// The time to live that the group granted. Each renewal resets `remaining` to this value.
     pub ttl: Duration,
     /// The part of the time to live that is left, by the clock of the leader.
     pub remaining: Duration,
@@ -59,39 +59,39 @@ pub struct Status {
     pub revision: Revision,
     /// The index of the last log entry that this node has applied.
     pub applied_index: Option<u64>,
-    /// A hash of the whole state at that index. Members that have applied the same index have the same hash.
+    /// A hash of the whole state at `applied_index`. Members that have applied the same index have the same hash.
     pub state_hash: u128,
     /// How many bytes of the state's file are in use for keys, history and leases.
     pub bytes_in_use: u64,
     /// The size of the state's file. If more than half of the file, and more than 64 MiB, is free, the node eventually
     /// defragments the file.
     pub bytes_on_disk: u64,
-    /// How many bytes of the state's file may be in use. If more are in use at the leader, or its disk is nearly full,
-    /// the group refuses writes that need space.
+    /// The limit for `bytes_in_use`. If the leader exceeds it, or the leader's disk is nearly full, the group refuses
+    /// writes that need space.
     pub quota: u64,
     /// Whether the group refuses writes that need space now, because its quota is used up or the disk of the leader is
     /// nearly full.
     pub is_short_of_room: bool,
     /// The members of the group with their addresses.
     pub members: Vec<(NodeId, String)>,
-    /// The log index at which the members were found to have different states, without a majority for any of them.
-    /// quorate cannot tell which state is right, so all members go on. Do not trust the group until you have compared
-    /// their answers and rebuilt the members that are wrong.
+    /// The log index at which the members had different states, and no majority shared one state. quorate cannot tell
+    /// which state is right, so all members keep running. Do not trust the group until you have compared the members'
+    /// answers and rebuilt the members that are wrong.
     pub states_differ_at: Option<u64>,
-    /// The level of the formats that the group uses, as far as this node has applied the log. The leader raises it when
-    /// all members answer, all support a higher level, and none was started with `hold_format_level`. After that, no
-    /// member can go back to a version that does not support the level. It is 1 if the status comes from a member of
-    /// version 0.1.0.
+    /// The version number of the log, storage and message formats that the group uses, as far as this node has applied
+    /// the log. The leader raises this level when all members answer, all support a higher level, and none was started
+    /// with `hold_format_level`. After that, no member can go back to a version of quorate that does not support the
+    /// level. A member of version 0.1.0 always has level 1.
     #[serde(default = "first_level")]
     pub format_level: u16,
 }
 
-/// The level in a status that version 0.1.0 has serialized.
+/// The default for `format_level` when deserializing a status of version 0.1.0, which lacks the field.
 fn first_level() -> u16 {
     1
 }
 
-/// A member of the group, as its leader sees it. [`Client::members`](crate::Client::members) returns one for each.
+/// A member of the group, as the leader sees it. [`Client::members`](crate::Client::members) lists all members.
 ///
 /// ```
 /// # #[tokio::main]

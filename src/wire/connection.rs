@@ -42,7 +42,7 @@ const KEEP_BYTES: usize = 1024 * 1024;
 pub(super) struct ConnectionTimeouts {
     /// How long the peer may pause in the middle of a frame, or not read what this side writes.
     pub(super) stall: Duration,
-    /// Between two frames.
+    /// How long the peer may be silent between two frames.
     pub(super) idle: Duration,
 }
 
@@ -53,13 +53,13 @@ pub(super) enum ConnectionError {
     Closed,
     /// The peer closed the connection in the middle of a frame.
     Truncated,
-    /// The peer sent nothing in the middle of a frame, or did not read.
+    /// The `stall` timeout expired: the peer paused in the middle of a frame, or did not read what this side wrote.
     Stalled,
-    /// The peer sent nothing between two frames.
+    /// The `idle` timeout expired before the peer began another frame.
     Idle,
     /// The peer sent bytes that are not a valid frame.
     InvalidFrame(InvalidFrame),
-    /// The peer sent a valid frame that is not allowed here.
+    /// The peer sent a valid frame that the protocol does not allow at this point.
     Unexpected(FrameType),
     Io(io::Error),
 }
@@ -82,7 +82,7 @@ impl fmt::Display for ConnectionError {
 
 impl std::error::Error for ConnectionError {}
 
-/// Counts the reads that returned data. If it does not change for some time, the peer is silent.
+/// Counts the socket reads that returned data. A caller compares two counts to learn whether the peer was silent.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReceiveCounter(Arc<AtomicU64>);
 
@@ -125,14 +125,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.received.clone()
     }
 
-    /// Sets the limits for the following frames. The first frame, a hello, has smaller limits than the rest.
+    /// Sets the limits for the following frames. Members call this after the handshake, which has a smaller size limit.
     pub(super) fn set_limits(&mut self, limits: FrameLimits, timeouts: ConnectionTimeouts) {
         self.limits = limits;
         self.timeouts = timeouts;
         self.reading.reset();
     }
 
-    /// Receives the next frame. An error means that there will be no more.
+    /// Receives the next frame. After an error the connection yields no more frames.
     pub(super) fn poll_next(
         &mut self,
         cx: &mut Context<'_>,
@@ -166,8 +166,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Receives the next frame. An error means that there will be no more. The timeout begins with this call, not with
-    /// the last frame.
+    /// Receives the next frame. After an error the connection yields no more frames. The timeout begins with this call,
+    /// not with the last frame.
     ///
     /// # Cancel safety
     /// Nothing is lost if this is dropped.
@@ -198,7 +198,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         while !self.outgoing.is_empty() {
             ready!(self.poll_write(cx))?;
         }
-        // TLS has a buffer of its own, and does not tell how much of it was sent. So this wait has the timeout as well.
+        // The flush needs the stall timeout too: TLS has its own buffer, and does not report progress in sending it.
         let Poll::Ready(flushed) = Pin::new(&mut self.stream).poll_flush(cx) else {
             ready!(self.writing.poll_expired(cx, self.timeouts.stall));
             return Poll::Ready(Err(ConnectionError::Stalled));
@@ -222,7 +222,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Pin::new(&mut self.stream).poll_shutdown(cx).map_err(ConnectionError::Io)
     }
 
-    /// Reads more bytes; 0 at the end of the stream.
+    /// Reads from the stream into `incoming`. Returns the number of bytes read, which is 0 at the end of the stream.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, ConnectionError>> {
         if self.incoming.is_empty() && self.incoming.capacity() > KEEP_BYTES {
             self.incoming = BytesMut::new();
@@ -257,8 +257,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 }
 
-/// Measures how long nothing has happened. [`Watchdog::reset`] only stores the time, so it is cheap enough for every
-/// read and write. The timer is set again when it fires too early.
+/// An inactivity timer. [`Watchdog::reset`] only stores the time, so it is cheap enough for every read and write. If
+/// the tokio timer fires for a deadline that a reset has since moved, `poll_expired` sets the timer again.
 #[derive(Debug)]
 struct Watchdog {
     last_reset: Instant,

@@ -1,6 +1,7 @@
-//! The caller's side of a handshake: connect, send the preamble, read the reply.
+//! The caller's side of a handshake: connect, send the preamble (the caller's ids and the format levels, or protocol
+//! versions, that it accepts), and read the reply.
 //!
-//! All errors of this file mean that no request was sent, so they never leave the outcome of a write open.
+//! All errors of this file occur before a request is sent, so a write that fails here was certainly not applied.
 
 use super::preamble::{
     ConnectionKind, Endpoint, PREAMBLE_REPLY_BYTES, Preamble, PreambleReply, PreambleStatus,
@@ -22,8 +23,8 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    /// Opens a connection on which the server accepts `caller`. Also returns the ids of the server, and the level of
-    /// the connection. `expected` is the id of the node that should answer, or 0 for any node.
+    /// Connects and introduces this side as `caller`. Returns the socket, and the server's ids with the agreed format
+    /// level. `expected` is the id of the node that should answer, or 0 for any node.
     ///
     /// # Cancel safety
     /// If this is dropped, the socket is closed.

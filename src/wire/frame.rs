@@ -1,5 +1,5 @@
-//! The format of frames. After the preamble, every message on a connection is a frame. This file handles bytes only, no
-//! sockets.
+//! The format of frames. After the preamble (the fixed-size start of the handshake), every message on a connection is a
+//! frame. This file handles bytes only, no sockets.
 //!
 //! ```text
 //! 0       4      5       6         8        16            20
@@ -16,13 +16,13 @@
 //! | 4 hello | members, once in each direction | 0, 0 | the ids of both members; the answer is a status |
 //! | 5 goodbye | callee | 0, 0 | none; the callee still answers the requests that it has, and accepts no new ones |
 //!
-//! The checksum covers all bytes before it, the length included, and the payload. This version always sends it. Between
-//! members a frame without a checksum is refused, because a flipped bit could turn into a vote.
+//! The checksum covers the first 16 bytes and the payload. This version always sends a checksum. Between members a
+//! frame without a checksum is refused, because a flipped bit could turn a refused vote into a granted vote.
 //!
 //! Invariants
 //! - The length is checked before memory is reserved for it, and memory grows only with the received bytes.
-//! - A small payload is copied out of the receive buffer. A key that is kept for long would otherwise keep the
-//!   neighbouring frames in memory.
+//! - The decoder copies a small payload out of the receive buffer. Otherwise a long-lived slice of the payload, such as
+//!   a key, would keep the whole buffer in memory.
 //! - Bytes that are not a frame of this version are an [`InvalidFrame`], after which the connection must be closed.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -251,7 +251,7 @@ mod tests {
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            // With a longer length the decoder waits for more bytes. All other flips are errors.
+            // If the flip increases the length field, the decoder may wait for more bytes. Other flips are errors.
             let decoded = Frame::decode(&mut bad, STRICT);
             assert!(matches!(decoded, Err(_) | Ok(None)), "bit {bit}: {decoded:?}");
         }

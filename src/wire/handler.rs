@@ -13,7 +13,7 @@ use tower::util::BoxCloneSyncService;
 
 /// Answers callers. If a method panics, only that call or that connection fails, and the server goes on.
 pub(crate) trait Handler: Send + Sync + 'static {
-    /// Decides whether to accept a connection.
+    /// Decides whether to accept a connection, given the caller's first handshake message.
     fn welcome(&self, preamble: &Preamble) -> Welcome;
 
     /// Creates the service that handles the calls of one Rpc connection. `is_member` tells whether the caller has
@@ -27,7 +27,8 @@ pub(crate) trait Handler: Send + Sync + 'static {
         end: SilentEnd,
     ) -> BoxCloneSyncService<Call, Response, Error>;
 
-    /// Decides whether to accept the calls of a member that has sent this hello. Its preamble was accepted before.
+    /// Decides whether to accept a Raft or Snapshot connection, given the calling member's second handshake message.
+    /// The server calls this only after `welcome` has accepted the connection.
     fn hello(&self, kind: PeerKind, hello: &Hello) -> PreambleStatus;
 
     /// Handles one call of the member `from`. The calls of one connection are handled in order, one at a time. The
@@ -62,7 +63,7 @@ impl SilentEnd {
     }
 }
 
-/// The answer of a [`Handler`] to a preamble: whether it accepts the caller, and the identity of this node.
+/// The result of `welcome`: whether the [`Handler`] accepts the caller, and the identity of this node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Welcome {
     pub(crate) status: PreambleStatus,
@@ -86,23 +87,23 @@ impl ShutdownSignal {
         Self(phase)
     }
 
-    /// Whether the server accepts no new requests any more.
+    /// Whether the server has stopped accepting new requests.
     pub(super) fn is_draining(&self) -> bool {
         *self.0.borrow() >= ShutdownPhase::Draining
     }
 
-    /// Waits until the server accepts no new requests.
+    /// Waits until the server stops accepting new requests.
     pub(super) async fn draining(self) {
         self.reached(ShutdownPhase::Draining).await;
     }
 
-    /// Waits until all tasks have to end at once.
+    /// Waits until the grace period of the shutdown is over. The calling task must then end at once.
     pub(super) async fn stopping(self) {
         self.reached(ShutdownPhase::Stopping).await;
     }
 
     async fn reached(mut self, phase: ShutdownPhase) {
-        // This fails if the server was dropped. Then all tasks have to end as well.
+        // Ignore the error: it means that the server was dropped, which counts as reaching every phase.
         let _ = self.0.wait_for(|now| *now >= phase).await;
     }
 }

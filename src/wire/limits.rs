@@ -1,7 +1,7 @@
-//! All limits of the wire: sizes, numbers and times, each with its reason.
+//! The limits of the network protocol: message sizes, counts and timeouts, each with its reason.
 //!
-//! Sizes are part of the protocol, so they are constants. Times and numbers concern one side only. Those of a server
-//! are fields of [`ServerLimits`], so that tests can use small ones.
+//! Both sides must agree on the sizes, so these are constants. Each side chooses its own timeouts and counts. A server
+//! has them in [`ServerLimits`], so that tests can lower them.
 //!
 //! The memory of all connections together has no limit of its own. Each connection uses at most the size of one
 //! half-received frame, and in addition twice [`ServerLimits::bytes_in_flight`].
@@ -16,15 +16,15 @@ pub(crate) const RPC_RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub(crate) const RAFT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The largest payload on a Snapshot connection: one chunk of a snapshot.
 pub(crate) const SNAPSHOT_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The largest hello, with space for fields that later versions add.
+/// The largest hello (the handshake frame between members), with space for fields that later versions add.
 pub(crate) const HELLO_BYTES_MAX: usize = 4096;
 
 /// How long an attempt to connect may take, with the handshake. A caller with an earlier deadline stops waiting sooner.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// If a name has several addresses: how long each of them is tried.
+/// The timeout of a TCP connect to one IP address. A host name may resolve to several addresses.
 pub(super) const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// If a name has several addresses: how long an attempt runs before the next address is tried in parallel. This is
-/// short, because a Raft call has only one second in all.
+/// If a host name has several addresses: how long the caller waits for one address before it also tries the next. This
+/// is short, because the timeout of a whole Raft call is one second.
 pub(super) const CANDIDATE_HEAD_START: Duration = Duration::from_millis(200);
 /// The back-off after the first failed attempt to connect. It doubles with each further failure, up to
 /// [`BACK_OFF_MAX`].
@@ -40,36 +40,36 @@ pub(super) const STALL: Duration = Duration::from_secs(10);
 /// The limits of a server.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ServerLimits {
-    /// The longest handshake, from the accepted connection on.
+    /// The time in which a caller must finish the handshake after the server has accepted its connection.
     pub(crate) handshake: Duration,
     /// How long a peer may be silent in the middle of a frame, or not read what is written to it.
     pub(crate) stall: Duration,
     /// How long an Rpc connection may be idle between two frames. This is long, because a new connection costs more
     /// than an idle one.
     pub(crate) rpc_idle: Duration,
-    /// How long a Raft or Snapshot connection may be idle, and how long a call on it may take. This is longer than any
-    /// call waits. It is not much longer, because each network failure leaves a dead connection behind, which counts
+    /// How long a Raft or Snapshot connection may be idle, and how long a call on it may take. This must exceed the
+    /// longest call timeout, but not by much: each network failure leaves a dead connection behind, which counts
     /// against the limit of connections until this time has passed.
     pub(crate) peer_idle: Duration,
-    /// The number of simultaneous handshakes. Further connections wait in the kernel's queue.
+    /// The most simultaneous handshakes. Further connections wait in the kernel's queue.
     pub(crate) handshakes: usize,
-    /// The number of Rpc connections of clients. Each client has up to two.
+    /// The most Rpc connections from clients. Each client opens up to two.
     pub(crate) rpc_connections: usize,
-    /// The number of Rpc connections of members, which forward requests to the leader. They have a limit of their own,
-    /// so that many clients cannot lock them out.
+    /// The most Rpc connections from members, which forward requests to the leader. This limit is separate, so that
+    /// clients cannot use up the connections that members need.
     pub(crate) member_connections: usize,
-    /// The number of Raft connections.
+    /// The most Raft connections.
     pub(crate) raft_connections: usize,
-    /// The number of Snapshot connections.
+    /// The most Snapshot connections.
     pub(crate) snapshot_connections: usize,
-    /// The number of calls in flight on one Rpc connection, not counting watch calls.
+    /// The most calls in flight on one Rpc connection, not counting watch calls.
     pub(crate) calls: usize,
-    /// The number of watch calls in flight on one Rpc connection. They may wait a long time for events, so they have a
-    /// limit of their own.
+    /// The most watch calls in flight on one Rpc connection. They may wait a long time for events, so they have a limit
+    /// of their own.
     pub(crate) follows: usize,
-    /// The memory for the requests and responses of one Rpc connection that are being handled or written. It fits a few
-    /// of the largest messages. Finished responses that wait for this memory may take as much again. Each connection
-    /// has its own budget, so that a client that reads slowly harms only itself.
+    /// The memory budget of one Rpc connection, for requests that are being handled and responses that are being
+    /// written. The default fits a few of the largest messages. Responses that wait for this budget have a second
+    /// budget of the same size. The budgets are per connection, so that a client that reads slowly harms only itself.
     pub(crate) bytes_in_flight: usize,
 }
 

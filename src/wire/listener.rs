@@ -1,5 +1,8 @@
 //! The server: it owns one port, accepts connections, and runs one task for each.
 //!
+//! The *preamble* and the *hello* are the caller's handshake messages. A *slot* is a permit of a semaphore that limits
+//! connections or handshakes. A *goodbye* is a frame that tells the caller to send no new requests.
+//!
 //! ```text
 //!            accept, at most `handshakes` at once
 //! port ─────────────────────▶ preamble ─▶ a free slot? ─▶ Handler::welcome ─▶ reply
@@ -15,7 +18,7 @@
 //! Invariants
 //! - [`Server`] owns the accepting task, which owns the tasks of the connections, and each of these owns its handlers.
 //!   Dropping the server ends all of them, and [`Server::shutdown`] returns only when they have ended.
-//! - No error of a connection ends the accepting task, and neither does an error of `accept`.
+//! - The accepting task keeps running if a connection or `accept` fails.
 //! - A caller has to finish the handshake within [`ServerLimits::handshake`]. The caller counts against the limits of
 //!   connections only after the server has read its preamble.
 
@@ -102,7 +105,7 @@ pub(crate) fn serve_with(
     Server { phase, tasks, local_address: listener.local_address }
 }
 
-/// A running server. Dropping it ends all its tasks and closes its sockets, without a goodbye to its callers.
+/// A running server. Dropping it ends all its tasks and closes its sockets, without notice to its callers.
 #[derive(Debug)]
 pub(crate) struct Server {
     phase: watch::Sender<ShutdownPhase>,
@@ -191,7 +194,7 @@ async fn accept_next(
     }
 }
 
-/// A connection after its handshake, with its slot.
+/// A connection that has passed the handshake. It counts against the limit of connections until `_slot` is dropped.
 struct Admitted {
     connection: Connection<Socket>,
     kind: ConnectionKind,
@@ -235,7 +238,7 @@ async fn serve_connection(
     }
 }
 
-/// Tells the handler when the connection of a member begins, and when it is dropped.
+/// A guard for the connection of a member. It calls `Handler::connected` when created, and `disconnected` when dropped.
 struct MemberConnection(u64, Arc<dyn Handler>);
 
 impl MemberConnection {
@@ -258,7 +261,7 @@ fn log_end(error: &ConnectionError) {
     }
 }
 
-/// Carries out the handshake. Returns `None` if the caller was refused, and told why.
+/// Carries out the server's side of the handshake. Returns `None` if the server has sent the caller a refusal.
 async fn handshake(
     stream: Stream,
     context: &ServerContext,

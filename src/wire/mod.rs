@@ -32,12 +32,13 @@
 //! | [`runtime`] | what a client needs from its tokio runtime |
 //!
 //! Invariants
-//! - Whatever bytes arrive, they cannot make a task panic, end a server, or reserve more memory than they fill.
+//! - No received bytes can make a task panic or stop a server. Buffers grow with the bytes that have arrived, not with
+//!   the lengths that a peer claims.
 //! - An error tells whether the request may have been handled. A request that was never sent was not handled. A write
 //!   that was sent and not answered may have been applied
 //!   ([`Error::may_have_applied`](crate::error::Error::may_have_applied)).
 //! - Every request is answered as long as its caller waits, also if its handler panics.
-//! - Every task has an owner, and ends with it.
+//! - No task is detached: each task ends when the value that owns it is dropped.
 //!
 //! This module does not repeat a request that may have been received, does not choose between servers, and does not
 //! know which member leads. Without certificates it does not authenticate callers: it trusts the ids that they send.

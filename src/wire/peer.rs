@@ -9,8 +9,9 @@
 //! ```
 //!
 //! These calls do not use tarpc, because it handles requests concurrently. Here the order matters: no heartbeat may
-//! overtake an append, and the chunks of a snapshot must stay in order. The preamble and the hello name the group, both
-//! members and their incarnations (the ids of their data folders), so no message can reach a wrong member.
+//! overtake an append, and the chunks of a snapshot must stay in order. The two handshake messages (preamble and hello)
+//! name the group, both members and the ids of their data folders, so no message can reach a wrong member. The
+//! handshake also agrees on a *format level*: the version number of the log, storage and message formats.
 //!
 //! Invariants
 //! - A response belongs to the request with the same id. If the caller has dropped that call, the response is skipped,
@@ -51,14 +52,14 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
 
-/// Returns the ids of the caller and of the callee. It is called before each connection, because the ids change when a
-/// group is founded or joined.
+/// Returns the caller's handshake data, with the ids of both members. `PeerClient` calls it for each new connection,
+/// because the ids change when a group is founded or joined.
 pub(crate) type Introduce = Arc<dyn Fn() -> (Endpoint, Hello) + Send + Sync>;
 
-/// The largest number of calls on a connection that were given up and are still unanswered.
+/// The caller replaces a connection once this many calls that it has dropped are still unanswered.
 const UNANSWERED_MAX: u64 = 4;
 
-/// The first byte of a response: an error follows, or the body.
+/// The first byte of a response: `FAILED` if an encoded error follows, `DONE` if the body follows.
 const FAILED: u8 = 0;
 const DONE: u8 = 1;
 
@@ -72,7 +73,7 @@ impl PeerKind {
     }
 
     fn frame_limits(self) -> FrameLimits {
-        // One byte more than the body, for the first byte of a response.
+        // The extra byte is for the `FAILED` or `DONE` that precedes the body of a response.
         FrameLimits { payload_max: self.payload_max() + 1, crc_required: true }
     }
 }
@@ -90,13 +91,13 @@ pub(crate) struct PeerClient {
     dialer: Dialer,
     introduce: Introduce,
     connection: Option<Connection<Socket>>,
-    /// The highest level that the callee accepts for the group, according to the newest connection.
+    /// The highest format level to which the callee lets the leader raise the group, as of the latest handshake.
     level: Level,
-    /// The highest level that both sides of the newest connection support.
+    /// The highest format level that both members support, as of the latest handshake.
     supported: Level,
-    /// The attempt to connect, with the time when it began. If the call that began the attempt gives up, the next call
-    /// continues it: with a distant member a handshake can take longer than a heartbeat waits, and would otherwise
-    /// never finish.
+    /// The pending attempt to connect, and when it began. If a call times out or is dropped, the next call continues
+    /// the attempt. A handshake with a distant member can outlast the timeout of a heartbeat, and would otherwise never
+    /// finish.
     connecting: Mutex<Option<(Instant, Connecting)>>,
     next_id: u64,
     unanswered: Unanswered,
@@ -106,7 +107,7 @@ pub(crate) struct PeerClient {
 /// waits for the lock.
 type Connecting = BoxFuture<'static, Result<(Connection<Socket>, Endpoint), Error>>;
 
-/// Tracks the calls of a connection that were given up, and whose answers are still to come.
+/// Tracks the calls on a connection that the caller has dropped and the callee has not answered yet.
 #[derive(Debug, Default)]
 struct Unanswered {
     /// The id of the last answered call. On a new connection, the id of the last call on earlier connections.
@@ -163,14 +164,15 @@ impl PeerClient {
         }
     }
 
-    /// Closes the connection if the callee does not support this level. The next call connects again, and is refused.
+    /// Closes the connection if the callee does not support this format level. The next call then makes a new
+    /// handshake, which fails unless the callee was upgraded.
     pub(crate) fn require_level(&mut self, level: Level) {
         if self.supported < level {
             self.connection = None;
         }
     }
 
-    /// The highest level that the callee accepts for the group, according to the newest connection.
+    /// The highest format level to which the callee lets the leader raise the group, as of the latest handshake.
     pub(crate) fn level(&self) -> Level {
         self.level
     }
@@ -225,13 +227,13 @@ impl PeerClient {
         answer.map_err(|_| late())?.map_err(lost)?
     }
 
-    /// Takes the open connection. Closes it and returns `None` if the peer has closed it or said goodbye, or if too
-    /// many calls are unanswered.
+    /// Takes the open connection. Closes it and returns `None` if the peer has closed it, has announced a shutdown, has
+    /// been silent for too long, or has left too many calls unanswered.
     fn take_open(&mut self) -> Option<Connection<Socket>> {
         let mut connection = self.connection.take()?;
         while let Some(received) = connection.next().now_or_never() {
             let frame = received.ok().filter(|frame| frame.frame_type == FrameType::Response)?;
-            // The answer to a call that was given up.
+            // No call is waiting now, so this frame answers a call that the caller has dropped.
             self.unanswered.answered(frame.id);
         }
         (!self.unanswered.is_broken(self.next_id - 1)).then_some(connection)
@@ -289,7 +291,7 @@ async fn receive_response<S: AsyncRead + AsyncWrite + Unpin>(
     let response = loop {
         let response = expect(FrameType::Response, connection.next().await?)?;
         unanswered.answered(response.id);
-        // A smaller id belongs to a call that was given up.
+        // Skip a response with a smaller id: it answers an earlier call that the caller has dropped.
         if response.id >= request.id {
             break response;
         }
@@ -396,8 +398,8 @@ pub(super) async fn serve_peer<S: AsyncRead + AsyncWrite + Unpin>(
     connection.send(&Frame::bare(FrameType::Goodbye)).await
 }
 
-/// Waits for a handler, but only as long as its caller is connected. To notice a disconnect, this reads the next
-/// request ahead.
+/// Waits for `handled`, or fails if the caller disconnects first. To notice a disconnect, this function reads from the
+/// connection. If the next request arrives, the function stores it in `ahead` and stops reading.
 async fn while_connected<S: AsyncRead + AsyncWrite + Unpin, T>(
     mut handled: Pin<&mut impl Future<Output = T>>,
     connection: &mut Connection<S>,

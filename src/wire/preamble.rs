@@ -20,18 +20,20 @@
 //!   ◀────────────────────────── hello frame: status
 //! ```
 //!
-//! These lengths never change, so that any two versions can at least tell each other that they are incompatible. The
-//! hello may grow: a receiver skips what follows the fields that it knows. Messages contain only what belongs to the
-//! [level](crate::api::level) of their connection.
+//! The lengths of the preamble and its reply never change, so that any two versions can at least tell each other that
+//! they are incompatible. The hello may grow: a receiver skips what follows the fields that it knows.
+//!
+//! A [level](crate::api::level) is a version number of the log, storage and message formats. The handshake agrees on a
+//! level, and neither side then sends a format that a higher level adds.
 //!
 //! An *incarnation* is a random number that identifies a data folder. If the folder of a member was lost and made
 //! again, it has a new incarnation, and the other members refuse the member.
 //!
 //! Invariants
-//! - The callee keeps nothing for a caller before it has read the preamble and found a free slot for this kind of
+//! - The callee keeps no state for a caller until it has read the preamble and checked the limit for this kind of
 //!   connection.
 //! - A refused caller gets a status with the reason, unless its bytes are not a preamble.
-//! - An unknown status, from a newer version, is an error of its own.
+//! - If a newer callee sends a status that the caller does not know, the caller fails with `Reason::Unrecognized`.
 
 use crate::api::level::{Level, Levels};
 use crate::codec::layout::{Input, Layout, Malformed, layout};
@@ -49,17 +51,17 @@ const MAGIC: [u8; 4] = *b"QRT\0";
 /// The identity of one end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Endpoint {
-    /// 0 = any, or not known yet.
+    /// The id of the group; 0 if this end accepts any group, or does not know its group yet.
     pub(crate) group: u128,
-    /// 0 = a client.
+    /// The id of the node; 0 for a client.
     pub(crate) node: u64,
-    /// The format levels that this end accepts. For the callee of an open connection, the level of the connection.
+    /// The format levels that this end accepts. A callee that accepts the connection names only the agreed level.
     pub(crate) levels: Levels,
     /// The feature bits of this end, such as [`HOLDS_LEVEL`]. The receiver ignores unknown bits.
     pub(crate) features: u64,
 }
 
-/// The feature bit of a member that does not want its group to get a higher level.
+/// A member sets this feature bit to keep the leader from raising the format level of the group.
 pub(crate) const HOLDS_LEVEL: u64 = 1;
 
 /// The purpose of a connection.
@@ -116,7 +118,7 @@ pub(crate) struct Hello {
     pub(crate) from: u64,
     pub(crate) to: u64,
     pub(crate) from_incarnation: u64,
-    /// 0 = unknown to the caller.
+    /// The incarnation that the caller expects of the callee; 0 if the caller does not know it.
     pub(crate) to_incarnation: u64,
     pub(crate) heartbeat_ms: u64,
     pub(crate) election_min_ms: u64,
@@ -133,7 +135,7 @@ impl Endpoint {
         Self::new(0, 0)
     }
 
-    /// A node that accepts all levels of this version.
+    /// A node that accepts all format levels that this version of quorate supports.
     pub(crate) const fn new(group: u128, node: u64) -> Self {
         Self { group, node, levels: Levels::ALL, features: 0 }
     }
@@ -159,7 +161,7 @@ impl ConnectionKind {
 }
 
 impl Preamble {
-    /// A preamble of this version.
+    /// The preamble with which `caller` opens a connection of this kind.
     pub(super) fn new(kind: ConnectionKind, caller: Endpoint) -> Self {
         Self { kind, caller }
     }
@@ -242,8 +244,8 @@ impl PreambleStatus {
         })
     }
 
-    /// Turns a refusal into the caller's error. `callee`, which answers at `address`, refused the node `caller`, which
-    /// wanted to reach the node `expected`.
+    /// Returns the caller's error if this status is a refusal. `expected` is the id of the node that the caller wanted
+    /// to reach, and `callee` is the node that answered at `address`.
     pub(super) fn check(
         self,
         address: &str,
@@ -266,8 +268,8 @@ impl PreambleStatus {
             Self::TimingDiffers => Reason::TimingDiffers,
             Self::TooManyConnections => Reason::TooManyRequests,
             Self::Starting => Reason::Starting,
-            // Not `Closed`, which means that this client itself was closed. It would end sessions that can go on with
-            // another member.
+            // Do not return `Closed`: the client would conclude that it was closed itself, and end sessions that
+            // another member can still renew.
             Self::ShuttingDown => {
                 Reason::Unreachable { detail: format!("{address}: it is shutting down") }
             }
@@ -292,7 +294,8 @@ impl PreambleStatus {
     }
 }
 
-/// The error of a side that accepts the levels `own`, if the other one, at `address`, accepts only `other`.
+/// The error for a handshake without a common format level. This side accepts the levels `own`, and the peer at
+/// `address` has named the level `other`.
 pub(super) fn no_common_level(address: &str, own: Levels, other: Level) -> Reason {
     let detail = if other < own.lowest {
         let lowest = own.lowest;

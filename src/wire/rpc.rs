@@ -13,9 +13,9 @@
 //! | [`renewals`] | notices when a connection closes over which sessions were renewed |
 //! | [`server`] | answers the calls of one connection |
 //!
-//! tarpc matches requests with answers, and tracks deadlines and cancellations, on both sides. Watches have a
-//! connection of their own ("follows"), because they carry pages of events that would delay small calls. Renewals of
-//! leases use it too, because a large call could delay them.
+//! tarpc matches requests with answers, and tracks deadlines and cancellations, on both sides. Watches use a second
+//! connection, named `follows`, because their large answers would delay small calls. Lease renewals also use `follows`,
+//! because a large call on the first connection could delay them.
 //!
 //! The error of a failed call says what is known about the request. If it was never sent, the error is
 //! [`Reason::Unreachable`](crate::error::Reason) or the server's refusal in the handshake, and the request has not been
@@ -66,7 +66,7 @@ impl RpcClient {
         Self::with_renewals(address, caller, security, runtime, None)
     }
 
-    /// Like [`Self::new`], for a client that renews the leases of sessions over these connections.
+    /// Like [`Self::new`]. If `renewals` is set, it tracks the connections over which this client renews sessions.
     pub(crate) fn with_renewals(
         address: String,
         caller: Endpoint,
@@ -114,8 +114,7 @@ impl RpcClient {
         }
     }
 
-    /// Ends all pending watch calls, and closes their connection. The member then frees the cursors that it keeps for
-    /// them.
+    /// Ends all pending watch calls, and closes their connection. The member then frees its state for these watches.
     pub(crate) fn close_follows(&self) {
         self.0.sender.close_follows();
     }
@@ -126,7 +125,7 @@ impl tower::Service<Call> for RpcClient {
     type Error = Error;
     type Future = BoxFuture<'static, Result<Response, Error>>;
 
-    /// Always ready: a call waits for its turn within its own timeout.
+    /// Always ready. If too many calls are in flight, the call itself waits, and the wait counts against its timeout.
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
         Poll::Ready(Ok(()))
     }

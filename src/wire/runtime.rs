@@ -1,8 +1,9 @@
 //! Checks that a tokio runtime has the timers and sockets that a client needs.
 //!
-//! tokio has no function for this question. It panics when the first timer or socket is created, which would happen
-//! later, in a request of the application. So this check creates one of each, and turns a panic into an error. The
-//! panic hook still prints tokio's message: the hook belongs to the whole process, so this check does not replace it.
+//! tokio cannot be asked whether timers and I/O are enabled. If they are not, it panics when the first timer or socket
+//! is created, which would happen during a request of the application. So this check creates a timer and a socket, and
+//! turns a panic into an error. The panic hook still prints tokio's message: the hook belongs to the whole process, so
+//! this check does not replace it.
 
 use crate::error::{Error, Reason, Result};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,12 +20,12 @@ pub(crate) fn check() -> Result<()> {
     if !works(|| drop(tokio::time::sleep(Duration::ZERO))) {
         return without("timers", "enable_time");
     }
-    // A simulation brings its own sockets, and its runtime has none of tokio's.
+    // Skip the socket check in a simulation, which uses simulated sockets and a runtime without I/O.
     #[cfg(feature = "sim")]
     if crate::sim::world().is_some() {
         return Ok(());
     }
-    // An unbound socket is enough. An error of the system, without a panic, says nothing about the runtime.
+    // Creating an unbound socket triggers the panic. Ignore an I/O error, which says nothing about the runtime.
     #[cfg(unix)]
     if !works(|| drop(tokio::net::UnixDatagram::unbound())) {
         return without("sockets", "enable_io");

@@ -1,4 +1,4 @@
-//! How a connection is protected against other readers, and how each side identifies the other.
+//! Whether connections are encrypted, and how each side authenticates the other.
 //!
 //! | | plain text | certificates |
 //! |---|---|---|
@@ -29,7 +29,7 @@ pub(crate) enum Security {
 }
 
 impl Security {
-    /// Whether connections may only use addresses of this machine, because others could read the plain text.
+    /// Whether only loopback addresses are allowed: the application has neither set up TLS nor allowed plain text.
     pub(super) fn is_loopback_only(&self) -> bool {
         matches!(self, Self::Loopback)
     }
@@ -49,8 +49,8 @@ impl Security {
         }
     }
 
-    /// Combines this setting with one that the application has made later. The later one replaces this one, but TLS and
-    /// plain text together become `Both`.
+    /// Returns the setting after the application has chosen `other`. `other` replaces `self`, except that TLS and plain
+    /// text together become `Both`, which no later choice replaces.
     pub(crate) fn and(self, other: Self) -> Self {
         match (self, other) {
             #[cfg(feature = "tls")]
@@ -68,7 +68,7 @@ impl Security {
         Self::Tls(tls.of_member())
     }
 
-    /// Protects an outgoing connection to `address`. With TLS this fails if no member answers there.
+    /// Makes the TLS handshake of an outgoing connection, if TLS is set up. The peer must show a member's certificate.
     #[cfg_attr(not(feature = "tls"), expect(clippy::unused_async))]
     pub(super) async fn connect(&self, stream: Stream, address: &str) -> Result<Socket, Error> {
         let _ = address;
@@ -79,8 +79,8 @@ impl Security {
         }
     }
 
-    /// Protects an incoming connection. Also returns whether the caller has proved that it is a member. Without TLS no
-    /// proof is needed.
+    /// Makes the TLS handshake of an incoming connection, if TLS is set up. Also returns whether the caller may act as
+    /// a member. Without TLS every caller may.
     #[cfg_attr(not(feature = "tls"), expect(clippy::unused_async))]
     pub(super) async fn accept(&self, stream: Stream) -> std::io::Result<(Socket, bool)> {
         match self {

@@ -21,7 +21,7 @@ pub(super) enum Socket {
     Tls(Box<tokio_rustls::TlsStream<Stream>>),
 }
 
-/// Calls the same method on whichever stream there is.
+/// Evaluates `$call` with `$socket` bound to the pinned inner stream, plain or TLS.
 macro_rules! either {
     ($self:ident, $socket:ident => $call:expr) => {
         match $self.get_mut() {

@@ -27,14 +27,14 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 /// How many connections the kernel queues before they are accepted.
 const BACKLOG: u32 = 1024;
 
-/// A caller that is silent for this time gets a keepalive probe, and then one in each interval.
+/// The kernel sends a TCP keepalive probe to a caller that is silent for this time, and again at each interval below.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long sent data may stay unacknowledged before the connection is closed.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(120);
 
-/// How long a process that is ending may go on accepting connections, and the pause between two attempts.
+/// How long `refuses_connections` waits for the port of an exiting process to close, and its pause between attempts.
 const ENDING: Duration = Duration::from_millis(100);
 const ENDING_PAUSE: Duration = Duration::from_millis(2);
 
@@ -42,8 +42,8 @@ const ENDING_PAUSE: Duration = Duration::from_millis(2);
 #[derive(Debug)]
 pub(super) struct BoundPort(Vec<Listener>);
 
-/// Connects to the first address behind `address` that answers. With TLS this also checks that a member answers. An
-/// error means that no request was sent.
+/// Resolves `address`, and connects to the first IP address that answers. With TLS the peer must show a member's
+/// certificate. An error means that no request was sent.
 ///
 /// # Cancel safety
 /// If this is dropped, all its sockets are closed.
@@ -60,8 +60,9 @@ async fn connect_stream(address: &str, security: &Security) -> Result<Stream, Er
     connect_first(resolved).await.map_err(|error| unreachable(address, &error))
 }
 
-/// Connects to the first address that answers. The next address is tried as well after [`CANDIDATE_HEAD_START`]: if the
-/// network drops all packets to the first one, waiting for it would use up the whole time of a Raft call.
+/// Connects to the first candidate that answers. If an attempt takes longer than [`CANDIDATE_HEAD_START`], the next
+/// candidate is tried in parallel. Otherwise a candidate that drops all packets would use up the timeout of a Raft
+/// call.
 async fn connect_first(candidates: impl IntoIterator<Item = SocketAddr>) -> io::Result<Stream> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     let mut candidates = candidates.into_iter().peekable();
@@ -115,7 +116,7 @@ pub(crate) async fn refuses_connections(address: &str, security: &Security) -> b
             }
         }
         let Some(mut stream) = open else { return refused > 0 };
-        // A running member sends nothing until it gets a preamble, so this read times out if the member is alive.
+        // A running member waits for the caller to begin the handshake, so this read times out if the member is alive.
         match timeout_at(until, stream.read(&mut [0])).await {
             Ok(Ok(0) | Err(_)) if Instant::now() < until => sleep(ENDING_PAUSE).await,
             Ok(_) | Err(_) => return false,
@@ -123,7 +124,7 @@ pub(crate) async fn refuses_connections(address: &str, security: &Security) -> b
     }
 }
 
-/// Whether two addresses can stand for the same port.
+/// Whether the two addresses are equal, or resolve to at least one common IP address and port.
 pub(super) async fn is_same_port(one: &str, other: &str) -> bool {
     if one == other {
         return true;
@@ -187,7 +188,7 @@ impl BoundPort {
             [only] => only.accept().await?,
             several => select_all(several.iter().map(|it| Box::pin(it.accept()))).await.0?,
         };
-        // This fails only if the caller has disconnected already.
+        // Ignore the error: `set_nodelay` fails only if the caller has disconnected already.
         let _ = socket.set_nodelay(true);
         Ok(socket)
     }
@@ -215,9 +216,9 @@ fn listen(address: SocketAddr) -> io::Result<Listener> {
     Ok(listener)
 }
 
-/// Makes the kernel close accepted connections whose callers are gone without closing them: after a power failure, or
-/// because a device on the way dropped the connection. By default this takes a quarter of an hour, or never happens,
-/// and dead connections would hold slots that others need.
+/// Makes the kernel close an accepted connection whose caller has vanished, for example after a power failure, or
+/// because a firewall dropped the connection. By default the kernel needs a quarter of an hour for this, or never
+/// notices, and dead connections would count against the server's limit of connections.
 fn detect_dead_callers(port: &SockRef<'_>) -> io::Result<()> {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_AFTER);
     port.set_tcp_keepalive(&keepalive.with_interval(KEEPALIVE_INTERVAL))?;
@@ -228,7 +229,7 @@ fn detect_dead_callers(port: &SockRef<'_>) -> io::Result<()> {
 
 /// Resolves an address. Only names need a lookup.
 async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
-    // An older version stored addresses as the user typed them.
+    // Strip quotes and schemes first: older versions store addresses as the user typed them.
     let clean = address::parse_one(address);
     let clean = clean.as_deref().unwrap_or(address);
     let (host, port) =
@@ -279,7 +280,7 @@ mod tests {
     use super::*;
     use futures::future::{Either, select};
 
-    /// Stands for a name with two addresses, the first of which drops all packets.
+    /// The test imitates a host name with two addresses, the first of which drops all packets.
     #[tokio::test]
     async fn the_next_address_is_tried_if_the_first_is_silent() {
         let listen = |backlog| {
@@ -299,7 +300,7 @@ mod tests {
         let found =
             timeout(CANDIDATE_TIMEOUT / 2, found).await.expect("the next is tried").unwrap();
         drop(found);
-        // An address that refuses the connection costs no time.
+        // If the first address refuses the connection, `connect_first` goes on to the next address.
         let refusing = address(&listen(1));
         assert!(connect_first([refusing, address(&alive)]).await.is_ok());
         assert!(connect_first([refusing, refusing]).await.is_err());

@@ -60,7 +60,8 @@ impl Signal {
     }
 }
 
-/// The state of a handler that does what the text in a request says.
+/// The state of the test handler. The text in a request selects the handler's behaviour, as listed in `act`. For
+/// example, "gate" blocks the call until the test raises the signal `gate`.
 struct HandlerState {
     status: Mutex<PreambleStatus>,
     hello_status: Mutex<PreambleStatus>,
@@ -72,7 +73,7 @@ struct HandlerState {
     dropped: Signal,
 }
 
-/// Raises `dropped` if a handler is dropped while it waits at the gate.
+/// Raises the signal `dropped` if the server drops a call that is blocked in `pass_gate`.
 struct DropSignal<'a>(Option<&'a HandlerState>);
 
 impl Drop for DropSignal<'_> {
@@ -143,7 +144,7 @@ impl HandlerState {
     }
 }
 
-/// Hands the state to a server.
+/// Implements `Handler` over a `HandlerState` that the test can inspect and change.
 struct TestHandler(Arc<HandlerState>);
 
 impl Handler for TestHandler {
@@ -222,12 +223,12 @@ impl Kit {
         peer_of(kind, &self.address)
     }
 
-    /// A new connection, before the preamble.
+    /// Opens a TCP connection to the server, without a handshake.
     async fn raw(&self) -> Socket {
         tcp::connect(&self.address, &Security::Loopback).await.unwrap()
     }
 
-    /// A connection after the preambles.
+    /// Opens a connection, sends the first handshake message, and asserts that the server accepts it.
     async fn greeted(&self, kind: ConnectionKind) -> Socket {
         let mut socket = self.raw().await;
         socket.write_all(&Preamble::new(kind, MEMBER).encode()).await.unwrap();
@@ -235,7 +236,8 @@ impl Kit {
         socket
     }
 
-    /// The server still answers. With short timeouts a slow machine may need several attempts.
+    /// Asserts that the server still answers. Retries, because a slow machine may exceed a test's short server
+    /// timeouts.
     async fn assert_serves(&self) {
         let asks = async {
             let client = self.client();
@@ -292,7 +294,7 @@ async fn send(client: &RpcClient, request: Request, timeout: Duration) -> Result
     client.call(Call { request, timeout }).await
 }
 
-/// Sends a text for the handler to act on.
+/// Sends `text` to the test handler, which echoes it unless `HandlerState::act` gives the text a special meaning.
 async fn send_text(client: &RpcClient, text: &str) -> Result<Bytes, Error> {
     match send(client, founding(text), TIMEOUT).await? {
         Response::Bootstrap(body) => Ok(body),
@@ -336,11 +338,11 @@ fn rpc_frame(id: u64, method: u16, timeout_ms: u32, body: &[u8]) -> Frame {
     Frame { frame_type: FrameType::Request, method, id, payload }
 }
 
-/// The server closes the connection without sending anything.
+/// Asserts that the server closes the connection without sending anything.
 async fn assert_closed(socket: &mut Socket) {
     let mut rest = Vec::new();
     let end = tokio::time::timeout(TIMEOUT, socket.read_to_end(&mut rest)).await;
-    // A reset is possible too, if the server has not read everything.
+    // Accept a read error too: the server's kernel resets a connection that is closed with unread bytes.
     if end.expect("the server closes the connection").is_ok() {
         assert!(rest.is_empty(), "the server sent {rest:?} before it closed");
     }

@@ -10,17 +10,17 @@
 //!  a member's certificate:  signed by the authority, and valid for one of the names of members
 //! ```
 //!
-//! The certificates of all members share a *name*, which need not be that of a machine: a group's addresses change, and
-//! a member may not know the latest ones yet. By this name a client also tells a member from the other processes that
-//! have certificates of the authority.
+//! The certificates of all members share a subject alternative name, the *name of members*. It need not be a host name,
+//! because the addresses of a group change, and a member may not know the latest addresses yet. This name also lets a
+//! client distinguish a member from other processes that have certificates of the authority.
 //!
 //! Invariants
 //! - The files are read again at most once a second, when a connection is opened. If a member could not start with the
 //!   new files, the last good ones stay in use. A warning is logged at once, and then every minute.
-//! - A connection waits only briefly for the files: another thread reads them, and until it has finished the last
-//!   contents are used.
+//! - A background thread reads the files. If it takes longer than `RELOAD_WAIT`, a new connection uses the previous
+//!   certificates.
 //! - New files do not affect open connections.
-//! - No session is resumed, so each connection is checked with the current certificates.
+//! - TLS session resumption is off, so each connection is checked with the current certificates.
 //! - No error, no log record and no `Debug` output shows a part of a private key.
 //! - The rest of the program may use rustls with its own settings. [`provider`] says how the two are kept apart.
 //!
@@ -72,8 +72,8 @@ const REMIND_EVERY: Duration = Duration::from_secs(60);
 /// certificate. To change the authority, first add the new one to the authority's file everywhere, then replace the
 /// certificates, and then remove the old authority.
 ///
-/// A member has only a few threads, and they also sign each handshake. With a key for an elliptic curve (ECDSA,
-/// Ed25519) this takes a tenth of a millisecond or less, and with an RSA key it takes milliseconds.
+/// A member signs each handshake on the same few threads that do its other work. A signature takes a tenth of a
+/// millisecond or less with an elliptic curve key (ECDSA, Ed25519), and milliseconds with an RSA key.
 ///
 /// Only TLS 1.3 is supported. A program that uses rustls itself is not affected: this crate neither enables nor
 /// installs a provider for the whole process.
@@ -113,14 +113,14 @@ struct State {
     warned: Option<(String, Instant)>,
 }
 
-/// Accepted files, and the configurations made of them.
+/// The contents of the last valid files, and the rustls configurations built from them.
 #[derive(Debug)]
 struct Loaded {
     files: TlsFiles,
     configs: RustlsConfigs,
 }
 
-/// The right to read the files. Only one clone has it at a time; dropping this gives it back.
+/// Held by the thread that reads the files. Dropping it clears `is_reloading`, so that another reload can start.
 struct ReloadGuard(Tls);
 
 impl Drop for ReloadGuard {
@@ -196,7 +196,7 @@ impl Tls {
         self.with(|settings| settings.allows_anonymous = true)
     }
 
-    /// Skips the check of the own certificate, so that a test can see how the other side refuses it.
+    /// Skips the check of this side's certificate, so that a test can see how the other side refuses the certificate.
     #[cfg(test)]
     pub(super) fn unchecked(self) -> Self {
         self.with(|settings| settings.is_unchecked = true)
@@ -207,18 +207,18 @@ impl Tls {
         Self { reload_interval, state: Arc::default(), ..self }
     }
 
-    /// Returns the settings for a member. [`Self::check`] then fails if the own certificate is not that of a member.
+    /// Returns the settings for a member. [`Self::check`] then fails unless `identity` names a member's certificate.
     pub(super) fn of_member(self) -> Self {
         self.with(|settings| settings.requires_member = true)
     }
 
-    /// Changes a setting. Clones keep the old settings, so they do not share the state any more.
+    /// Changes a setting. The result gets a new `state`, because existing clones still use the old settings.
     fn with(mut self, change: impl FnOnce(&mut TlsSettings)) -> Self {
         change(&mut self.settings);
         Self { state: Arc::default(), ..self }
     }
 
-    /// Reads the files, and returns what is wrong with them. It blocks the thread, so call it at the start only.
+    /// Loads the files, and fails if they are invalid. This blocks the thread, so call it only during start-up.
     pub(super) fn check(&self) -> Result<()> {
         if self.settings.requires_member && self.settings.identity.is_none() {
             let detail = "a member needs a certificate: set one with identity()";
@@ -235,7 +235,7 @@ impl Tls {
         let RustlsConfigs { client, members, .. } = self.configs().await?;
         match TlsConnector::from(client).connect(members.first_name(), stream).await {
             Ok(stream) => Ok(Socket::Tls(Box::new(TlsStream::from(stream)))),
-            // To a member without TLS the handshake looks like an invalid preamble, so it closes the connection.
+            // A member without TLS cannot parse the TLS handshake and closes the connection, so hint at that cause.
             Err(error)
                 if matches!(
                     error.kind(),
@@ -264,7 +264,7 @@ impl Tls {
         Ok((Socket::Tls(Box::new(TlsStream::from(stream))), is_member))
     }
 
-    /// The configurations for a new connection. Reads the files first, if it is time to.
+    /// The rustls configurations for a new connection. Reads the files again first if `reload_interval` has passed.
     ///
     /// # Cancel safety
     /// If this is dropped, the thread still finishes reading the files.
@@ -344,7 +344,7 @@ impl Tls {
     }
 }
 
-/// Turns the failure of a connection attempt into an error. It tells refused certificates from other causes.
+/// The error for a failed attempt to connect: `Untrusted` if either side refused a certificate, else `Unreachable`.
 pub(super) fn connection_error(address: &str, error: &io::Error) -> Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(refused) if is_untrusted(refused) => {

@@ -13,10 +13,10 @@
 //! Invariants
 //! - Client and server check the size of every payload before it reaches the transport. An oversized frame would make
 //!   the receiver close the connection, with all its calls.
-//! - Both sides limit a timeout before tarpc sees it. A huge one would make the task of the connection panic.
+//! - Both sides cap a timeout before they pass it to tarpc, which would panic on a huge timeout.
 //! - A request is taken out of its [`Unsent`] only when it is written to the connection. So the caller can tell a
 //!   request that was never sent from one whose answer was lost.
-//! - When the client's stream ends, the client is gone, and tarpc cancels its calls.
+//! - When the stream from a client ends, tarpc on the server cancels all calls of that client.
 
 use super::connection::{Connection, ConnectionError};
 use super::frame::{Frame, FrameType};
@@ -36,15 +36,15 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 /// The size of `timeout_ms`, which precedes the body of each Rpc request.
 pub(super) const TIMEOUT_BYTES: usize = 4;
 
-/// How much later than the deadline tarpc gives up a call. Our own timer should end the call first, with a better
-/// error.
+/// tarpc's deadline for a call is this much later than the real deadline, so that quorate's own timer ends the call
+/// first, with a more precise error.
 const TARPC_MARGIN: Duration = Duration::from_secs(1);
 
 /// A call as the client passes it to tarpc.
 #[derive(Debug)]
 pub(super) struct OutgoingCall {
     pub(super) method: u16,
-    /// `timeout_ms: u32 ++ body`.
+    /// The payload of the request frame: the timeout in milliseconds (`u32`), followed by the encoded request.
     pub(super) unsent: Unsent<Bytes>,
 }
 
@@ -60,7 +60,7 @@ pub(super) struct IncomingCall {
 #[derive(Debug)]
 pub(super) struct OutgoingReply {
     pub(super) payload: Bytes,
-    /// The answer's share of the connection's memory budget. Dropping the reply after it was sent releases the share.
+    /// The answer's share of the connection's memory budget. It is released once the answer is in the outgoing buffer.
     pub(super) _memory: Option<OwnedSemaphorePermit>,
 }
 
@@ -79,7 +79,7 @@ impl tarpc::RequestName for IncomingCall {
 /// A context with which tarpc gives up a call shortly after `timeout`.
 pub(super) fn context_for(timeout: Duration) -> context::Context {
     let mut context = context::Context::current();
-    // tarpc compares the deadline with the clock of the standard library.
+    // Use the standard library's clock instead of tokio's, because tarpc compares the deadline with that clock.
     #[expect(clippy::disallowed_methods)]
     let now = std::time::Instant::now();
     context.deadline = now + timeout.min(CALL_TIMEOUT_MAX) + TARPC_MARGIN;
@@ -116,7 +116,7 @@ pub(super) fn is_silence(error: &ChannelError<ConnectionError>) -> bool {
 /// The client's end of tarpc's transport.
 pub(super) struct ClientTransport<S> {
     connection: Connection<S>,
-    /// Fires when the server accepts no new requests.
+    /// Notified when the server sends a `Goodbye` frame, which says that it accepts no new requests.
     goodbye: Option<oneshot::Sender<()>>,
 }
 
@@ -133,7 +133,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream for ClientTransport<S> {
         loop {
             let frame = match ready!(self.connection.poll_next(cx)) {
                 Ok(frame) => frame,
-                // An idle connection has no outstanding calls.
+                // End the stream without an error: the idle timeout exceeds every call's timeout, so no call is
+                // waiting.
                 Err(ConnectionError::Idle) => return Poll::Ready(None),
                 Err(broken) => return Poll::Ready(Some(Err(broken))),
             };
@@ -206,9 +207,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<ClientMessage<OutgoingCall>> for Cl
 /// The server's end of tarpc's transport.
 pub(super) struct ServerTransport<S> {
     connection: Connection<S>,
-    /// Resolves when the server accepts no new requests.
+    /// Completes when the server begins to shut down. `None` once the transport has queued its `Goodbye` frame.
     draining: Option<BoxFuture<'static, ()>>,
-    /// The encoded answer to a request that tarpc rejects.
+    /// The encoded error that the server sends if tarpc rejects a request because too many calls are in flight.
     overloaded: Bytes,
 }
 

@@ -31,7 +31,7 @@ impl<T> Unsent<T> {
 }
 
 impl<T> CancelGuard<T> {
-    /// Cancels the message. Returns whether it was still unsent; it is then never sent.
+    /// Cancels the message. Returns `true` if this call has withdrawn the message before the sending task took it.
     pub(crate) fn cancel(&self) -> bool {
         self.0.take().is_some()
     }

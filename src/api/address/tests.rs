@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// The typed text, the addresses in it, and their canonical forms if these differ.
+/// Accepted texts. Each row has the typed text, the parsed addresses, and their canonical forms. The last list is empty
+/// if the parsed addresses are canonical already.
 const TAKEN: &[(&str, &[&str], &[&str])] = &[
     ("127.0.0.1:7401", &["127.0.0.1:7401"], &[]),
     ("a.example.com:7401", &["a.example.com:7401"], &[]),
@@ -115,7 +116,7 @@ fn every_spelling_with_one_meaning_is_accepted() {
         assert_eq!(parse_list(&found).unwrap(), found, "it is accepted again: {typed:?}");
         if let [only] = expected {
             assert_eq!(parse_one(typed).unwrap(), *only);
-            // Older versions stored the address as it was typed.
+            // `canonical` must also accept the unparsed text, because older versions store addresses as typed.
             assert_eq!(canonical(typed), meant[0], "{typed:?}");
         }
     }

@@ -1,8 +1,8 @@
 //! Joins small requests of many callers into one call.
 //!
-//! A call costs both sides far more than the small request that it carries: bookkeeping, a frame, a task, and waking
-//! all of them. So a client has only a few calls with small requests in flight. Requests that come in the meantime are
-//! queued, and leave together in the next call. If no request is in flight, the next one is sent at once.
+//! A call costs both sides far more than the small request that it carries: bookkeeping, a frame, a task, and wake-ups.
+//! So each batched call needs one of a few semaphore permits, called *slots*. Requests queue until a slot is free, and
+//! are then sent together. If no request of its kind is in flight, a request is sent at once.
 //!
 //! ```text
 //!                 ┌─ no other of its kind in flight ──▶ a call of its own
@@ -19,7 +19,7 @@
 //! - A background task of the client makes the calls. If the future of one caller made them, and the caller stopped
 //!   polling it, all requests in the same call would hang.
 //! - A request that is still queued when its caller's deadline passes, or when its caller drops the future, is never
-//!   sent. The caller then gets an error that says so.
+//!   sent. After the deadline the caller gets an error for which `may_have_applied` is false.
 //! - If the server refuses a whole call, or if an answer does not fit into the common response, the affected requests
 //!   are sent again, each in a call of its own.
 
@@ -49,10 +49,10 @@ use tokio::time::Instant;
 const SLOTS: u32 = 2;
 /// The number of calls with forwarded writes that may be in flight.
 const FORWARDING_SLOTS: u32 = 4;
-/// A call that takes longer than this releases its slot for the next call. Beside such a delay the cost of one more
-/// call hardly matters, and the cause of the delay may not affect the queued requests.
+/// A call that takes longer than this releases its slot, unless it carries forwarded writes. One more call costs little
+/// compared with such a delay, and the server may be able to answer the queued requests sooner.
 const SLOW: Duration = Duration::from_millis(if cfg!(test) { 3000 } else { 20 });
-/// The number of calls of one kind that may be in flight, with the slow ones.
+/// The most calls of one kind that may be in flight, including calls that have taken longer than `SLOW`.
 const CALLS_MAX: usize = 64;
 /// The largest sum of request sizes in one call.
 const CALL_BYTES: usize = 1 << 20;
@@ -60,14 +60,14 @@ const CALL_BYTES: usize = 1 << 20;
 /// response. Otherwise small values are copied out of it.
 const SHARED_BYTES: usize = 64 * 1024;
 
-/// What a small request waits for. Only requests of the same kind share a call.
+/// Classifies small requests by the step that they wait for on the server. Only requests of the same kind share a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BatchKind {
     /// A serializable read, which the member answers at once.
     LocalRead,
     /// A linearizable read, which needs a round to a quorum.
     QuorumRead,
-    /// A write, which needs a place in the log.
+    /// A write, which waits until its log entry is committed and applied.
     Write,
     /// A write that a follower forwards to the leader. The leader must not forward it again, so it does not share a
     /// call with the other writes.
@@ -87,7 +87,7 @@ impl BatchKind {
         matches!(self, Self::Renewal | Self::ForwardedRenewal)
     }
 
-    /// How many calls may be in flight, not counting the slow ones.
+    /// How many calls of this kind may be in flight, not counting calls that have released their slot after `SLOW`.
     fn slots_max(self) -> u32 {
         if self == Self::ForwardedWrite { FORWARDING_SLOTS } else { SLOTS }
     }
@@ -104,20 +104,20 @@ impl BatchKind {
 
     /// How many slots the next call takes. `queued` is the number of requests that wait for a call.
     ///
-    /// Reads that fit into one call take all slots: they are answered so fast that it is cheaper to let further reads
-    /// queue for the next call. Writes always leave a slot free: with one call at a time the disk would be idle in
-    /// between.
+    /// If all queued reads or renewals fit into one call, that call takes all slots: the answer comes so fast that
+    /// later requests can wait for it. A call with writes takes only one slot: if such calls did not overlap, the
+    /// server's disk would be idle between them.
     fn slots(self, queued: usize) -> u32 {
         if self.is_write() || queued >= self.requests_max() { 1 } else { SLOTS }
     }
 }
 
-/// The small requests of one client.
+/// Batches the small requests of one client, with one queue for each `BatchKind`.
 #[derive(Debug, Default)]
 pub(super) struct RequestBatcher {
     queues: [BatchQueue; 6],
-    /// The newest revision in any answer. A read that asks for a newer one may have to wait for it, so it is not
-    /// batched.
+    /// The newest revision in the server's answers to small requests. A read with a higher `revision_min` is not
+    /// batched: the server may have to wait for that revision, which would delay the whole batch.
     newest_revision: AtomicU64,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -127,7 +127,7 @@ pub(super) struct RequestBatcher {
 struct BatchQueue {
     /// How many requests are queued or sent.
     in_flight: AtomicUsize,
-    /// The queue of the background task, which starts with the first request that has to wait.
+    /// The channel to the task that sends the batches. `None` until the first request is queued, which starts the task.
     queue: Mutex<Option<mpsc::UnboundedSender<PendingRequest>>>,
 }
 
@@ -135,7 +135,7 @@ struct BatchQueue {
 #[derive(Debug)]
 struct PendingRequest {
     request: Unsent<Request>,
-    /// The number of queries, proposals or leases in it.
+    /// The number of queries, proposals or leases in the request.
     parts: usize,
     bytes: usize,
     deadline: Instant,
@@ -150,7 +150,7 @@ enum BatchOutcome {
     Resend(Request),
 }
 
-/// Counts a request as in flight until it is dropped.
+/// A guard that counts one request as in flight until the guard is dropped.
 struct InFlight<'a>(&'a AtomicUsize);
 
 impl<'a> InFlight<'a> {
@@ -188,8 +188,8 @@ impl RequestBatcher {
         query.revision_min.is_none_or(|revision| revision <= newest).then_some(kind)
     }
 
-    /// Sends a small request, in a call of its own or with others, and waits until `cancelled` returns the reason to
-    /// stop waiting.
+    /// Sends a small request, alone or in a batch, and waits for the answer. If `cancelled` completes first, fails with
+    /// the reason that `cancelled` returns.
     ///
     /// # Cancel safety
     /// If this is dropped while the request is queued, the request is never sent.
@@ -202,7 +202,7 @@ impl RequestBatcher {
     ) -> Result<Response, Error> {
         let (_in_flight, others) = InFlight::begin(&self.queues[kind as usize].in_flight);
         let answer = match others {
-            // Boxed, because this large future would otherwise be a part of every batched call as well.
+            // Box this large future. Unboxed, it would also enlarge the future of every request that is queued.
             0 => Box::pin(sender.send_until(&call, cancelled)).await,
             _ => self.enqueue(sender, kind, call, cancelled).await,
         };
@@ -315,7 +315,7 @@ async fn send_batches(
             }
         };
         let Some((first, slot)) = first else { return };
-        // The last answer has woken several callers. Let them run first: their next requests then join this batch.
+        // The previous answer may have woken several callers. Yield, so that their next requests join this batch.
         tokio::task::yield_now().await;
         let batch;
         (batch, left_over) = fill_batch(kind, first, &mut queue);
@@ -353,7 +353,7 @@ async fn send_batch(
 ) {
     let latest = batch.iter().map(|request| request.deadline).max();
     let latest = latest.unwrap_or_else(Instant::now);
-    // Connect first: after `take` below, a caller has to assume that its request was sent.
+    // Connect before taking the requests: after `request.take()`, a caller has to assume that its request was sent.
     let connected =
         unless(pin!(sender.timer(latest)), pin!(sender.connect(kind.is_renewal()))).await;
     let connected = connected.unwrap_or_else(|()| Err(sender.timed_out()));
@@ -362,7 +362,7 @@ async fn send_batch(
     let mut callers = Vec::with_capacity(batch.len());
     for PendingRequest { request, deadline, answer, .. } in batch {
         match &connected {
-            // The request is not taken, so its caller still knows that it was not sent.
+            // Do not call `request.take()` here, so that the caller can tell that its request was not sent.
             Err(error) => drop(answer.send(Err(error.clone()))),
             Ok(()) if deadline <= now => drop(answer.send(Err(sender.timed_out()))),
             Ok(()) => {
@@ -376,8 +376,8 @@ async fn send_batch(
     let answered = async {
         let call = sender.exchange(kind, requests, latest);
         if kind == BatchKind::ForwardedWrite {
-            // The call keeps its slot. If this leader hangs, queued writes then stay unsent, and can go to the next
-            // leader without the risk that they are applied twice.
+            // Keep the slot even after `SLOW`. If the leader hangs, the queued writes stay unsent, so the follower can
+            // forward them to the next leader without the risk that they are applied twice.
             let answers = call.await;
             drop(slot);
             return answers;
@@ -402,7 +402,7 @@ async fn send_batch(
     let mut resent = Vec::new();
     for (caller, outcome) in callers.into_iter().zip(outcomes) {
         match outcome {
-            // If the caller has stopped waiting, nothing needs the answer.
+            // `send` fails only if the caller has stopped waiting, so ignore the error.
             BatchOutcome::Answered(answer) => drop(caller.send(answer)),
             BatchOutcome::Resend(request) => resent.push(sender.send_for(caller, request, latest)),
         }
@@ -458,7 +458,7 @@ impl CallSender {
                     });
                 outcomes.collect()
             }
-            // The server has refused the call because of one of its requests, and has handled none.
+            // The server has refused the whole call. One invalid request can cause that, so resend each one alone.
             Err(error) if !error.is_retryable() && !error.may_have_applied() => {
                 requests.map(BatchOutcome::Resend).collect()
             }
@@ -507,7 +507,7 @@ fn merge(kind: BatchKind, requests: Vec<Request>) -> Request {
     Request::Queries(queries.collect())
 }
 
-/// Undoes [`merge`], given the parts of each request.
+/// Undoes [`merge`]. `parts` has the number of queries, proposals or leases in each original request.
 fn split_request(merged: Request, parts: &[usize]) -> impl Iterator<Item = Request> {
     let requests: Vec<Request> = match merged {
         Request::Propose { proposals, forwarded } => in_parts(proposals, parts)
@@ -573,7 +573,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether an answer did not fit into the common response.
+/// Whether the error says that an answer was too large for the response to the batch.
 fn is_too_large(error: &Error) -> bool {
     matches!(error.reason(), Reason::ResultTooLarge { .. })
 }
@@ -585,7 +585,8 @@ mod tests {
     use crate::codec::layout::Layout;
     use crate::types::{Op, TxnOp};
 
-    /// For values of these lengths in one response: whether each still shares the response's buffer after the split.
+    /// Splits a response with three values of these lengths. Returns for each value whether it still points into the
+    /// buffer of the response.
     fn are_shared(lengths: [usize; 3]) -> [bool; 3] {
         let outcomes = lengths.map(|length| {
             let (key, value) = (Bytes::from_static(b"k"), vec![0; length].into());

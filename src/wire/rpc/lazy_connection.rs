@@ -10,13 +10,15 @@
 //! ```
 //!
 //! Callers wait while an attempt to connect is under way. During the back-off they get the error of the last attempt at
-//! once, so that they can try another server. Each failed attempt doubles the back-off, and a connection resets it. The
-//! back-off has no random part: only callers start attempts, so the attempts of many clients are spread already.
+//! once, so that they can try another server. Each failed attempt doubles the back-off, and a successful attempt resets
+//! it. The back-off needs no jitter: a call starts each attempt, not a timer, so clients do not retry in step.
+//!
+//! A *goodbye* is the frame with which a server announces its shutdown. A *retired* connection gets no new calls.
 //!
 //! Invariants
 //! - At most one attempt is under way.
 //! - The task of an old connection never changes the state of a newer one.
-//! - Dropping the [`LazyConnection`] ends its tasks, and with them its sockets. No task keeps it alive.
+//! - Dropping the [`LazyConnection`] ends its tasks and closes its sockets. The tasks hold no reference to it.
 
 use super::renewals::{Channel, OpenConnection, RenewalConnections};
 use crate::api::level::Level;
@@ -41,7 +43,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-/// The largest number of calls in flight on one connection. A server allows as many; further calls wait here.
+/// The most calls in flight on one connection, equal to the server's default limit. Further calls wait in the client.
 const CALLS_IN_FLIGHT_MAX: usize = 1024;
 
 /// The server that a client calls. All connections of the client share it.
@@ -68,24 +70,24 @@ pub(super) struct LazyConnection {
 pub(super) struct OpenChannel {
     pub(super) channel: Channel,
     received: ReceiveCounter,
-    /// The number of the connection in [`RenewalConnections`].
+    /// The id under which [`RenewalConnections`] tracks this connection; `None` if sessions cannot be bound to it.
     pub(super) renewals: Option<u64>,
     generation: u64,
     state: Arc<watch::Sender<State>>,
 }
 
 impl OpenChannel {
-    /// Grows whenever bytes arrive on the connection.
+    /// Returns a counter that grows whenever bytes arrive on the connection.
     pub(super) fn received(&self) -> u64 {
         self.received.count()
     }
 
-    /// Sends new calls to a new connection from now on. Returns `false` if they already go elsewhere.
+    /// Retires this connection, so that the next call opens another. Returns `false` if it was retired or had ended.
     pub(super) fn retire(&self) -> bool {
         retire(&self.state, |state| state.generation == self.generation)
     }
 
-    /// Waits until new calls go to another connection.
+    /// Waits until this connection is retired or has ended.
     pub(super) async fn retired(&self) {
         let is_retired = |state: &State| {
             state.generation != self.generation || !matches!(state.phase, Phase::Up(..))
@@ -107,7 +109,7 @@ struct State {
 enum Phase {
     Idle,
     Connecting,
-    /// The last field is the number of the connection in [`RenewalConnections`].
+    /// The connection is open. The last field is the id under which [`RenewalConnections`] tracks it.
     Up(Channel, ReceiveCounter, Option<u64>),
     Down {
         error: Error,
@@ -125,7 +127,7 @@ impl LazyConnection {
     /// Returns the open connection, and opens it first if necessary.
     ///
     /// # Cancel safety
-    /// If this is dropped, the attempt to connect goes on, for the callers that still wait or for the next one.
+    /// If this future is dropped, the attempt to connect continues in the background, and other calls can use it.
     pub(super) async fn channel(&self, runtime: &Handle) -> Result<OpenChannel, Error> {
         let mut state = self.state.subscribe();
         // The connection may end just after it was opened, or just before this task looks at it, so try twice.
@@ -147,7 +149,7 @@ impl LazyConnection {
         Err(self.server.dialer.unreachable("closed at once"))
     }
 
-    /// Sends new calls to a new connection from now on.
+    /// Retires the open connection, if any, so that the next call opens a new connection.
     pub(super) fn renew(&self) {
         retire(&self.state, |_| true);
     }
@@ -181,8 +183,7 @@ impl LazyConnection {
     }
 }
 
-/// If a connection is open and `is_meant` returns true for it, sends new calls to a new connection from now on. Returns
-/// whether it has retired a connection.
+/// Retires the open connection if `is_meant` returns true for the current state. Returns whether it did so.
 fn retire(state: &watch::Sender<State>, is_meant: impl FnOnce(&State) -> bool) -> bool {
     state.send_if_modified(|state| {
         let is_retired = matches!(state.phase, Phase::Up(..)) && is_meant(state);
@@ -251,13 +252,13 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     let (goodbye, drained) = oneshot::channel();
     let mut config = tarpc::client::Config::default();
     config.max_in_flight_requests = CALLS_IN_FLIGHT_MAX;
-    // With a bounded buffer tarpc would give a free slot to the next waiting caller. If nothing polls that caller's
-    // future any more, it would keep the slot from all others.
+    // Make tarpc's request buffer unbounded. A bounded buffer reserves free capacity for the next waiting caller. If
+    // that caller's future is no longer polled, other callers can never use the capacity.
     config.pending_request_buffer = Semaphore::MAX_PERMITS;
     let received = connection.receive_counter();
     let transport = ClientTransport::new(connection, goodbye);
     let tarpc::client::NewClient { client, dispatch } = tarpc::client::new(config, transport);
-    // A member that supports only format level 1 cannot bind sessions to the connection.
+    // Track the connection only if the member supports `RenewSessions`, which format level (protocol version) 1 lacks.
     let renewals = renewals.filter(|_| callee.levels.highest > Level::FIRST);
     let mut open =
         renewals.map(|renewals| renewals.opened(callee.node, server.dialer.address.clone()));
@@ -278,8 +279,8 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     let ended = match ended {
         Some(ended) => ended,
         None => {
-            // After a goodbye new calls go to a new connection. This one still delivers the outstanding answers, and
-            // ends when their callers drop the channel.
+            // The server has announced its shutdown, so new calls must open a new connection. The old connection still
+            // delivers the outstanding answers, and ends when their callers drop the channel.
             attempt.set(Phase::Idle);
             open.into_iter().for_each(OpenConnection::note_goodbye);
             dispatch.await

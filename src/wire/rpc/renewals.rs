@@ -1,12 +1,12 @@
 //! Watches the connections over which a remote client renews the leases of its sessions.
 //!
-//! The leader binds a session to the connection of its latest renewal. When that connection closes, the process of the
-//! client has probably ended, and the group ends the session soon after. So a client that lives has to notice at once
-//! that a connection has closed, and to renew its sessions over another one.
+//! The leader *binds* a session to the connection that carried the session's latest renewal. When that connection
+//! closes, the process of the client has probably ended, and the group ends the session soon after. So a client that is
+//! still running must notice the close at once, and renew its sessions over another connection.
 //!
 //! ```text
-//! client ── a ping every 200 ms ──▶ member      if the connection has closed on the member's side only, its system
-//!        ◀── the leader's term ────             answers with a reset
+//! client ── a ping every 200 ms ──▶ member      if only the member's side of the connection has closed, the member's
+//!        ◀── the leader's term ────             kernel answers the ping with a TCP reset
 //!
 //! the connection closes, or the term changes ─▶ RenewalConnections::changes ─▶ the client renews all sessions
 //! ```
@@ -48,7 +48,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Carries the calls of one connection.
 pub(super) type Channel = tarpc::client::Channel<OutgoingCall, Bytes>;
 
-/// The connections of one client. Clones share them.
+/// Tracks the connections to which the sessions of one client may be bound. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct RenewalConnections(Arc<Inner>);
 
@@ -68,7 +68,7 @@ struct RenewalState {
     connections: u64,
     /// How many renewals were sent so far.
     renewals: u64,
-    /// The latest term that a member has named. As long as it is 0, no session is bound.
+    /// The highest Raft term in any answer of a member. While it is 0, the leader binds no session of this client.
     term: u64,
     /// The connections to which sessions may be bound, by their numbers.
     bound: BTreeMap<u64, BoundConnection>,
@@ -77,7 +77,7 @@ struct RenewalState {
 
 #[derive(Debug)]
 struct BoundConnection {
-    /// Keeps the connection open.
+    /// tarpc keeps the connection open as long as this handle exists.
     channel: Channel,
     /// When the client sent the first renewal that could bind a session to this connection. If any session is bound,
     /// the connection was open at that time.
@@ -89,15 +89,16 @@ struct BoundConnection {
 /// A reason to renew all sessions at once.
 #[derive(Clone, Debug)]
 pub(crate) enum ConnectionChange {
-    /// The sessions are in no danger, but have to be bound again: the leader has changed, the member has said goodbye,
-    /// or the client uses another connection.
+    /// The client must renew its sessions so that the leader binds them again: the leader has changed, the member has
+    /// announced its shutdown, or the client uses another connection. The group does not end sessions for these
+    /// reasons.
     Rebind,
-    /// A connection to which sessions may be bound has ended without a goodbye.
+    /// A connection to which sessions may be bound has ended, and the member had not announced a shutdown.
     Closed {
         member: u64,
         /// The address that the client had connected to.
         dialed: String,
-        /// If any session is bound to the connection, the connection was open at this time.
+        /// The last time at which the connection is known to have been open, assuming that a session is bound to it.
         was_open: Instant,
         noticed: Instant,
     },
@@ -135,7 +136,7 @@ impl RenewalConnections {
         self.state().members = members;
     }
 
-    /// Waits for changes while the client has sessions, and returns them.
+    /// Waits until a change is reported, and returns all pending changes. A client without sessions gets no reports.
     ///
     /// # Cancel safety
     /// If this is dropped, no change is lost.
@@ -167,7 +168,8 @@ impl RenewalConnections {
         }
     }
 
-    /// Numbers a renewal that is about to be sent over a connection, and watches that connection from now on.
+    /// Builds the next renewal request, with a new sequence number. If the renewal can bind sessions to `connection`,
+    /// the client watches that connection from now on.
     pub(super) fn prepare(
         &self,
         leases: Vec<LeaseId>,
@@ -197,7 +199,7 @@ impl RenewalConnections {
         }
     }
 
-    /// A new connection to `member`, at the address `dialed`.
+    /// Assigns a number to a new connection to `member` at the address `dialed`, and returns the connection's guard.
     pub(super) fn opened(&self, member: u64, dialed: String) -> OpenConnection {
         let mut state = self.state();
         state.connections += 1;
@@ -206,20 +208,21 @@ impl RenewalConnections {
     }
 }
 
-/// An open connection. Reports its end when it is dropped.
+/// A guard for an open connection. If sessions may be bound to the connection, dropping the guard reports a change.
 #[derive(Debug)]
 pub(super) struct OpenConnection {
     connections: RenewalConnections,
     pub(super) number: u64,
     member: u64,
     dialed: String,
-    /// When the latest ping was sent that the member has answered.
+    /// The time at which the client sent the latest ping that got an answer.
     pinged: Option<Instant>,
     is_goodbye: bool,
 }
 
 impl OpenConnection {
-    /// Reports that the member is being shut down. Such a member does not tell the leader of connections that close.
+    /// Drops the guard because the member has announced its shutdown. This reports `Rebind` instead of `Closed`,
+    /// because a member that shuts down does not report closed connections to the leader.
     pub(super) fn note_goodbye(mut self) {
         self.is_goodbye = true;
     }
@@ -271,8 +274,8 @@ async fn next_of<F: Future>(futures: &mut FuturesUnordered<F>) -> F::Output {
     }
 }
 
-/// Sends a renewal without leases. If the member answers, returns when the ping was sent, and the term in the answer or
-/// 0.
+/// Sends a ping, which is a renewal without leases. If the member answers, returns the time of sending and the term in
+/// the answer (0 if the answer has no term).
 async fn ping(channel: Channel) -> Option<(Instant, u64)> {
     let request = Request::RenewSessions(SessionRenewal::default());
     let mut payload = vec![0; TIMEOUT_BYTES];

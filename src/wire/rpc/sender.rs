@@ -34,13 +34,13 @@ const PROBE: Duration = Duration::from_secs(2);
 /// connection if the request is still unsent.
 const ATTEMPTS: usize = 2;
 
-/// Sends requests to one server. The client owns it; background tasks hold it only as long as the client lives.
+/// Sends requests to one server. An `RpcClient` owns the sender, and shares it with tasks that end with that client.
 #[derive(Debug)]
 pub(super) struct CallSender {
     server: Arc<RemoteServer>,
     runtime: Handle,
     calls: LazyConnection,
-    /// For watches and renewals of leases.
+    /// The connection for watches and lease renewals. All other requests use `calls`.
     follows: LazyConnection,
     /// Set if sessions are renewed over `follows`.
     renewals: Option<RenewalConnections>,
@@ -86,7 +86,7 @@ impl CallSender {
         self.server.dialer.timed_out()
     }
 
-    /// Opens the connection for calls or for renewals, unless it is open.
+    /// Waits until a connection is open: the one for lease renewals if `renews` is set, else the one for other calls.
     pub(super) async fn connect(&self, renews: bool) -> Result<(), Error> {
         let connection = if renews { &self.follows } else { &self.calls };
         connection.channel(&self.runtime).await.map(drop)
@@ -97,7 +97,7 @@ impl CallSender {
         self.send_until(call, pending()).await
     }
 
-    /// Sends a request and waits for the answer, until `cancelled` returns the reason to stop waiting.
+    /// Sends a request and waits for the answer. If `cancelled` completes first, fails with the reason that it returns.
     pub(super) async fn send_until(
         self: &Arc<Self>,
         call: &Call,
@@ -128,7 +128,8 @@ impl CallSender {
             let received = open.received();
             let (unsent, guard) = Unsent::new(payload.into());
             let outgoing = OutgoingCall { method, unsent };
-            // Pin each future here, and pass on the reference: a future that is passed by value takes its space twice.
+            // Pin each future here and pass a reference. A future passed by value would be stored twice, in this
+            // function's future and in the wrapper's.
             let answer = open.channel.call(context_for(left), outgoing);
             let answer = pin!(quietly(Library::Tarpc, answer));
             let answer = pin!(unless_retired(&open, &call.request, answer));
@@ -160,7 +161,8 @@ impl CallSender {
         Err(self.server.dialer.unreachable("the connection broke"))
     }
 
-    /// If `request` is a client's renewal of sessions, returns what to send over this connection in its place.
+    /// If `request` is a remote client's `RenewSessions`, returns the request to send over `open` instead: the renewal
+    /// with its sequence number and term filled in, or a `KeepAlive`.
     fn renewal_over(&self, open: &OpenChannel, request: &Request) -> Option<Request> {
         let (Request::RenewSessions(renewal), Some(renewals)) = (request, &self.renewals) else {
             return None;
@@ -168,7 +170,7 @@ impl CallSender {
         let leases = renewal.leases.clone();
         Some(match open.renewals {
             Some(number) => Request::RenewSessions(renewals.prepare(leases, number, &open.channel)),
-            // The member has a version that knows plain renewals only.
+            // The member's version does not support `RenewSessions`.
             None => Request::KeepAlive { leases, forwarded: false },
         })
     }
@@ -179,7 +181,8 @@ impl CallSender {
             Err(if request.is_write() { error.unknown_outcome() } else { error })
         });
         answer.map_err(|error| match error.reason() {
-            // The server has shut down, and not this client. Another server may still answer.
+            // `Closed` from the server would read as if this client was closed. Return `Unreachable`, so that the
+            // client tries another server.
             Reason::Closed => {
                 let unreachable = self.server.dialer.unreachable("the node was shut down");
                 if error.may_have_applied() { unreachable.unknown_outcome() } else { unreachable }
@@ -188,8 +191,8 @@ impl CallSender {
         })
     }
 
-    /// Checks a connection on which nothing arrived during a call: asks for the status, which a member answers at once.
-    /// If nothing arrives again, new calls go to a new connection.
+    /// Checks a connection on which no bytes arrived during a call, by sending a status request. If no bytes arrive
+    /// within `PROBE` either, later calls use a new connection.
     fn probe(self: &Arc<Self>, connection: &LazyConnection, open: OpenChannel) {
         let Ok(mut payload) = encode(&Request::Status) else { return };
         put_timeout(&mut payload, PROBE);
@@ -203,13 +206,13 @@ impl CallSender {
             let outgoing = OutgoingCall { method: Request::Status.method(), unsent };
             let answer = quietly(Library::Tarpc, open.channel.call(context_for(PROBE), outgoing));
             let _ = timeout(PROBE, answer).await;
-            // A probe that is still queued here proves nothing about the connection.
+            // If the probe never left the client's queue, the missing answer proves nothing about the connection.
             let is_sent = !guard.cancel();
             let Some(sender) = sender.upgrade() else { return };
             if is_sent && open.received() == received && open.retire() {
                 let address = &sender.server.dialer.address;
                 tracing::debug!(address, "nothing arrives on a connection any more");
-                // The other connection probably broke as well, and its watches would not notice that for a long time.
+                // Replace the watch connection too. It has probably broken as well, and watches would notice that late.
                 sender.follows.renew();
             }
             sender.is_probing.store(false, Ordering::Release);
@@ -217,8 +220,8 @@ impl CallSender {
         connection.spawn(probe, &self.runtime);
     }
 
-    /// Renewals of leases share the connection of watches: they must arrive in time, and a large call could hold them
-    /// up.
+    /// Chooses the connection for a request. Lease renewals use the watch connection, because a large request on
+    /// `calls` could delay them until the lease expires.
     fn connection_for(&self, request: &Request) -> &LazyConnection {
         match request {
             Request::Watch(_) | Request::KeepAlive { .. } | Request::RenewSessions(_) => {
@@ -235,8 +238,8 @@ impl CallSender {
     }
 }
 
-/// Waits for an answer. A watch call also ends when its connection is retired (takes no new calls), for example after
-/// the server's goodbye. Other calls still get their answers on a retired connection.
+/// Waits for an answer. A watch call also ends when its connection is retired (takes no new calls), for example because
+/// the server shuts down. Other calls still get their answers on a retired connection.
 async fn unless_retired<T>(
     open: &OpenChannel,
     request: &Request,

@@ -7,9 +7,9 @@
 //! Invariants
 //! - A handler runs only as long as its connection is open, its caller waits, and its deadline has not passed.
 //! - Each connection has its own [`Budget`] of memory, for the requests that are being handled and the responses that
-//!   are being written. Finished responses that wait for this budget have a second one of the same size. A response
-//!   that does not fit there either is replaced by an error, although the request was handled. So a client that sends
-//!   requests faster than it reads the answers harms only itself.
+//!   are being written. Responses that wait for this budget count against a second budget of the same size, the
+//!   backlog. If the backlog is full too, the server replaces a large response by an error, although it has handled the
+//!   request. So a client that sends requests faster than it reads the answers harms only itself.
 
 use crate::api::level::Level;
 use crate::api::{Call, Request, Response};
@@ -40,11 +40,11 @@ use tower::util::BoxCloneSyncService;
 /// The service of one connection.
 type Service = BoxCloneSyncService<Call, Response, Error>;
 
-/// The unit in which a budget counts bytes: a semaphore can acquire only 2^32 permits at once.
+/// The bytes that one semaphore permit of a budget stands for. A task can acquire fewer than 2^32 permits at once.
 const BUDGET_UNIT: usize = 1024;
-/// A response up to this size is never replaced by an error, because the error would not be much smaller.
+/// The server never replaces a response up to this size by an error to save memory: the error would be about as large.
 const SMALL_BYTES: usize = 4 * 1024;
-/// How many finished responses may wait for the task of the connection. The handlers of further ones wait.
+/// How many responses may be queued for the task that writes to the connection. If the queue is full, handlers wait.
 const RESPONSES_WAITING_MAX: usize = 64;
 
 /// The memory for requests and responses of one connection.
@@ -68,8 +68,8 @@ impl Budget {
         self.left.clone().acquire_many_owned(self.units_for(bytes)).await.ok()
     }
 
-    /// The number of units for so many bytes. A message that is larger than the whole budget takes all of it; otherwise
-    /// it would wait for ever.
+    /// The number of permits for a message of this size, capped at the whole budget. Without the cap, a message that is
+    /// larger than the budget would wait for ever.
     fn units_for(&self, bytes: usize) -> u32 {
         u32::try_from(bytes.div_ceil(BUDGET_UNIT)).unwrap_or(u32::MAX).min(self.units)
     }
@@ -78,7 +78,7 @@ impl Budget {
 /// What the handlers of one connection share.
 struct ConnectionContext {
     service: Service,
-    /// The format level of the connection. Answers omit the fields that higher levels add.
+    /// The format level (protocol version) agreed in the handshake. Answers omit the fields that higher levels add.
     level: Level,
     budget: Budget,
     /// The memory for finished responses that wait for a part of `budget`.
@@ -122,7 +122,7 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
             while let Poll::Ready(Some(_)) = handlers.poll_join_next(cx) {}
             match stopping.as_mut().poll(cx) {
                 Poll::Ready(()) => Poll::Ready(None),
-                // tarpc creates a span for each request.
+                // `quiet` keeps the span that tarpc creates for each request out of the application's log.
                 Poll::Pending => quiet(Library::Tarpc, || requests.as_mut().poll_next(cx)),
             }
         });
@@ -132,8 +132,8 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
                 let context = context.clone();
                 let serve = move |_, incoming| async move { Ok(context.reply(incoming).await) };
                 let mut handler = Box::pin(request.execute(tarpc::server::serve(serve)));
-                // A handler that does not have to wait runs here, which saves a task and a switch to another thread.
-                // But it delays the requests behind it on this connection. So a large request gets a task of its own,
+                // Poll the handler once in this task: if it finishes at once, that saves a spawn and a thread switch.
+                // But the poll delays later requests on this connection. So a large request always gets its own task,
                 // and so does every request once this task has used up its tokio coop budget.
                 if !(is_small && has_budget_remaining())
                     || poll_immediate(&mut handler).await.is_none()
@@ -172,12 +172,12 @@ struct Admitted<'a> {
 impl ConnectionContext {
     async fn reply(&self, incoming: IncomingCall) -> OutgoingReply {
         let (is_write, mut payload) = self.payload(incoming).await;
-        // The request has released its memory by now, so requests and responses cannot deadlock.
+        // The request has released its part of the budget by now, so waiting for the budget below cannot deadlock.
         if let Some(memory) = self.budget.try_take(payload.len()) {
             return OutgoingReply { payload, _memory: Some(memory) };
         }
         let backlog = self.backlog.try_take(payload.len());
-        // An error would take as much memory as a small response.
+        // If the backlog is full, replace a large response by an error. Replacing a small one would save no memory.
         if backlog.is_none() && payload.len() > SMALL_BYTES {
             payload = encode(&Err(unknown_if(is_write, Reason::TooManyRequests)));
         }
@@ -185,7 +185,7 @@ impl ConnectionContext {
         OutgoingReply { payload, _memory: memory }
     }
 
-    /// The encoded answer, and whether it answers a write.
+    /// Handles the call. Returns whether the request was a write, and the encoded answer.
     async fn payload(&self, incoming: IncomingCall) -> (bool, Bytes) {
         let (is_write, answer) = match self.admit(incoming) {
             Ok(admitted) => (admitted.call.request.is_write(), self.handle(admitted).await),

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::PathBuf;
 use tempfile::TempDir;
 
-/// The default name of members.
+/// The name that by default marks a certificate as that of a member.
 pub(crate) const MEMBER: &str = "member.quorate.internal";
 
 fn params(names: &[&str]) -> CertificateParams {
@@ -17,7 +17,7 @@ fn params(names: &[&str]) -> CertificateParams {
     CertificateParams::new(names).unwrap()
 }
 
-/// Makes a certificate expired.
+/// Sets the validity period of a certificate to dates in the past.
 fn expire(params: &mut CertificateParams) {
     params.not_before = date_time_ymd(2020, 1, 1);
     params.not_after = date_time_ymd(2021, 1, 1);
@@ -36,7 +36,7 @@ impl Authority {
         Self { folder, issuer }
     }
 
-    /// Replaces the authority with a new one of the same name, and its certificate file as well.
+    /// Replaces the authority by a new authority with the same name, and overwrites `ca.pem`.
     pub(crate) fn renew(&mut self) {
         self.issuer = Self::issuer(&self.folder);
     }
@@ -81,8 +81,8 @@ impl Authority {
         self.write(file, &params);
     }
 
-    /// Signs a certificate with an intermediate one, and writes its key. Returns the intermediate certificate and then
-    /// the new one.
+    /// Issues a certificate through a new intermediate authority, and writes the certificate's key to a file. Returns
+    /// the intermediate certificate and the issued certificate, in PEM.
     pub(crate) fn issue_below(&self, file: &str, names: &[&str]) -> (String, String) {
         let (key, middle_key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
         let mut middle = params(&[]);
@@ -94,7 +94,7 @@ impl Authority {
         (middle_pem, end.pem())
     }
 
-    /// Signs a certificate with one that is not marked as an authority, and makes the latter the trusted authority.
+    /// Issues a certificate through an issuer that lacks the CA flag, and writes the issuer's certificate to `ca.pem`.
     pub(crate) fn issue_below_unmarked(&self, file: &str, names: &[&str]) {
         let (key, middle_key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
         let mut middle = params(&[]);
@@ -117,12 +117,12 @@ impl Authority {
         self.folder.path().join(file)
     }
 
-    /// TLS without a certificate of one's own.
+    /// TLS settings that trust this authority and show no certificate.
     pub(crate) fn anonymous(&self) -> Tls {
         Tls::new(self.path("ca.pem"))
     }
 
-    /// TLS with the certificate in this file.
+    /// TLS settings that trust this authority and use the certificate `{file}.pem` with the key `{file}.key`.
     pub(crate) fn as_one(&self, file: &str) -> Tls {
         self.anonymous()
             .identity(self.path(&format!("{file}.pem")), self.path(&format!("{file}.key")))

@@ -5,7 +5,7 @@ use crate::api::{Applied, Command, Proposal, Query};
 use crate::types::{Consistency, KeyValue, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome};
 use futures::future::join_all;
 
-/// Writes with a number below this wait while `is_shut` is set.
+/// Each test write has a number as its key. While `is_shut` is set, the handler blocks writes with a number below this.
 const HELD: u64 = 100;
 
 /// A handler that answers a read with the requested key, and a write with its number as the revision. It counts the
@@ -159,7 +159,7 @@ async fn write(client: &RpcClient, number: u64) -> Result<u64, Error> {
     }
 }
 
-/// The requests of 1,000 callers, of all kinds and some of them invalid, take far fewer calls.
+/// 1,000 callers send reads and writes at once, some of them invalid. The client must batch them into far fewer calls.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_caller_gets_its_own_answer() {
     let (echo, server, client) = kit().await;
@@ -189,7 +189,7 @@ async fn each_caller_gets_its_own_answer() {
     server.shutdown(TIMEOUT).await;
 }
 
-/// Writes that hang must not delay reads, and other writes only briefly.
+/// Writes that hang in the server must not delay reads at all, and may delay other writes only briefly.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_that_hang_do_not_delay_others() {
     let (echo, server, client) = kit().await;
@@ -198,7 +198,7 @@ async fn requests_that_hang_do_not_delay_others() {
     for error in join_all(hang).await {
         let error = error.unwrap_err();
         let may_have_left = matches!(error.reason(), Reason::DeadlinePassed { .. });
-        // The other writes were still queued, so they were certainly not applied.
+        // A write that failed for any other reason was still queued, so its error must say that it was not applied.
         assert!(may_have_left || !error.may_have_applied(), "{error}");
     }
     let before = echo.writes.load(Ordering::SeqCst);
@@ -217,7 +217,8 @@ async fn requests_that_hang_do_not_delay_others() {
     let leaving = futures::future::select(all_have_left, slow.as_mut());
     let left = tokio::time::timeout(TIMEOUT, leaving).await.expect("all leave");
     assert!(matches!(left, futures::future::Either::Left(_)), "they hang");
-    // The writes that hang hold all slots, and give them up after a while.
+    // The hanging calls use up the batcher's limit of calls in flight. After `SLOW` they no longer count, so the
+    // batcher sends the next write.
     let (slow, other) = futures::future::join(slow, async {
         let other = write(&client, HELD).await.unwrap();
         echo.is_shut.send_replace(false);
@@ -228,7 +229,7 @@ async fn requests_that_hang_do_not_delay_others() {
     server.shutdown(TIMEOUT).await;
 }
 
-/// The server refuses the whole call. The other writes in it are sent again.
+/// One invalid write makes the server refuse the whole call. The client must send the other writes of that call again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_write_does_not_affect_the_others_in_its_call() {
     let (_echo, server, client) = kit().await;
@@ -250,7 +251,7 @@ async fn a_refused_write_does_not_affect_the_others_in_its_call() {
     server.shutdown(TIMEOUT).await;
 }
 
-/// With half a megabyte each, only two of the answers fit into one response.
+/// The test makes each answer half a megabyte large, so that only two answers fit into the test handler's response.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_whose_answers_do_not_fit_together_are_sent_again_alone() {
     let (echo, server, client) = kit().await;
@@ -276,13 +277,13 @@ async fn reads_that_are_not_polled_do_not_delay_others() {
     join_all(begun).await.into_iter().for_each(|answer| drop(answer.unwrap()));
 }
 
-/// The request of a caller that has gone is removed from the queue, and a sent one is cancelled.
+/// If a caller drops its future, the client discards the request if it is still queued, and cancels it if it was sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_of_callers_that_have_gone_are_not_sent() {
     let (echo, server, client) = kit().await;
     echo.is_shut.send_replace(true);
     let mut first = Vec::new();
-    // The first write has a call of its own, and the other two hold the slots.
+    // The first write bypasses the queue. The next two reach the limit of batched calls, so later writes stay queued.
     for n in 0..3 {
         first.push(Box::pin(send(&client, put(n), TIMEOUT)));
         while echo.calls.load(Ordering::SeqCst) <= n {
@@ -299,7 +300,7 @@ async fn requests_of_callers_that_have_gone_are_not_sent() {
     echo.is_shut.send_replace(false);
     let (_, stays) = futures::future::join(join_all(first), stays).await;
     assert_eq!((stays.unwrap(), echo.calls.load(Ordering::SeqCst)), (HELD, 4));
-    // The server cancels a sent request when its caller goes, so its slot becomes free.
+    // Dropping all callers of a batched call cancels it, so that it no longer counts against the limit of calls.
     echo.is_shut.send_replace(true);
     for _ in 0..20 {
         let calls = (0..3).map(|n| send(&client, put(n), TIMEOUT));
@@ -328,7 +329,7 @@ async fn a_cancelled_write_has_an_unknown_outcome_only_if_it_was_sent() {
         };
         client.call_until(Call { request, timeout: TIMEOUT }, cancelled)
     };
-    // The first write has a call of its own, and the other four hold the slots.
+    // The first write bypasses the queue. The next four reach the limit of batched calls, so later writes stay queued.
     let mut sent = Vec::new();
     for n in 0..5 {
         sent.push(Box::pin(forward(n)));

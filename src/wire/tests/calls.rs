@@ -1,4 +1,4 @@
-//! Calls of clients.
+//! Tests of calls from an `RpcClient` to a server.
 
 use super::*;
 
@@ -40,7 +40,7 @@ async fn the_error_of_a_handler_reaches_the_caller() {
     assert_eq!(reason_of(send_text(&kit.client(), "refuse").await), Reason::LeaderChanged);
 }
 
-/// `Closed` would mean that the client itself was closed.
+/// The client must not pass on the server's `Closed`, which its caller would take to mean that the client was closed.
 #[tokio::test]
 async fn a_node_that_was_shut_down_is_unreachable() {
     let kit = Kit::new().await;
@@ -81,7 +81,7 @@ async fn a_too_large_request_fails_without_being_sent() {
     let text = "x".repeat(limits::RPC_REQUEST_BYTES_MAX);
     assert!(matches!(reason_of(send_text(&client, &text).await), Reason::RequestTooLarge { .. }));
     assert_eq!(kit.handler.services.load(Ordering::SeqCst), 0);
-    // The timeout and the length of the text take eight bytes.
+    // Besides the text, the payload has eight bytes: the timeout and the length of the text.
     let largest = &text[..limits::RPC_REQUEST_BYTES_MAX - 8];
     assert_eq!(send_text(&client, largest).await.unwrap(), largest);
 }
@@ -104,7 +104,7 @@ async fn a_deadline_ends_the_call_on_both_sides() {
     let kit = Kit::new().await;
     let client = kit.client();
     send_text(&client, "there is a connection").await.unwrap();
-    // Long enough for a busy machine to send the request.
+    // Choose a timeout in which even a busy machine sends the request.
     let time = BRIEF * 10;
     let error = send(&client, founding("gate"), time).await.unwrap_err();
     assert!(matches!(error.reason(), Reason::DeadlinePassed { waited } if *waited >= time));
@@ -129,7 +129,7 @@ async fn the_server_answers_a_call_whose_deadline_has_passed() {
     assert!(matches!(reason_of(answer.unwrap()), Reason::DeadlinePassed { .. }));
 }
 
-/// The member still answers each call after its deadline, which shows that the connection works.
+/// The server still sends an answer after each call has timed out, so the client must not count the connection as dead.
 #[tokio::test]
 async fn timeouts_do_not_break_a_connection_that_works() {
     let kit = Kit::new().await;
@@ -165,7 +165,7 @@ async fn dropping_the_last_clone_closes_the_sockets() {
     let call = tokio::task::JoinSet::from_iter([async move { send_text(&call, "gate").await }]);
     kit.handler.entered.wait().await;
     drop(client);
-    // Only the call still holds the client.
+    // The spawned call holds the last clone of the client, so dropping the call closes the connection.
     drop(call);
     kit.handler.dropped.wait().await;
     wait_for_tasks(1).await;
@@ -202,7 +202,7 @@ async fn the_requests_of_a_connection_have_a_memory_limit() {
         kit.handler.gate.raise();
     };
     futures::join!(waiting, others).0.unwrap();
-    // A response larger than the whole limit waits until it has all the memory, and is not refused.
+    // An oversized response must not wait for ever for the small memory budget: the caller gets `ResultTooLarge`.
     let limit = limits::RPC_RESPONSE_BYTES_MAX as u64;
     assert_eq!(reason_of(send_text(&client, "large").await), Reason::ResultTooLarge { limit });
 }
@@ -222,8 +222,8 @@ async fn a_refusal_is_a_typed_error_and_starts_the_back_off() {
             let (client, began) = (kit.client(), tokio::time::Instant::now());
             let error = send_text(&client, "x").await.unwrap_err();
             assert_eq!(*error.reason(), reason);
-            // During the back-off the client repeats the error without a new attempt. If the back-off was over too
-            // soon, repeat the test.
+            // During the back-off the client repeats the error without connecting. On a slow machine the back-off may
+            // end before the second call, and the loop then tries again.
             *kit.handler.status.lock().unwrap() = PreambleStatus::Ok;
             let again = send_text(&client, "x").await;
             if began.elapsed() < limits::BACK_OFF_MIN {
@@ -252,7 +252,7 @@ async fn a_client_accepts_no_other_group_than_the_expected_one() {
     assert_eq!(reason_of(send_text(&client, "x").await), Reason::GroupMismatch);
 }
 
-/// A future that is no longer polled must not hold a slot for which other calls wait.
+/// A call whose future is no longer polled must not hold queue capacity for which other calls wait.
 #[tokio::test]
 async fn calls_that_are_not_polled_do_not_delay_others() {
     let kit = Kit::new().await;

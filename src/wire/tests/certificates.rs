@@ -18,7 +18,7 @@ fn sample(name: &str) -> Vec<u8> {
     fs::read(folder.join(name)).unwrap()
 }
 
-/// The files of a member. A test replaces some of them.
+/// The certificate, key and authority files of a member. Each test replaces the files that it examines.
 struct Files {
     authority: Authority,
     other: TempDir,
@@ -78,7 +78,7 @@ fn decoded(pem: &str) -> Vec<u8> {
     <(SectionKind, Vec<u8>)>::from_pem_slice(pem.as_bytes()).unwrap().1
 }
 
-/// The same text as different systems and editors save it.
+/// Returns variants of `text` as different systems and editors would save it, each with a description.
 fn saved(text: &str) -> Vec<(&'static str, String)> {
     vec![
         ("a byte order mark", format!("\u{feff}{text}")),
@@ -151,7 +151,8 @@ fn a_file_with_an_unreadable_certificate_is_refused() {
         let refused = refusal(&files.with_authority(format!("{ca}{rest}")));
         assert!(refused.contains(text) && refused.contains("new_ca.pem"), "{refused}\n{rest}");
     }
-    // Beside another certificate these are skipped with a warning, as version 0.1.0 skipped them.
+    // If the file also has a valid certificate, the following blocks only cause a warning, for compatibility with
+    // version 0.1.0. In a file without a valid certificate they are an error.
     for (rest, text) in [
         (without(0), "no line `-----BEGIN …-----` is before it"),
         (other.replacen("-----", "----", 1), "no line `-----BEGIN …-----` is before it"),
@@ -234,7 +235,7 @@ fn an_error_names_the_file_the_cause_and_the_next_step() {
     assert!(refused.contains("version 1, which cannot have names: `openssl x509"), "{refused}");
 }
 
-/// `openssl x509 -req` makes such a certificate if no extensions are named.
+/// `openssl x509 -req` makes a certificate without the CA flag if the command names no extensions.
 #[test]
 fn an_authority_that_is_not_marked_as_one_is_trusted() {
     let authority = Authority::new();

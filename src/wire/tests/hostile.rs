@@ -30,7 +30,7 @@ async fn random_bytes_close_the_connection() {
         let mut socket = kit.raw().await;
         socket.write_all(&bytes).await.unwrap();
         assert_closed(&mut socket).await;
-        // The first byte makes the length impossible. With a possible one the server would wait for more bytes.
+        // The leading 255 makes the frame length too large. With a valid length the server would wait for more bytes.
         let mut socket = kit.greeted(ConnectionKind::Rpc).await;
         socket.write_all(&[&[255], &bytes[..]].concat()).await.unwrap();
         assert_closed(&mut socket).await;
@@ -112,7 +112,7 @@ async fn a_frame_of_a_wrong_type_closes_the_connection() {
     kit.assert_serves().await;
 }
 
-/// A client that sends many requests and reads no answers must not use more memory than the limit.
+/// The server must limit the memory for responses to a client that sends many requests and reads no answers.
 #[tokio::test]
 async fn responses_that_a_client_does_not_read_have_a_memory_limit() {
     const ASKED: u64 = 64;
@@ -129,7 +129,7 @@ async fn responses_that_a_client_does_not_read_have_a_memory_limit() {
     for _ in 0..ASKED {
         kit.handler.entered.wait().await;
     }
-    // All handlers wait at the gate. Let them finish at the same time.
+    // All handlers are now blocked on the signal `gate`. Release them together.
     (0..ASKED).for_each(|_| kit.handler.gate.raise());
     let accept = FrameLimits { payload_max: 1 << 24, crc_required: true };
     let (mut buffer, mut whole, mut refused) = (BytesMut::new(), 0, 0);
@@ -206,7 +206,7 @@ async fn each_kind_of_connection_has_its_own_limit() {
     assert_eq!(reason_of(send_text(&second, "x").await), Reason::TooManyRequests);
     let mut peer = kit.peer(PeerKind::Raft);
     peer.call(1, Bytes::new(), TIMEOUT).await.unwrap();
-    // Members have a limit of their own, so they and the clients cannot lock each other out.
+    // Members have a separate limit of connections, so a member can connect although clients have reached theirs.
     let (address, runtime) = (kit.address.clone(), Handle::current());
     let member = RpcClient::new(address, MEMBER, Security::Loopback, runtime);
     send_text(&member, "x").await.unwrap();
@@ -235,7 +235,7 @@ async fn fake() -> (tcp::BoundPort, String) {
     (port, address)
 }
 
-/// Accepts a caller, and answers its preamble with `status`.
+/// Accepts a connection, and answers the caller's first handshake message with `status`.
 async fn greet(port: &tcp::BoundPort, status: u8) -> Socket {
     let mut socket = Socket::Plain(port.accept().await.unwrap());
     let mut preamble = [0; super::super::preamble::PREAMBLE_BYTES];
@@ -313,7 +313,7 @@ async fn a_response_to_another_peer_call_is_not_accepted() {
     assert_eq!(reason_of(answer), Reason::ConnectionLost);
 }
 
-/// The calls in flight are still answered on the old connection.
+/// A goodbye frame announces the server's shutdown. Calls in flight must still get their answers on the old connection.
 #[tokio::test]
 async fn after_a_goodbye_new_calls_use_a_new_connection() {
     let (port, address) = fake().await;
@@ -338,7 +338,7 @@ async fn after_a_goodbye_new_calls_use_a_new_connection() {
         }
     };
     let second = async {
-        // New calls use the old connection until the goodbye arrives.
+        // Retry: until the client receives the goodbye, it uses the old connection, where new calls get no answer.
         while send(&client, Request::ReadIndex, BRIEF).await.is_err() {}
     };
     let first = send(&client, Request::ReadIndex, TIMEOUT);

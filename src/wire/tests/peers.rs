@@ -10,7 +10,7 @@ async fn tell(peer: &mut PeerClient, text: &str) -> Result<Bytes, Error> {
     peer.call(1, Bytes::copy_from_slice(text.as_bytes()), TIMEOUT).await
 }
 
-/// A connection after the hellos.
+/// Opens a Raft connection to the test server, and completes the handshake.
 async fn admitted(kit: &Kit) -> Socket {
     let mut socket = kit.greeted(ConnectionKind::Peer(PeerKind::Raft)).await;
     let hello = Frame { payload: hello().to_payload(), ..Frame::bare(FrameType::Hello) };
@@ -75,7 +75,7 @@ async fn a_late_answer_is_not_mistaken_for_the_next_one() {
     assert_eq!(tell(&mut peer, "mine").await.unwrap(), "mine");
 }
 
-/// Begins a call that waits at the gate, and drops it.
+/// Begins a call that blocks in the test handler, and drops the call once the handler has received it.
 async fn give_up(kit: &Kit, peer: &mut PeerClient) {
     let (call, began) = (tell(peer, "gate"), kit.handler.seen.lock().unwrap().len());
     let received = async {
@@ -86,8 +86,7 @@ async fn give_up(kit: &Kit, peer: &mut PeerClient) {
     futures::future::select(std::pin::pin!(call), std::pin::pin!(received)).await;
 }
 
-/// If giving up closed the connection, a member that answers more slowly than its caller waits would need a new
-/// handshake for each call.
+/// If dropping a call closed the connection, every call to a member that answers too late would cause a new handshake.
 #[tokio::test]
 async fn a_call_that_is_given_up_does_not_break_the_connection() {
     let kit = Kit::new().await;
@@ -136,8 +135,8 @@ async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin
     }
 }
 
-/// With a distant member the handshake takes longer than a heartbeat waits. It must not begin again with each
-/// heartbeat.
+/// A handshake with a distant member can outlast the timeout of a heartbeat. The next heartbeat must continue that
+/// handshake instead of starting another.
 #[tokio::test]
 async fn connecting_goes_on_although_each_call_gives_up_before() {
     let kit = Kit::new().await;
@@ -153,7 +152,7 @@ async fn connecting_goes_on_although_each_call_gives_up_before() {
         }
     };
     let calls = async {
-        // The handshake takes four delays, and the call two more.
+        // The proxy delays each message by `BRIEF`. The timeout allows a call (two messages), but no handshake (four).
         while !matches!(tokio::time::timeout(BRIEF * 3, tell(&mut peer, "x")).await, Ok(Ok(_))) {}
     };
     let answered = async {
@@ -236,7 +235,7 @@ async fn a_call_without_a_server_is_unreachable() {
     tell(&mut peer, "x").await.unwrap();
     let Kit { server, address, .. } = kit;
     server.shutdown(TIMEOUT).await;
-    // The client notices the goodbye before it sends the request.
+    // The client reads the server's shutdown notice before it sends the request, so the error is `Unreachable`.
     assert!(matches!(reason_of(tell(&mut peer, "x").await), Reason::Unreachable { .. }));
     let _kit = Kit::at(&address, ServerLimits::default()).await;
     tell(&mut peer, "x").await.unwrap();

@@ -17,7 +17,7 @@ async fn a_shutdown_waits_for_the_calls_in_flight() {
         handler.entered.wait().await;
         handler.entered.wait().await;
         let opens = async {
-            // The port is free before the calls have finished.
+            // The server must release its port while the calls are still running.
             while bind(&address, Security::Loopback).await.is_err() {
                 tokio::task::yield_now().await;
             }
@@ -63,7 +63,8 @@ async fn a_handshake_during_the_shutdown_is_refused_with_the_reason() {
         let late = async {
             let words = Preamble::new(ConnectionKind::Rpc, MEMBER).encode();
             let mut status = PreambleStatus::Ok;
-            // The connection was accepted before the shutdown; its preamble comes after.
+            // The server accepted `early` before the shutdown. Let the shutdown begin, and only then start the
+            // handshake.
             tokio::task::yield_now().await;
             if early.write_all(&words).await.is_ok() {
                 status = read_reply(&mut early).await.status;

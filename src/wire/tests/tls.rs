@@ -26,7 +26,7 @@ async fn call(mut peer: PeerClient) -> Result<Bytes, Error> {
     peer.call(1, Bytes::from_static(b"append"), TIMEOUT).await
 }
 
-/// Why a call was refused. It was certainly not applied.
+/// Asserts that the call failed as unauthenticated, not retryable and not applied. Returns the error message.
 fn refusal(answer: Result<Bytes, Error>) -> String {
     let error = answer.expect_err("nobody is let in");
     assert_eq!(error.kind(), crate::error::ErrorKind::Unauthenticated, "{error}");
@@ -34,7 +34,7 @@ fn refusal(answer: Result<Bytes, Error>) -> String {
     error.to_string()
 }
 
-/// With frames of all sizes, in both directions.
+/// The test sends both small and large frames over TLS, in both directions.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_and_clients_of_the_authority_are_accepted() {
     let authority = Authority::new();
@@ -112,7 +112,7 @@ async fn an_error_says_if_only_one_side_uses_tls() {
     plain.server.shutdown(TIMEOUT).await;
 }
 
-/// The client refuses an expired certificate, one of another authority, and one without the name of members.
+/// The client refuses a server whose certificate has expired, is from another authority, or lacks `MEMBER_NAME`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_accepts_only_members() {
     let (authority, other) = (Authority::new(), Authority::new());
@@ -136,7 +136,7 @@ async fn a_client_accepts_only_members() {
     kit.server.shutdown(TIMEOUT).await;
 }
 
-/// For members whose certificates are for their own machines only.
+/// Each member has a certificate for its own host only, so `member_names` lists all hosts.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_for_any_of_several_names_makes_a_member() {
     let authority = Authority::new();
@@ -165,8 +165,8 @@ async fn a_connection_between_plain_text_and_tls_fails_at_once() {
     kit.server.shutdown(TIMEOUT).await;
 }
 
-/// The files are replaced one after the other during calls. Open connections stay open, and new ones use the new files
-/// as soon as these fit together.
+/// The test replaces the files one after the other while it makes calls. Open connections must stay open. New
+/// connections must use the new files as soon as key, certificate and authority match.
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_can_be_replaced_while_they_are_in_use() {
     let mut authority = Authority::new();
@@ -180,9 +180,9 @@ async fn certificates_can_be_replaced_while_they_are_in_use() {
     let old = client(&kit, &worker);
     assert_eq!(send_text(&old, "before").await.unwrap(), "before");
 
-    // Files with which a member could not start change nothing: another authority, which has not signed the member's
-    // certificate; a truncated file; a missing file; the certificate of a client. All the time, members with an old
-    // certificate are accepted.
+    // The server must keep its last valid files if the new files are unusable: an authority that has not signed the
+    // server's certificate, a truncated file, a missing file, or a client's certificate. In each case the server must
+    // still accept a member with an old certificate.
     let (ca, pem, key) =
         (authority.path("ca.pem"), authority.path("member.pem"), authority.path("member.key"));
     let kept = [&ca, &pem, &key].map(|path| fs::read(path).unwrap());
@@ -267,7 +267,7 @@ async fn invalid_files_are_errors_that_name_the_file() {
     assert!(!format!("{:?}", member()).contains("PRIVATE"), "the `Debug` output shows no key");
 }
 
-/// A caller that sends nothing holds a handshake slot only until the timeout.
+/// The server must close a connection whose caller sends nothing, or such callers would use up the limit of handshakes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tls_handshake_that_does_not_end_is_aborted() {
     let authority = Authority::new();

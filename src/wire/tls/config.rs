@@ -1,8 +1,8 @@
-//! Makes the configurations of rustls, for both sides of a connection, out of the contents of the files.
+//! Builds the rustls client and server configurations from the contents of the certificate and key files.
 //!
-//! If the other side would not accept a certificate, this fails at the start, and names the file. Expired certificates
-//! are accepted with a warning: the clock of this machine may be wrong, and if all certificates of a group have
-//! expired, its members have to start before new ones can be installed.
+//! If peers would refuse this process's certificate, building fails with an error that names the file. An expired
+//! certificate only causes a warning: the clock of this machine may be wrong, and if all certificates of a group have
+//! expired, its members have to start before new certificates can be installed.
 
 use super::der;
 use super::files::{
@@ -23,7 +23,7 @@ use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
-/// The ALPN name of the protocol. With it a server of another protocol refuses the connection.
+/// The ALPN name of the protocol. A TLS server for another protocol refuses a client that offers only this name.
 const PROTOCOL: &[u8] = b"quorate";
 
 /// The TLS settings of the application.
@@ -39,7 +39,7 @@ pub(super) struct TlsSettings {
     pub(super) is_unchecked: bool,
 }
 
-/// The contents of the files.
+/// The contents of the authority's file and, in `identity`, of the certificate file and the key file.
 #[derive(PartialEq, Eq)]
 pub(super) struct TlsFiles {
     pub(super) authority: Vec<u8>,
@@ -48,7 +48,7 @@ pub(super) struct TlsFiles {
 
 impl fmt::Debug for TlsFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // One of the files is a private key.
+        // Print no fields, because `identity` contains a private key.
         f.debug_struct("TlsFiles").finish_non_exhaustive()
     }
 }
@@ -57,7 +57,7 @@ impl fmt::Debug for TlsFiles {
 #[derive(Clone, Debug)]
 pub(super) struct RustlsConfigs {
     pub(super) client: Arc<ClientConfig>,
-    /// `None` without a certificate of our own.
+    /// `None` if this process has no certificate, and so cannot accept connections.
     pub(super) server: Option<Arc<ServerConfig>>,
     pub(super) members: Arc<MemberVerifier>,
 }
@@ -156,7 +156,7 @@ impl TlsSettings {
         Ok(())
     }
 
-    /// Whether a test wants to see how the other side refuses an invalid certificate.
+    /// Whether a test has switched off the check of this side's certificate, to see how the other side refuses it.
     fn is_unchecked(&self) -> bool {
         #[cfg(test)]
         return self.is_unchecked;

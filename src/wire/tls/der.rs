@@ -11,7 +11,7 @@ pub(super) const OCTET_STRING: u8 = 0x04;
 pub(super) const OBJECT: u8 = 0x06;
 const UTC_TIME: u8 = 0x17;
 pub(super) const SEQUENCE: u8 = 0x30;
-/// The tags of optional fields contain the number of the field.
+/// `FIELD_n` is the context-specific tag of the optional field with the number n.
 pub(super) const FIELD_0: u8 = 0xa0;
 pub(super) const FIELD_1: u8 = 0xa1;
 const FIELD_3: u8 = 0xa3;
@@ -57,7 +57,7 @@ pub(super) struct DerValues<'a>(pub(super) &'a [u8]);
 impl<'a> Iterator for DerValues<'a> {
     type Item = DerValue<'a>;
 
-    /// Ends at the first invalid value. [`DerValues::0`] is then not empty.
+    /// Returns `None` at the end of the input or at an invalid value. In the latter case [`DerValues::0`] is not empty.
     fn next(&mut self) -> Option<DerValue<'a>> {
         let (&[tag, first], rest) = self.0.split_first_chunk::<2>()?;
         let (length, rest) = match first {
@@ -76,7 +76,7 @@ impl<'a> Iterator for DerValues<'a> {
 }
 
 impl<'a> DerValues<'a> {
-    /// The next value. Returns `None` if it has another tag.
+    /// Consumes the next value, and returns it if its tag is `tag`.
     pub(super) fn expect(&mut self, tag: u8) -> Option<DerValue<'a>> {
         self.next().filter(|value| value.tag == tag)
     }
@@ -169,7 +169,7 @@ pub(super) struct Certificate<'a> {
     pub(super) key: &'a [u8],
     /// Whether the certificate is marked as that of an authority.
     pub(super) is_authority: bool,
-    /// Whether it has alternative names. The certificate of a member needs them.
+    /// Whether the certificate has subject alternative names, which the certificate of a member needs.
     pub(super) has_names: bool,
     begins: DerValue<'a>,
     ends: DerValue<'a>,
@@ -201,7 +201,7 @@ impl<'a> Certificate<'a> {
         })
     }
 
-    /// The public key alone. The first byte of a bit string is skipped: it is the number of unused bits.
+    /// The public key without its algorithm, and without the bit string's first byte (the number of unused bits).
     pub(super) fn public_bits(&self) -> Option<&'a [u8]> {
         let mut fields = contents(self.key, SEQUENCE)?;
         fields.expect(SEQUENCE)?;
@@ -221,7 +221,7 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// If the certificate is not valid at `now`, in seconds of Unix time: the reason, with the date.
+    /// Describes why the certificate is not valid at `now` (Unix seconds), with the date. `None` if it is valid then.
     pub(super) fn out_of_time(&self, now: u64) -> Option<String> {
         let (begins, ends) = (seconds(&self.begins)?, seconds(&self.ends)?);
         let now = i64::try_from(now).ok()?;
@@ -235,7 +235,7 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// The common name in an encoded name. If there is none, another part of the name.
+/// The common name (CN) in an encoded distinguished name. Without a CN, returns the first non-empty attribute.
 pub(super) fn common_name(name: &[u8]) -> String {
     let attributes = DerValues(name).flat_map(|set| DerValues(set.content));
     let mut found = String::new();
@@ -270,7 +270,7 @@ fn allows_signing(extensions: &[u8]) -> bool {
     constraints.is_some_and(|it| it.0.starts_with(&[0x01, 0x01, 0xff]))
 }
 
-/// The 14 digits of a time, with a year of four digits.
+/// Converts a DER time to the form `YYYYMMDDhhmmss`.
 fn digits(time: &DerValue<'_>) -> Option<String> {
     let text = std::str::from_utf8(time.content).ok()?.strip_suffix('Z')?;
     if !text.bytes().all(|byte| byte.is_ascii_digit()) {

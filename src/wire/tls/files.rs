@@ -27,8 +27,8 @@ fn bad_file(file: &Path, detail: &str) -> Error {
     bad_option(format!("{}: {detail}", file.display()))
 }
 
-/// All certificates of a file, in their order. There is at least one. Adds a warning for the log to `notes` if a part
-/// of the file is skipped.
+/// Returns all certificates of a file in order, and fails if it has none. Adds a warning for the log to `notes` if a
+/// part of the file is skipped.
 pub(super) fn certificates(
     file: &Path,
     bytes: &[u8],
@@ -124,8 +124,8 @@ fn nothing(bytes: &[u8]) -> String {
     if is_empty { ": it is empty" } else { ": no line begins with `-----BEGIN`" }.to_owned()
 }
 
-/// All private keys of a file. There is at least one. If a key comes without its public part, the public part is taken
-/// from a certificate in `chain`.
+/// Returns all private keys of a file, and fails if it has none. If a key comes without its public part, the public
+/// part is taken from a certificate in `chain`.
 pub(super) fn private_keys(
     file: &Path,
     bytes: &[u8],
@@ -191,7 +191,8 @@ fn instead_of_key(blocks: &[PemBlock], bytes: &[u8]) -> String {
     }
 }
 
-/// Combines a certificate chain with the key that belongs to its first certificate. `files` are the paths of the two.
+/// Combines a certificate chain with the key that belongs to its first certificate. `files` has the paths of the
+/// certificate file and the key file, for error messages.
 pub(super) fn certified(
     files: (&Path, &Path),
     chain: Vec<CertificateDer<'static>>,
@@ -220,8 +221,8 @@ pub(super) fn certified(
     Err(bad_option(detail))
 }
 
-/// A fault of this process's own certificate for which members and clients refuse it, whichever authority has signed
-/// it.
+/// Describes a defect of this process's certificate that makes peers refuse it, whichever authority has signed it.
+/// Returns `None` if it finds no such defect.
 pub(super) fn fault_of_own(der: &CertificateDer<'_>) -> Option<String> {
     let own = Certificate::read(der)?;
     if own.version != 3 {
@@ -241,13 +242,13 @@ pub(super) fn fault_of_own(der: &CertificateDer<'_>) -> Option<String> {
     own.key_fault().map(|key| format!("it is for {key}"))
 }
 
-/// The reason why none of these authorities can have signed a certificate.
+/// If every certificate in `authorities` is unusable as an authority, describes the defect of the last certificate.
 pub(super) fn fault_of_authorities(authorities: &[CertificateDer<'_>]) -> Option<String> {
     let mut fault = None;
     for der in authorities {
         let authority = Certificate::read(der)?;
-        // The certificate of an authority may lack the CA flag, for example if it has no extensions. The certificate of
-        // a member always has alternative names, so the names tell a member from such an authority.
+        // Detect a member's certificate that was given as the authority. A missing CA flag is not enough, because an
+        // authority without extensions lacks it too. But a member's certificate always has alternative names.
         let is_end =
             !authority.is_authority && authority.has_names && authority.issuer != authority.subject;
         let end = || {
@@ -260,7 +261,7 @@ pub(super) fn fault_of_authorities(authorities: &[CertificateDer<'_>]) -> Option
     fault
 }
 
-/// Where the chain from a certificate to the authorities is interrupted, judging by the names in the certificates.
+/// Describes why `chain` does not lead to any of `authorities`. Compares only issuer and subject names, not signatures.
 pub(super) fn missing_issuer(
     chain: &[CertificateDer<'_>],
     authorities: &[CertificateDer<'_>],

@@ -1,7 +1,7 @@
 //! Private keys that sign handshakes: ECDSA with P-256 and P-384, Ed25519, and RSA, in every encoding that OpenSSL
 //! writes.
 //!
-//! Errors and `Debug` output contain the type of a key, and no part of it.
+//! Errors and `Debug` output may name the algorithm of a key, but never contain key material.
 
 use super::der::{
     BIT_STRING, Certificate, DerValues, FIELD_0, FIELD_1, INTEGER, KeyAlgorithm, OCTET_STRING,
@@ -19,7 +19,7 @@ use tokio_rustls::rustls::pki_types::{
 use tokio_rustls::rustls::sign::{Signer, SigningKey};
 use tokio_rustls::rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
-/// The error for a key that has a valid encoding, but does not work.
+/// The error message for a private key that cannot be parsed, or that `ring` rejects.
 const DAMAGED: &str = "its private key is damaged";
 
 /// Loads a key. The caller puts the name of the file in front of the error text.
@@ -76,7 +76,7 @@ fn rsa(der: &[u8]) -> Result<Pair, String> {
     })
 }
 
-/// Loads a key in SEC 1. If it was inside of PKCS #8, `outside` is the curve that is named there.
+/// Loads an elliptic curve key in SEC 1 format. If PKCS #8 wrapped the key, `outside` is the curve in that wrapper.
 fn elliptic(
     der: &[u8],
     outside: Option<KeyAlgorithm>,

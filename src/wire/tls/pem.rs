@@ -5,15 +5,14 @@
 //!  -----BEGIN CERTIFICATE-----
 //!  MIIB...                     base64
 //!  -----END CERTIFICATE-----   the next block may begin on the same line, for example after `cat` of a file without a
-//!  final line break
+//!                              final line break
 //! ```
 //!
 //! A byte order mark, the line breaks of any system, and white space around lines are allowed.
 //!
 //! Invariants
-//! - If a block looks like a certificate or a key and cannot be read, that is an error: a missing authority would
-//!   otherwise lock clients out. Data without a BEGIN line does not fail the file, for compatibility with version
-//!   0.1.0: a warning is returned together with the blocks.
+//! - An unreadable certificate or key block is an error, because silently skipping an authority would lock its clients
+//!   out. Data without a BEGIN line only causes a warning, for compatibility with version 0.1.0.
 //! - Errors contain line numbers and fixed text, but nothing from the file, because that could be a part of a key.
 
 use super::der;
@@ -55,7 +54,8 @@ impl PemBlock {
     }
 }
 
-/// All blocks of a file, and what is wrong with data outside of them. An error says what is wrong with the file.
+/// Returns all blocks of a file, and a warning if certificate or key data lies outside of the blocks. The error
+/// describes what is wrong with the file.
 pub(super) fn blocks(bytes: &[u8]) -> Result<(Vec<PemBlock>, Option<String>), String> {
     let text = text(bytes)?;
     let mut blocks = Vec::new();
@@ -117,7 +117,8 @@ impl PemBlock {
         }
         let data = line.chars().filter(|letter| !is_blank(*letter));
         self.base64.extend(data);
-        // A header can continue on a second line, which is not base64 either.
+        // Skip this check for an encrypted key: its headers can continue on lines that have no colon and are not
+        // base64.
         if !self.is_encrypted && !line.chars().all(|it| is_base64(it) || is_blank(it)) {
             return Err(format!("line {number} has characters that are not of base64"));
         }
@@ -145,7 +146,7 @@ fn text(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
     Ok(text.replace("\r\n", "\n").replace('\r', "\n").into())
 }
 
-/// If a file is not text: what it is, and the command that converts it to PEM.
+/// If the file has a known binary format, returns a message with the format and the command that converts it to PEM.
 fn describe_binary(bytes: &[u8]) -> Option<&'static str> {
     if bytes.starts_with(&[0xfe, 0xed, 0xfe, 0xed]) {
         return Some(

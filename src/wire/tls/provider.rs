@@ -1,13 +1,13 @@
 //! A cryptography provider for rustls, made of the crate `ring`, for TLS 1.3 only.
 //!
-//! rustls has providers of its own, which cargo features select for the whole program. If the program ends up with two
-//! of them, `ClientConfig::builder()` panics wherever no provider is named. So quorate enables none of these features,
-//! and passes its own provider to its own configurations.
+//! rustls has built-in providers, which cargo features enable for the whole program. If two providers are enabled and
+//! the application has installed no default, its calls of `ClientConfig::builder()` panic. So quorate enables none of
+//! these features, and passes its own provider to its own configurations.
 //!
 //! Invariants
 //! - The default provider of the process is neither set nor used.
-//! - The algorithms and their order are those of rustls' own `ring` provider. Earlier versions used that one, and
-//!   members of different versions have to agree on the algorithms.
+//! - The algorithms and their order match rustls' own `ring` provider, because a group may have members of an earlier
+//!   version of quorate that use that provider.
 
 mod records;
 

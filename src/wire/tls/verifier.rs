@@ -1,5 +1,5 @@
-//! Decides which certificates are those of members: the authority has signed them, and they are valid for a name of
-//! members.
+//! Decides whether a certificate is that of a member: the authority must have signed it, and it must be valid for one
+//! of the names in `Tls::member_names`.
 //!
 //! The node id that a member claims is not checked against its certificate. A member could therefore pretend to be
 //! another one, but every member is trusted with the whole state anyway.
@@ -22,7 +22,7 @@ use tokio_rustls::rustls::{
 #[derive(Debug)]
 pub(super) struct MemberVerifier {
     chain: Arc<WebPkiServerVerifier>,
-    /// The names of members. There is at least one.
+    /// The names that mark a certificate as that of a member. Never empty.
     names: Vec<ServerName<'static>>,
 }
 

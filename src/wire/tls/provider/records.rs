@@ -126,7 +126,8 @@ impl MessageEncrypter for Direction {
             .seal_in_place_separate_tag(self.nonce(sequence), header, payload.as_mut())
             .map_err(|_| Error::EncryptError)?;
         payload.extend_from_slice(tag.as_ref());
-        // TLS 1.3 pretends to be an older version here, because middleboxes block unknown ones.
+        // TLS 1.3 puts the version number of TLS 1.2 into the record header, because middleboxes block unknown
+        // versions.
         let (outer, version) = (ContentType::ApplicationData, ProtocolVersion::TLSv1_2);
         Ok(OutboundOpaqueMessage::new(outer, version, payload))
     }

@@ -121,7 +121,8 @@ fn issue(key: &KeyPair) -> (Arc<RootCertStore>, Vec<CertificateDer<'static>>) {
     (Arc::new(roots), vec![certificate.der().clone()])
 }
 
-/// Makes a handshake in which both sides show a certificate with `key`. Returns the cipher suite and the group.
+/// Makes a handshake in which both sides show a certificate with `key`. Returns the names of the negotiated cipher
+/// suite and key exchange group.
 fn handshake(
     sides: [CryptoProvider; 2],
     key: &PrivateKeyDer<'static>,
@@ -146,7 +147,7 @@ fn handshake(
     let name = ServerName::try_from("peer.example.com").unwrap();
     let mut client = ClientConnection::new(Arc::new(client), name).unwrap();
     let mut server = ServerConnection::new(Arc::new(server)).unwrap();
-    // More than two records in each direction.
+    // Send enough data to fill more than two TLS records in each direction.
     let content = vec![9; 3 * CONTENT_BYTES_MAX - 100];
     client.writer().write_all(&content).unwrap();
     server.writer().write_all(&content).unwrap();
@@ -180,7 +181,7 @@ fn handshake(
     format!("{suite:?} {:?}", client.negotiated_key_exchange_group().unwrap().name())
 }
 
-/// The same key in each encoding for its type.
+/// Returns `key` in each encoding that its algorithm has: PKCS #8, and also PKCS #1 for RSA or SEC 1 for ECDSA.
 fn encodings(key: &KeyPair) -> Vec<PrivateKeyDer<'static>> {
     let pkcs8 = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     let mut fields = contents(pkcs8.secret_der(), SEQUENCE).unwrap();
@@ -198,7 +199,7 @@ fn encodings(key: &KeyPair) -> Vec<PrivateKeyDer<'static>> {
     [Some(pkcs8), other].into_iter().flatten().collect()
 }
 
-/// An RSA key in PEM. `ring` cannot generate one.
+/// Reads an RSA key in PEM from a file, because `ring` cannot generate RSA keys.
 fn rsa() -> String {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/keys");
     std::fs::read_to_string(folder.join("rsa.key")).unwrap()
@@ -225,7 +226,7 @@ fn handshakes_with_the_provider_of_rustls_choose_the_same_algorithms() {
             }
         }
     }
-    // Every suite and every group, with either side as the server.
+    // Test every cipher suite with every key exchange group, with each of the two providers as the server.
     let issued = issue(&keys[0]);
     let key = encodings(&keys[0]).remove(0);
     for suite in provider().cipher_suites {
@@ -254,7 +255,7 @@ fn the_accepted_signatures_are_those_of_the_provider_of_rustls() {
     assert_eq!(all(&ours), all(&theirs));
 }
 
-/// rustls prints its keys in the `Debug` output of its configurations.
+/// The `Debug` output of a rustls configuration includes that of its keys, so a key must not print its secret.
 #[test]
 fn debug_of_a_key_shows_only_its_algorithm() {
     let key = files::private_keys(Path::new("rsa.key"), rsa().as_bytes(), &[]).unwrap().remove(0);

@@ -54,6 +54,8 @@ pub struct Setup {
     pub defragmentation_pause: Option<Duration>,
     /// Whether the clients only take locks, under the faults that concern sessions.
     pub is_takeover: bool,
+    /// Whether faults begin early and follow each other closely, and the run ends soon after the group has recovered.
+    pub is_short: bool,
     pub weather: Weather,
     /// The rate of each clock relative to the simulated time, as a difference in parts per thousand. The last one is
     /// that of the clients.

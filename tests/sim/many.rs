@@ -185,6 +185,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::ClientDoesNotPing
         | Bug::ClientOutlivesConnection => "takeover",
         Bug::LevelRaisedTooEarly => "versions",
+        Bug::ShrinkWithoutTail | Bug::ShrinkNotSynced => "defragmentation",
         _ => "",
     }
 }
@@ -200,6 +201,7 @@ fn mix_for(bug: Bug) -> Option<&'static str> {
             Some("Resets")
         }
         Bug::ClientOutlivesConnection | Bug::BoundWithoutPromise => Some("ClientsOut"),
+        Bug::ShrinkNotSynced => Some("PowerLoss,PowerLossOfAll"),
         Bug::ReportsAnotherHash => Some("Kill"),
         Bug::UntrustedIsOpened | Bug::TrustedTooEarly => Some("Distrust,PowerLoss,Point"),
         _ => None,

@@ -156,7 +156,7 @@ impl Nemesis {
         if let Ok(only) = std::env::var("POINTS") {
             points.retain(|point| named(&only, point));
         }
-        let (first, quiet_max) = if is_takeover { (20, 50) } else { (60, 100) };
+        let (first, quiet_max) = if group.setup.is_short { (20, 50) } else { (60, 100) };
         let quiet = group.setup.heartbeat * dice.within(10, quiet_max) as u32;
         let next = group.setup.heartbeat * first;
         let calm = group.setup.weather;

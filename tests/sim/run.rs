@@ -109,7 +109,7 @@ impl Run {
         }
         self.group.book.say(|| "everything heals".to_owned());
         self.nemesis.heal(&mut self.group);
-        self.recover(if self.group.setup.is_takeover { 10 } else { 60 });
+        self.recover(if self.group.setup.is_short { 10 } else { 60 });
     }
 
     fn has_violations(&self) -> bool {
@@ -195,7 +195,7 @@ impl Run {
             }
             let since = quiet_since.map(|since| self.group.now - since);
             if since >= Some(self.group.setup.heartbeat * rest)
-                && self.group.steps.is_multiple_of(50)
+                && (self.group.steps.is_multiple_of(50) || self.group.now >= limit)
                 && self.is_settled()
             {
                 return;

@@ -3,7 +3,8 @@
 //! | `SCENARIO` | runs |
 //! |---|---|
 //! | not set | all kinds of clients under all faults |
-//! | `versions` | the same, and each group has members of two levels |
+//! | `versions` | the same for half as long, with about twice as many faults a second. Each group has members of two levels |
+//! | `defragmentation` | as if not set, with three members that defragment all the time |
 //! | `takeover` | shorter runs in which the clients only take locks, under the faults that concern sessions |
 
 use crate::check;
@@ -16,8 +17,11 @@ pub fn setup(seed: u64) -> Setup {
     match std::env::var("SCENARIO").unwrap_or_default().trim() {
         "" => general(seed, &[1, 2, 3, 3, 3, 4, 5, 5, 7]),
         "versions" => versions(seed),
+        "defragmentation" => Setup { defragmentation_pause: None, ..general(seed, &[3]) },
         "takeover" => takeover(seed),
-        other => panic!("there is no scenario {other:?}: choose versions or takeover, or none"),
+        other => panic!(
+            "there is no scenario {other:?}: choose versions, takeover, defragmentation, or none"
+        ),
     }
 }
 
@@ -26,13 +30,14 @@ fn versions(seed: u64) -> Setup {
     let oldest = *setup.oldest.get_or_insert(seed as usize % setup.members);
     setup.levels[oldest] = OLDEST;
     setup.levels[(oldest + 1) % setup.members] = NEWEST;
-    setup
+    Setup { is_short: true, lasts: setup.lasts / 2, ..setup }
 }
 
 fn takeover(seed: u64) -> Setup {
     let setup = general(seed, &[1, 2, 3, 3, 3, 3, 3, 5]);
     Setup {
         is_takeover: true,
+        is_short: true,
         history: History::All,
         is_tight: false,
         defragmentation_pause: Some(Duration::from_secs(3600)),
@@ -77,6 +82,7 @@ fn general(seed: u64, sizes: &[usize]) -> Setup {
             .percent(75)
             .then_some(millis(3000)),
         is_takeover: false,
+        is_short: false,
         snapshot_every: *dice.pick(&[1, 2, 5, 20, 100, 500, 2000]),
         weather: Weather {
             latency: (millis(1), millis(dice.within(1, 10))),

@@ -88,6 +88,9 @@ async fn all_clients_of_a_node_share_one_client_id() {
     let folder = tempfile::tempdir().unwrap();
     let node = solo(folder.path()).await.unwrap();
     node.client().put("k", "v").await.unwrap();
+    // The entry that raises the format level must not be among those that are counted below.
+    let level = &node.shared().level;
+    free_space::until("the level rises", || level.current() == level.highest()).await;
     let applied = node.status().applied_index.unwrap();
     for _ in 0..5 {
         node.client().put("k", "v").await.unwrap();

@@ -201,6 +201,11 @@ async fn a_forgotten_client_gets_that_answer_from_every_member() {
     client.put("k", "1").await.unwrap();
     let leader = (0..3).find(|it| group.node(*it).shared().leader.current().is_me).unwrap();
     let shared = group.node(leader).shared();
+    // The entry that raises the format level must not be among those that are counted below.
+    super::free_space::until("the level rises", || {
+        shared.level.current() == shared.level.highest()
+    })
+    .await;
     for _ in 0..=CLIENT_TICKS {
         let deciding_term = shared.leader.current().term;
         let age = Proposal::from(Command::ClientTick { deciding_term });

@@ -139,8 +139,8 @@ impl IncomingSnapshots {
     }
 }
 
-/// Drops a slot that was removed from the map. This is fast, because the slot is absent or its draft is owned
-/// elsewhere.
+/// Drops a slot on the current task. Dropping a draft can be slow, so the caller passes only `None`, or a slot whose
+/// draft a guard keeps alive.
 fn drops(_: Option<SenderSlot>) {}
 
 /// Validates a complete draft, unless that is already done. After an error the draft is gone.

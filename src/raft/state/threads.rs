@@ -69,7 +69,7 @@ pub(super) struct TablesCopy {
 pub(super) type TablesCallback =
     Box<dyn FnOnce(&Arc<State>) -> Result<Store, DefragmentError> + Send>;
 
-/// Tells the defragmentation whether its copy is in use.
+/// Reports to the defragmentation that its copy has replaced the tables, or the error that prevented this.
 pub(super) type SwitchReply = oneshot::Sender<Result<(), DefragmentError>>;
 
 /// A job of the flush thread.

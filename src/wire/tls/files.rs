@@ -56,8 +56,8 @@ pub(super) fn certificates(
     Ok(found)
 }
 
-/// Whether the block has certificates in a form that only OpenSSL reads. Such a block is skipped if the file has other
-/// certificates, for compatibility with version 0.1.0.
+/// Whether the block is a trusted certificate of OpenSSL or a PKCS #7 bundle. If such a block cannot be read and the
+/// file has other certificates, the block is skipped, as in quorate 0.1.0.
 fn is_of_openssl(block: &PemBlock) -> bool {
     matches!(&*block.label, "TRUSTED CERTIFICATE" | "PKCS7" | "CMS")
 }

@@ -282,6 +282,29 @@ impl Group {
     }
 }
 
+impl Drop for Group {
+    /// If a test has failed, prints what is known about each member, and the latest errors of writes.
+    fn drop(&mut self) {
+        if !thread::panicking() {
+            return;
+        }
+        for (member, process) in self.members.iter_mut().enumerate() {
+            let Some(process) = process else { continue };
+            let exit = process.child.try_wait();
+            println!(
+                "member {member}, life {}: exit {exit:?}, error {:?}",
+                process.life,
+                process.fatal()
+            );
+        }
+        if let Ok(heard) = self.heard.lock() {
+            for failure in heard.failures.iter().rev().take(12) {
+                println!("write {} has failed: {}", failure.id, failure.text);
+            }
+        }
+    }
+}
+
 impl Process {
     fn spawn(group: &Group, member: usize, points: &str) -> Self {
         let life = group.lives.to_string();

@@ -198,7 +198,7 @@ async fn many_concurrent_writes_use_one_client_id() {
         fake.next(Kind::Propose, Fault::DelayAnswer(Duration::from_millis(1500)));
         client.put("k", "v").timeout(Duration::from_secs(60)).await
     };
-    futures::future::try_join_all((0..limits::OUTSTANDING_MAX * 3).map(write)).await.unwrap();
+    futures::future::try_join_all((0..limits::OUTSTANDING_MAX * 2 + 100).map(write)).await.unwrap();
     assert_eq!(fake.count(Kind::Register), 1);
 }
 

@@ -2,7 +2,7 @@
 
 use crate::kit::group::Nodes;
 use crate::kit::proxy::{Line, Proxy};
-use crate::kit::{HEARTBEAT, PATIENCE, addresses};
+use crate::kit::{HEARTBEAT, PATIENCE, addresses, is_thorough};
 use futures::future::{join_all, try_join_all};
 use futures::{FutureExt, TryStreamExt};
 use quorate::{Client, ErrorKind, Event, KeyRange, Node, Op, Reason};
@@ -233,7 +233,8 @@ async fn closed_connections_are_opened_again() {
     let client = Client::connect([proxy.address.clone()]).await.unwrap();
     let session = client.session(Duration::from_secs(20)).await.unwrap();
     let mut watch = client.watch("k").await.unwrap();
-    for round in 1..=20 {
+    // The watch pauses longer after each connection that breaks so soon.
+    for round in 1..=if is_thorough() { 20 } else { 5 } {
         proxy.cut();
         client.put("k", "v").lease(session.lease_id()).await.unwrap();
         assert_eq!(client.get("k").await.unwrap().unwrap().version, round);

@@ -300,7 +300,7 @@ async fn a_shutdown_does_not_wait_for_remote_watches() {
 /// with their keys, the leader keeps its leadership, and other writes go on.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_stays_when_thousands_of_leases_expire_at_once() {
-    let count = if is_thorough() { 10_000 } else { 3000 };
+    let count = if is_thorough() { 10_000 } else { 2000 };
     let mut group = Nodes::start_steady(3).await;
     let client = group.client(0);
     // Long enough that no lease expires before the change of leader, also on a busy machine.

@@ -2,7 +2,7 @@
 
 use crate::kit::proxy::{Line, Proxy};
 use crate::kit::trio::Trio;
-use crate::kit::{CALM, PATIENCE, addresses};
+use crate::kit::{CALM, PATIENCE, addresses, is_thorough};
 use futures::future::join_all;
 use quorate::{Client, ClientBuilder, LeaseId, Node, Session};
 use std::time::Duration;
@@ -163,7 +163,7 @@ async fn a_client_keeps_its_sessions_when_its_connections_close_or_members_resta
     }
     sleep(GRACE).await;
     assert!(session.is_alive());
-    for member in 0..3 {
+    for member in if is_thorough() { 0..3 } else { 1..2 } {
         group.stop(member).await;
         group.start_all().await;
     }

@@ -76,7 +76,7 @@ impl Pages {
 
     /// Streams the entries in the requested order.
     pub(super) fn entries(self) -> BoxStream<'static, Result<KeyValue>> {
-        if self.order.by == SortBy::Key {
+        if self.order.by == SortBy::Key || self.done {
             let pages = stream::try_unfold(self, async |mut pages: Self| {
                 let page = pages.next().await?;
                 Ok::<_, Error>(page.map(|page| (page, pages)))

@@ -41,7 +41,7 @@ impl Reader<'_> {
         listing.trim();
         let bytes =
             |entry: &Entry| if op.keys_only { ENTRY_BYTES + entry.key.len() } else { entry.bytes };
-        Ok((listing.kept.iter().map(bytes).collect(), listing.dropped))
+        Ok((listing.kept.iter().map(bytes).collect(), listing.next.is_some()))
     }
 
     /// The entries of a page, and the number of keys in the range.
@@ -80,8 +80,8 @@ struct Listing<'op, 'txn> {
     reader: &'op Reader<'txn>,
     kept: Vec<Entry>,
     kept_bytes: usize,
-    /// Whether an entry was dropped, which means that there are more entries than on this page.
-    dropped: bool,
+    /// The first of the dropped entries, in the order of the page. The page ends before this entry.
+    next: Option<Entry>,
 }
 
 /// A candidate for the page. `value` is loaded only if the page is sorted by value.
@@ -94,12 +94,12 @@ struct Entry {
 
 impl<'op, 'txn> Listing<'op, 'txn> {
     fn new(op: &'op RangeOp, reader: &'op Reader<'txn>) -> Self {
-        Self { op, reader, kept: Vec::new(), kept_bytes: 0, dropped: false }
+        Self { op, reader, kept: Vec::new(), kept_bytes: 0, next: None }
     }
 
     /// Whether the page is final: it is full and sorted by ascending key, so no key that is scanned later can enter it.
     fn is_decided(&self) -> bool {
-        self.dropped && self.op.sort == SortBy::Key && !self.op.descending
+        self.next.is_some() && self.op.sort == SortBy::Key && !self.op.descending
     }
 
     fn add(&mut self, key: &[u8], image: Image) -> Result<(), Fault> {
@@ -110,8 +110,13 @@ impl<'op, 'txn> Listing<'op, 'txn> {
         let value_bytes = if self.op.keys_only && !sorts_by_value { 0 } else { image.value.len() };
         let value = sorts_by_value.then(|| self.reader.value(key, &image)).transpose()?;
         let bytes = ENTRY_BYTES + key.len() + value_bytes;
+        let entry = Entry { key: Bytes::copy_from_slice(key), image, value, bytes };
+        // A small entry may fit where a large one did not, but the page must not skip the large one.
+        if self.next.as_ref().is_some_and(|next| next.compare(&entry, self.op).is_lt()) {
+            return Ok(());
+        }
         self.kept_bytes += bytes;
-        self.kept.push(Entry { key: Bytes::copy_from_slice(key), image, value, bytes });
+        self.kept.push(entry);
         // In ascending key order, the entry that exceeds a limit is the last one and can be dropped at once. In other
         // orders each `trim` must reorder the entries, so let them grow to twice the limits first.
         let slack = if self.op.sort == SortBy::Key && !self.op.descending { 1 } else { 2 };
@@ -132,19 +137,16 @@ impl<'op, 'txn> Listing<'op, 'txn> {
 
     /// Sorts the entries and drops those that do not fit into the page.
     fn trim(&mut self) {
-        let op = self.op;
-        self.kept.sort_unstable_by(|a, b| {
-            let order = a.compare(b, op.sort);
-            if op.descending { order.reverse() } else { order }
-        });
+        self.kept.sort_unstable_by(|a, b| a.compare(b, self.op));
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
             bytes += entry.bytes;
             bytes <= limits::PAGE_BYTES_MAX
         };
         let page = self.kept.iter().take_while(fits).count().max(1).min(self.entries_max());
-        self.dropped |= page < self.kept.len();
-        self.kept.truncate(page);
+        if page < self.kept.len() {
+            self.next = self.kept.drain(page..).next();
+        }
         self.kept_bytes = self.kept.iter().map(|entry| entry.bytes).sum();
     }
 
@@ -158,20 +160,21 @@ impl<'op, 'txn> Listing<'op, 'txn> {
             };
             Ok(key_value(entry.key, &entry.image, value))
         });
-        Ok((entries.collect::<Result<_, Fault>>()?, self.dropped))
+        Ok((entries.collect::<Result<_, Fault>>()?, self.next.is_some()))
     }
 }
 
 impl Entry {
-    fn compare(&self, other: &Self, sort: SortBy) -> Ordering {
-        let by = match sort {
+    fn compare(&self, other: &Self, op: &RangeOp) -> Ordering {
+        let by = match op.sort {
             SortBy::Key => Ordering::Equal,
             SortBy::Value => self.value.cmp(&other.value),
             SortBy::CreateRevision => self.image.create_revision.cmp(&other.image.create_revision),
             SortBy::ModRevision => self.image.modified.revision.cmp(&other.image.modified.revision),
             SortBy::Version => self.image.version.cmp(&other.image.version),
         };
-        by.then_with(|| self.key.cmp(&other.key))
+        let order = by.then_with(|| self.key.cmp(&other.key));
+        if op.descending { order.reverse() } else { order }
     }
 }
 

@@ -20,6 +20,7 @@
 //! write once more before it notices the loss. So mutual exclusion requires that the protected resource checks fencing
 //! tokens.
 
+mod cleanup;
 pub(super) mod keep_alive;
 pub(super) mod state;
 
@@ -31,10 +32,11 @@ use crate::api::{self, Applied, Command};
 use crate::error::{Error, Reason, Result};
 use crate::types::{LeaseId, Revision};
 use bytes::Bytes;
-use futures::future::{join, join_all};
+use futures::future::{join, join_all, select};
 use state::{SessionState, WorkOutcome, unless_lost};
 use std::fmt;
 use std::future::Future;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -45,6 +47,8 @@ use tokio::time::Instant;
 /// when the client's process exits. If all tried ids are taken, the group chooses the id, and after an exit the lease
 /// lasts for its whole time to live.
 const LEASE_IDS_TRIED: usize = 8;
+/// How long a remote client waits for the leader to learn which connection a new session belongs to.
+const BIND_WITHIN: Duration = Duration::from_secs(1);
 
 /// A lease that is renewed in the background until the session is closed or its last clone is dropped.
 ///
@@ -168,7 +172,8 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn session(&self, ttl: Duration) -> Result<Session> {
-        let granted = self.grant_for_session(ttl).await?;
+        let until = Instant::now() + self.sender().timeout();
+        let granted = self.grant_for_session(ttl, until).await?;
         let (Applied::Granted { id, ttl, .. }, sent) = granted else {
             return Err(malformed("outcome of a grant"));
         };
@@ -182,13 +187,18 @@ impl Client {
             successors: Mutex::default(),
         };
         let session = Session { inner: Arc::new(ForkSafe::new(inner)) };
-        self.keep_alive().keep(state, sent)?;
+        if let Some(bound) = self.keep_alive().keep(state, sent)? {
+            // Wait until the leader knows the session's connection. Otherwise a process that takes a lock and crashes
+            // at once would keep the lock for the whole time to live. The session is safe to use without this, so after
+            // a failed or slow attempt the task goes on trying in the background.
+            let until = until.min(Instant::now() + BIND_WITHIN);
+            select(bound, pin!(self.sender().sleep_until(until))).await;
+        }
         if session.is_alive() { Ok(session) } else { Err(session.loss()) }
     }
 
     /// Grants a lease, and also returns when the request was sent.
-    async fn grant_for_session(&self, ttl: Duration) -> Result<(Applied, Instant)> {
-        let until = Instant::now() + self.sender().timeout();
+    async fn grant_for_session(&self, ttl: Duration, until: Instant) -> Result<(Applied, Instant)> {
         let mut ids = (0..LEASE_IDS_TRIED).map_while(|_| self.sender().runtime().next_lease());
         loop {
             let id = ids.next();

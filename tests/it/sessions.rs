@@ -86,14 +86,31 @@ async fn the_sessions_of_a_remote_client_end_with_its_process_also_under_a_new_l
 }
 
 #[tokio::test]
+async fn a_session_ends_with_a_process_that_has_only_just_opened_it() {
+    let group = start().await;
+    let leases = group.addresses.iter().cloned().map(|address| {
+        tokio::task::spawn_blocking(move || {
+            // This runtime runs no task after `block_on` has returned.
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let session = async { Client::connect([address]).await?.session(TTL).await };
+            runtime.block_on(session).unwrap().lease_id()
+        })
+    });
+    for lease in join_all(leases).await {
+        ends(&group.client(0), lease.unwrap()).await;
+    }
+    group.shutdown().await;
+}
+
+#[tokio::test]
 async fn a_session_does_not_end_with_another_client_that_has_renewed_its_lease() {
     let group = start().await;
     let builder = || Client::builder().endpoints(&group.addresses);
     let session = builder().connect().await.unwrap().session(TTL).await.unwrap();
     let other = Holder::open(builder()).await;
     other.session.client().lease_keep_alive(session.lease_id()).await.unwrap();
-    other.end().await;
-    sleep(GRACE).await;
+    ends(session.client(), other.end().await).await;
     assert_alive(&session).await;
     group.shutdown().await;
 }
@@ -110,7 +127,6 @@ async fn behind_a_load_balancer_a_session_survives_resets_and_is_lost_before_its
     let client = Client::connect([&balancer.address]).await.unwrap();
     let (session, _watch) =
         (client.session(TTL).await.unwrap(), client.watch("key").await.unwrap());
-    sleep(GRACE / 2).await;
     balancer.cut();
     sleep(GRACE).await;
     assert_alive(&session).await;

@@ -20,13 +20,14 @@
 //!   until it is not needed any more because the lease has expired and its keys are gone. The number of cleanups is
 //!   limited.
 
+use super::cleanup::{Action, Cleanup, CleanupCounters, CountedCleanup};
 use super::state::SessionState;
-use crate::api::{Applied, Command, Proposal, Request, Response, SessionRenewal};
+use crate::api::{Applied, Request, Response, SessionRenewal};
 use crate::client::backoff::Backoff;
 use crate::client::runtime::RuntimeHandle;
-use crate::client::sender::{RequestSender, is_result_of_apply, malformed};
+use crate::client::sender::{RequestSender, malformed};
 use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::types::{Compare, KeyRange, LeaseId, Op, Revision, TxnOp, limits};
+use crate::types::{LeaseId, Revision, limits};
 use crate::wire::{ConnectionChange, PING_EVERY, RENEW_WITHIN, RenewalConnections};
 use bytes::Bytes;
 use futures::future::{BoxFuture, poll_fn};
@@ -35,10 +36,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, pending};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -67,62 +67,15 @@ const CLEANUPS_TIMEOUT: Duration = Duration::from_secs(3);
 /// take, so the write cannot create the key afterwards.
 const SEARCH_TIME: Duration = Duration::from_secs(limits::CALL_TIMEOUT_MAX.as_secs() + 30);
 
-/// A revocation or deletion that a destructor has asked for.
-#[derive(Debug)]
-struct Cleanup {
-    action: Action,
-    session: Arc<SessionState>,
-    /// If set, the task repeats the deletion until this time, because a write in flight may still create the key.
-    search_until: Option<Instant>,
-    backoff: Backoff,
-    _counted: CountedCleanup,
-}
-
-#[derive(Clone, Debug)]
-enum Action {
-    /// Revoke the lease. The task gives up at `until`: the lease is not renewed any more, so it has expired by then.
-    Revoke { until: Instant },
-    /// Delete a key. If `created` is set, delete it only if it was created at that revision.
-    ///
-    /// The lease of a live session does not expire, so the task must delete the key itself. The key can be a lock that
-    /// other clients wait for.
-    Delete { key: Bytes, created: Option<Revision> },
-}
-
-/// How many cleanups are not done yet.
-#[derive(Clone, Debug)]
-struct CleanupCounters {
-    /// The cleanups of this client. Their number is limited.
-    own: Arc<AtomicUsize>,
-    /// The cleanups of all clients of a node. The node waits for them when it shuts down.
-    all: Arc<watch::Sender<usize>>,
-}
-
-/// Keeps one cleanup counted in the `CleanupCounters` until this guard is dropped.
-#[derive(Debug)]
-struct CountedCleanup(CleanupCounters);
-
-impl CountedCleanup {
-    /// Increments both counters. Returns the guard, and how many cleanups of this client were pending before.
-    fn new(counters: &CleanupCounters) -> (Self, usize) {
-        let before = counters.own.fetch_add(1, Ordering::Relaxed);
-        counters.all.send_modify(|count| *count += 1);
-        (Self(counters.clone()), before)
-    }
-}
-
-impl Drop for CountedCleanup {
-    fn drop(&mut self) {
-        self.0.own.fetch_sub(1, Ordering::Relaxed);
-        self.0.all.send_modify(|count| *count -= 1);
-    }
-}
-
 /// A message to the task.
 #[derive(Debug)]
 enum Message {
-    /// Renew the lease of a session. The request that granted it was sent at this time.
-    Keep(Arc<SessionState>, Instant),
+    /// Renew the lease of a session. The request that granted the lease was sent at `sent`.
+    Keep {
+        session: Arc<SessionState>,
+        sent: Instant,
+        binding: Option<oneshot::Sender<()>>,
+    },
     Forget(LeaseId),
     /// Do a cleanup, but not before this time.
     CleanUp(Instant, Cleanup),
@@ -152,8 +105,19 @@ impl KeepAliveTask {
 
     /// Renews the lease of a session until the session is lost, or until [`forget`](Self::forget). The request that
     /// granted the lease was sent at `sent`.
-    pub(super) fn keep(&self, session: Arc<SessionState>, sent: Instant) -> Result<()> {
-        self.messages.send(Message::Keep(session, sent)).map_err(|_| self.runtime.closed())
+    ///
+    /// If the sessions of this client are bound to connections, returns a channel that closes when the first attempt
+    /// to bind this session has succeeded or failed.
+    pub(super) fn keep(
+        &self,
+        session: Arc<SessionState>,
+        sent: Instant,
+    ) -> Result<Option<oneshot::Receiver<()>>> {
+        let (binding, bound) = self.runtime.renewals().map(|_| oneshot::channel()).unzip();
+        self.messages
+            .send(Message::Keep { session, sent, binding })
+            .map_err(|_| self.runtime.closed())?;
+        Ok(bound)
     }
 
     pub(super) fn forget(&self, lease: LeaseId) {
@@ -240,6 +204,8 @@ struct KeptLease {
     /// When the latest successful renewal was sent.
     renewed: Instant,
     backoff: Backoff,
+    /// `Client::session` waits until this is dropped, at the end of the first attempt to bind the session.
+    binding: Option<oneshot::Sender<()>>,
 }
 
 enum CallResult {
@@ -366,10 +332,10 @@ impl KeepAliveLoop {
 
     fn handle(&mut self, message: Message) {
         match message {
-            Message::Keep(session, _) if *self.are_over.borrow() => {
+            Message::Keep { session, .. } if *self.are_over.borrow() => {
                 session.lose_because(self.sender.closed());
             }
-            Message::Keep(session, sent) => {
+            Message::Keep { session, sent, binding } => {
                 // The grant does not bind the session to the connection of a remote client; only a renewal does. So a
                 // client whose sessions are bound sends the first renewal at once.
                 let at = if self.renewals.is_some() {
@@ -380,7 +346,7 @@ impl KeepAliveLoop {
                 let ceiling = (session.ttl() / 20).min(Duration::from_millis(500));
                 let backoff = Backoff::new(ceiling / 8, ceiling);
                 self.due.insert((at, session.lease()));
-                let kept = KeptLease { session, due: Some(at), renewed: sent, backoff };
+                let kept = KeptLease { session, due: Some(at), renewed: sent, backoff, binding };
                 self.leases.insert(kept.session.lease(), kept);
             }
             Message::Forget(lease) => self.forget(lease),
@@ -543,6 +509,10 @@ impl KeepAliveLoop {
                 // A renewal sent before the latest connection change may have used the old connection: repeat it now.
                 let is_enough = self.changed.is_none_or(|changed| sent >= changed);
                 let at = if is_enough { sent + renewal_pause(ttl) } else { sent };
+                // Only a renewal that names the leader's term binds a session. If this answer has brought a new term, a
+                // `ConnectionChange` is waiting, and the renewal that it causes binds the session.
+                let has_changes = || self.renewals.as_ref().is_some_and(|it| it.has_changes());
+                kept.binding.take_if(|_| is_enough && !has_changes());
                 kept.due = Some(at);
                 self.due.insert((at, lease));
             }
@@ -563,6 +533,7 @@ impl KeepAliveLoop {
         let longest = if self.is_urgent() { URGENT_PAUSE } else { Duration::MAX };
         let Some(kept) = self.leases.get_mut(&lease) else { return };
         kept.session.set_last_error(Some(error));
+        kept.binding = None;
         if !kept.session.is_alive() {
             self.leases.remove(&lease);
             return;
@@ -635,52 +606,5 @@ impl Drop for KeepAliveLoop {
         }
         self.lose_all();
         self.count();
-    }
-}
-
-impl Cleanup {
-    fn new(
-        action: Action,
-        session: Arc<SessionState>,
-        search_until: Option<Instant>,
-        counted: CountedCleanup,
-    ) -> Self {
-        Self { action, session, search_until, backoff: Backoff::outage(), _counted: counted }
-    }
-
-    fn is_needed(&self, now: Instant) -> bool {
-        match self.action {
-            Action::Revoke { until } => now < until,
-            // If the session is lost, its lease expires, and the key with it.
-            Action::Delete { .. } => self.session.is_alive(),
-        }
-    }
-
-    fn proposal(&self) -> Proposal {
-        Proposal::from(match &self.action {
-            Action::Revoke { .. } => Command::Revoke(self.session.lease()),
-            Action::Delete { key, created } => Command::Txn(TxnOp {
-                when: created
-                    .map(|it| Compare::create_revision(key).equals(it))
-                    .into_iter()
-                    .collect(),
-                then: vec![Op::delete(KeyRange::key(key))],
-                otherwise: Vec::new(),
-            }),
-        })
-    }
-
-    /// Whether nothing is left to do after this outcome.
-    fn is_done(&self, outcome: &Result<Applied>, now: Instant) -> bool {
-        match outcome {
-            // Until `search_until` the deletion is repeated even if it has found the key. An earlier attempt to write
-            // the key, which was not answered, may still be applied and create it again.
-            Ok(Applied::Txn(_)) => self.search_until.is_none_or(|until| now >= until),
-            Ok(_) => true,
-            // If the error comes from applying the cleanup, a retry would fail as well: the lease is already revoked or
-            // expired. All other errors are retried, even `Closed`. In a single outcome, `Closed` refers to another
-            // member: if this client's own member had ended, the whole call would have failed.
-            Err(error) => is_result_of_apply(error),
-        }
     }
 }

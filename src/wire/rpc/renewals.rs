@@ -136,6 +136,11 @@ impl RenewalConnections {
         self.state().members = members;
     }
 
+    /// Whether [`changes`](Self::changes) would return at once.
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.state().changes.is_empty()
+    }
+
     /// Waits until a change is reported, and returns all pending changes. A client without sessions gets no reports.
     ///
     /// # Cancel safety

@@ -1,0 +1,114 @@
+//! A cleanup: the revocation of a lease, or the deletion of a key, after a session or a lock guard was dropped.
+//!
+//! A destructor cannot wait for the group. So it hands a cleanup to the task in [`keep_alive`](super::keep_alive),
+//! which repeats the cleanup until it is done or not needed any more.
+
+use super::state::SessionState;
+use crate::api::{Applied, Command, Proposal};
+use crate::client::backoff::Backoff;
+use crate::client::sender::is_result_of_apply;
+use crate::error::Result;
+use crate::types::{Compare, KeyRange, Op, Revision, TxnOp};
+use bytes::Bytes;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// A revocation or deletion that a destructor has asked for.
+#[derive(Debug)]
+pub(super) struct Cleanup {
+    pub(super) action: Action,
+    pub(super) session: Arc<SessionState>,
+    /// If set, the task repeats the deletion until this time, because a write in flight may still create the key.
+    search_until: Option<Instant>,
+    pub(super) backoff: Backoff,
+    _counted: CountedCleanup,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Action {
+    /// Revoke the lease. The task gives up at `until`: the lease is not renewed any more, so it has expired by then.
+    Revoke { until: Instant },
+    /// Delete a key. If `created` is set, delete it only if it was created at that revision.
+    ///
+    /// The lease of a live session does not expire, so the task must delete the key itself. The key can be a lock that
+    /// other clients wait for.
+    Delete { key: Bytes, created: Option<Revision> },
+}
+
+/// How many cleanups are not done yet.
+#[derive(Clone, Debug)]
+pub(super) struct CleanupCounters {
+    /// The cleanups of this client. Their number is limited.
+    pub(super) own: Arc<AtomicUsize>,
+    /// The cleanups of all clients of a node. The node waits for them when it shuts down.
+    pub(super) all: Arc<watch::Sender<usize>>,
+}
+
+/// Keeps one cleanup counted in the `CleanupCounters` until this guard is dropped.
+#[derive(Debug)]
+pub(super) struct CountedCleanup(CleanupCounters);
+
+impl CountedCleanup {
+    /// Increments both counters. Returns the guard, and how many cleanups of this client were pending before.
+    pub(super) fn new(counters: &CleanupCounters) -> (Self, usize) {
+        let before = counters.own.fetch_add(1, Ordering::Relaxed);
+        counters.all.send_modify(|count| *count += 1);
+        (Self(counters.clone()), before)
+    }
+}
+
+impl Drop for CountedCleanup {
+    fn drop(&mut self) {
+        self.0.own.fetch_sub(1, Ordering::Relaxed);
+        self.0.all.send_modify(|count| *count -= 1);
+    }
+}
+
+impl Cleanup {
+    pub(super) fn new(
+        action: Action,
+        session: Arc<SessionState>,
+        search_until: Option<Instant>,
+        counted: CountedCleanup,
+    ) -> Self {
+        Self { action, session, search_until, backoff: Backoff::outage(), _counted: counted }
+    }
+
+    pub(super) fn is_needed(&self, now: Instant) -> bool {
+        match self.action {
+            Action::Revoke { until } => now < until,
+            // If the session is lost, its lease expires, and the key with it.
+            Action::Delete { .. } => self.session.is_alive(),
+        }
+    }
+
+    pub(super) fn proposal(&self) -> Proposal {
+        Proposal::from(match &self.action {
+            Action::Revoke { .. } => Command::Revoke(self.session.lease()),
+            Action::Delete { key, created } => Command::Txn(TxnOp {
+                when: created
+                    .map(|it| Compare::create_revision(key).equals(it))
+                    .into_iter()
+                    .collect(),
+                then: vec![Op::delete(KeyRange::key(key))],
+                otherwise: Vec::new(),
+            }),
+        })
+    }
+
+    /// Whether nothing is left to do after this outcome.
+    pub(super) fn is_done(&self, outcome: &Result<Applied>, now: Instant) -> bool {
+        match outcome {
+            // Until `search_until` the deletion is repeated even if it has found the key. An earlier attempt to write
+            // the key, which was not answered, may still be applied and create it again.
+            Ok(Applied::Txn(_)) => self.search_until.is_none_or(|until| now >= until),
+            Ok(_) => true,
+            // If the error comes from applying the cleanup, a retry would fail as well: the lease is already revoked or
+            // expired. All other errors are retried, even `Closed`. In a single outcome, `Closed` refers to another
+            // member: if this client's own member had ended, the whole call would have failed.
+            Err(error) => is_result_of_apply(error),
+        }
+    }
+}

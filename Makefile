@@ -116,7 +116,7 @@ fuzz:
 RELEASED = 5fdf7b6
 OLD = target/released/$(RELEASED)
 MEMBER = target/released/member
-UPGRADE_TEST = cargo test --manifest-path $(MEMBER)/Cargo.toml --features levels --target-dir target/released/build
+UPGRADE_TEST = cargo test --manifest-path $(MEMBER)/Cargo.toml --features levels --target-dir target/outside/build
 upgrade: upgrade-build
 	$(MAKE) upgrade-run
 
@@ -130,8 +130,8 @@ upgrade-build:
 	cp -r tests/released/member target/released
 	cp $(OLD)/Cargo.lock $(OLD)/$(MEMBER)
 	cp Cargo.lock $(MEMBER)
-	cargo build --manifest-path $(OLD)/$(MEMBER)/Cargo.toml --target-dir target/released/build
-	cp target/released/build/debug/released-member target/released/old-member
+	cargo build --manifest-path $(OLD)/$(MEMBER)/Cargo.toml --target-dir target/outside/build
+	cp target/outside/build/debug/released-member target/released/old-member
 	$(UPGRADE_TEST) --no-run
 
 upgrade-run:

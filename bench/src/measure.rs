@@ -149,6 +149,7 @@ async fn written(
     let job = Job::Load(Load { warm_ms: 0, run_ms: plan::WRITTEN_MS, ..usual });
     let before = group.disk_written_bytes()?;
     let mut sample = group.work(column, &job).await?;
+    sleep(Duration::from_millis(plan::LAST_FLUSH_MS)).await;
     let written = (group.disk_written_bytes()? - before) as f64;
     let key_bytes = 10;
     let put = sample.operations as f64 * (usual.value_bytes + key_bytes) as f64;

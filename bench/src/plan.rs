@@ -156,7 +156,7 @@ impl Task {
         };
         match self {
             Self::Load { .. } => window,
-            Self::Written { .. } => 2 * window + WRITTEN_MS,
+            Self::Written { .. } => 2 * window + WRITTEN_MS + LAST_FLUSH_MS,
             Self::Distinct { keys, .. } => at_rate(*keys, 5_500, 15_000),
             Self::WatchLatency | Self::Lock { .. } => window + 50,
             Self::FanOut { watchers, .. } => window + at_rate(*watchers as u64, 8_000, 8_000),
@@ -174,7 +174,9 @@ impl Task {
     }
 }
 
-/// How long the bytes of a disk are counted. Both sides write their tables in intervals, and several have to be included.
+/// How long the bytes of a disk are still counted after the last put. Both sides flush soon after puts pause.
+pub(crate) const LAST_FLUSH_MS: u64 = 400;
+/// How long puts run while the bytes of a disk are counted: the longest interval between flushes under load.
 pub(crate) const WRITTEN_MS: u64 = 2000;
 
 /// All rows.

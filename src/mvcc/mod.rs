@@ -6,7 +6,7 @@
 //! ```text
 //!            entries                                                     ┌─ query: ranges, read-only transactions
 //! raft ──────────────▶ Core::apply ──▶ memtable ──▶ StateVersion ─▶ View ─┼─ events: one step of a watch
-//!      ◀── Batch: outcomes,               │ Flush, every 400 ms            ├─ leases
+//!      ◀── Batch: outcomes,               │ Flush, within 2 s              ├─ leases
 //!          changed keys                   ▼                                └─ snapshot, hash
 //!                                       LMDB
 //! ```

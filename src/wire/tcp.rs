@@ -103,24 +103,33 @@ pub(crate) async fn refuses_connections(address: &str, security: &Security) -> b
     if check_resolved(address, &resolved, security).is_err() {
         return false;
     }
-    let until = Instant::now() + ENDING;
+    let (until, mut pause) = (Instant::now() + ENDING, ENDING_PAUSE);
     loop {
-        let (mut open, mut refused) = (None, 0);
+        let (mut open, mut refused, mut is_reset) = (None, 0, false);
         for candidate in &resolved {
             match Stream::connect(*candidate).await.map_err(|error| error.kind()) {
                 Ok(stream) => open = open.or(Some(stream)),
                 Err(io::ErrorKind::ConnectionRefused) => refused += 1,
+                // The port has accepted the connection, and was closed before `connect` returned.
+                Err(io::ErrorKind::ConnectionReset) => is_reset = true,
                 // This host cannot use the address family, for example because IPv6 is disabled.
                 Err(io::ErrorKind::AddrNotAvailable) => {}
                 Err(_) => return false,
             }
         }
-        let Some(mut stream) = open else { return refused > 0 };
-        // A running member waits for the caller to begin the handshake, so this read times out if the member is alive.
-        match timeout_at(until, stream.read(&mut [0])).await {
-            Ok(Ok(0) | Err(_)) if Instant::now() < until => sleep(ENDING_PAUSE).await,
-            Ok(_) | Err(_) => return false,
+        let is_ending = match open {
+            // A running member waits for the caller to begin the handshake, so this read times out if it is alive.
+            Some(mut stream) => {
+                matches!(timeout_at(until, stream.read(&mut [0])).await, Ok(Ok(0) | Err(_)))
+            }
+            None if is_reset => true,
+            None => return refused > 0,
+        };
+        if !is_ending || Instant::now() >= until {
+            return false;
         }
+        sleep(pause).await;
+        pause *= 2;
     }
 }
 

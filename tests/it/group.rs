@@ -1,8 +1,13 @@
 //! Groups of nodes in one process: requests to all members, leases, locks, snapshots and lost majorities.
 
 use crate::kit::group::Nodes;
-use crate::kit::{HEARTBEAT, is_thorough};
-use quorate::{Client, Compare, Consistency, ErrorKind, Event, KeyRange, Op, Reason, Revision};
+use crate::kit::proxy::Proxy;
+use crate::kit::{CALM, HEARTBEAT, addresses, is_thorough};
+use futures::TryStreamExt;
+use futures::future::join_all;
+use quorate::{
+    Client, Compare, Consistency, ErrorKind, Event, KeyRange, Node, Op, Reason, Revision, SortBy,
+};
 use std::time::{Duration, Instant};
 
 /// Every member serves every request, whether it leads or not.
@@ -46,6 +51,45 @@ async fn a_leader_whose_process_ends_is_replaced_at_once() {
         write.await.expect("the group waits for the election timeout");
         group.restart(leader).await;
     }
+}
+
+/// A process that ends slowly closes its port later than its connections. Here a proxy keeps the port open.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_port_closes_late_is_replaced_before_the_election_timeout() {
+    let (folder, ports) = (tempfile::tempdir().unwrap(), addresses(3));
+    let mut proxies = join_all(ports.iter().map(|port| Proxy::to(port))).await;
+    let advertised: Vec<_> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
+    let start = async |member: usize| {
+        let builder = Node::builder(folder.path().join(member.to_string()));
+        let builder = builder.listen(&ports[member]).advertise(&advertised[member]);
+        let node = builder.heartbeat(Duration::from_secs(4)).form(&advertised).await.unwrap();
+        node.ready().await.unwrap();
+        node
+    };
+    let mut nodes = join_all((0..3).map(&start)).await;
+    let leader = nodes.iter().position(|node| node.status().leader == Some(node.id())).unwrap();
+    drop(nodes.remove(leader));
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    drop(proxies.remove(leader));
+    let write = nodes[0].client().put("k", "v").timeout(Duration::from_secs(15)).await;
+    write.expect("the group waits for the election timeout");
+}
+
+/// A small entry at the end of the order would fit into the page, unlike the large entries before it.
+#[tokio::test]
+async fn a_sorted_page_that_is_full_skips_no_entry() {
+    let group = Nodes::start(1).await;
+    let client = group.client(0);
+    for key in 0..9 {
+        client.put(key.to_string(), vec![0; if key < 8 { 1 << 20 } else { 1 }]).await.unwrap();
+    }
+    let sorted = || client.range(KeyRange::all()).sort(SortBy::ModRevision);
+    let page = sorted().await.unwrap();
+    let keys: Vec<_> = page.entries.iter().map(|entry| entry.key.clone()).collect();
+    assert_eq!(keys, ["0", "1", "2"]);
+    assert!(page.more);
+    assert_eq!(sorted().count_only().stream().try_next().await.unwrap(), None);
+    group.shutdown().await;
 }
 
 /// Otherwise the next holder would wait for the whole time to live.
@@ -188,11 +232,11 @@ async fn a_member_that_misses_purged_entries_gets_a_snapshot() {
 /// are deleted in one revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_survive_a_change_of_leader_and_expire_after_their_ttl() {
-    let mut group = Nodes::start(3).await;
+    let mut group = Nodes::with(3, 20_000, CALM).await;
     let leader = group.leader().await;
     let (here, there) = ((leader + 1) % 3, (leader + 2) % 3);
-    let kept = group.client(here).session(Duration::from_secs(2)).await.unwrap();
-    let ttl = HEARTBEAT * 20;
+    let ttl = CALM * 20;
+    let kept = group.client(here).session(ttl).await.unwrap();
     let silent = group.client(there).lease_grant(ttl).await.unwrap();
     let granted = Instant::now();
     let client = group.client(here);
@@ -212,7 +256,7 @@ async fn leases_survive_a_change_of_leader_and_expire_after_their_ttl() {
     let lived = granted.elapsed();
     assert!(lived >= ttl, "the lease has expired early: {lived:?}");
     // The new leader grants the full TTL again plus an election timeout, after the time that the election took.
-    assert!(lived < Duration::from_secs(10), "{lived:?}");
+    assert!(lived < ttl * 5, "{lived:?}");
     assert!(kept.is_alive());
     assert!(client.get("kept").await.unwrap().is_some());
     let gone = client.lease_keep_alive(silent.id).await.unwrap_err();

@@ -161,7 +161,8 @@ async fn the_log_is_compacted_although_a_slow_member_needs_it() {
     let leader = nodes.iter().find(|node| is_leader(node)).unwrap();
     let (client, value) = (leader.client(), vec![7; 512 << 10]);
     // Send all writes at once, so that the slow member falls behind even on a busy test machine.
-    let puts = (0..64).map(|number| client.put(format!("k{number}"), value.clone()).into_future());
+    let put = |number| client.put(format!("k{number}"), value.clone()).timeout(3 * LONG);
+    let puts = (0..64).map(|number| put(number).into_future());
     try_join_all(puts).await.unwrap();
     let applied = |node: &Node| node.status().applied_index.unwrap_or(0);
     let last = applied(leader);

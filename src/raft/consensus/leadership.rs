@@ -63,6 +63,8 @@ pub(crate) struct LeaderTracker {
     security: Security,
     runtime: Handle,
     published: watch::Sender<LeadershipTerm>,
+    /// When `published` has last changed.
+    changed: Mutex<Instant>,
     /// The RPC clients for calls to the current and earlier leaders, by address.
     clients: Mutex<HashMap<String, RpcClient>>,
     started: Instant,
@@ -85,6 +87,7 @@ impl LeaderTracker {
             security,
             runtime: Handle::current(),
             published: watch::Sender::new(LeadershipTerm::default()),
+            changed: Mutex::new(Instant::now()),
             clients: Mutex::default(),
             started: Instant::now(),
             heard: Mutex::default(),
@@ -99,6 +102,11 @@ impl LeaderTracker {
 
     pub(crate) fn changes(&self) -> watch::Receiver<LeadershipTerm> {
         self.published.subscribe()
+    }
+
+    /// The time since the leader or the term has last changed.
+    pub(crate) fn unchanged_for(&self) -> Duration {
+        self.changed.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
     }
 
     #[cfg(test)]
@@ -246,11 +254,10 @@ pub(crate) async fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) {
         if before.is_me && !now.has_lasted_since(&before) {
             leader.signs.note(before.term);
         }
-        leader.published.send_if_modified(|before| {
-            let changed = *before != now;
-            *before = now;
-            changed
-        });
+        if before != now {
+            *leader.changed.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+            leader.published.send_replace(now);
+        }
         let (changed, again) = (pin!(changes.changed()), pin!(leader.heard_from_leader.notified()));
         if let Ok(Either::Left((Err(_), _))) = timeout(pause, select(changed, again)).await {
             return;

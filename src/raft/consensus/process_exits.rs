@@ -133,11 +133,15 @@ impl ProcessExits {
         self.0.ended.subscribe()
     }
 
+    /// Whether a member has an open connection to this one.
+    pub(crate) fn is_connected(&self, member: u64) -> bool {
+        self.links().open.get(&member).is_some_and(|open| *open > 0)
+    }
+
     /// Whether the port of a member has refused connections from `since` until now, without a sign of life, and the
     /// member has no open connection to this one.
     pub(crate) fn has_ended(&self, member: u64, since: Instant) -> bool {
-        let is_connected = self.links().open.get(&member).is_some_and(|open| *open > 0);
-        let is_connected = is_connected && !bug(Bug::ExitWithoutProof);
+        let is_connected = self.is_connected(member) && !bug(Bug::ExitWithoutProof);
         !is_connected && self.0.ended.borrow().get(&member) == Some(&since)
     }
 

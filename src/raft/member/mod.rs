@@ -11,7 +11,8 @@
 
 pub(crate) mod backup;
 mod earlier_renewals;
-mod first_election;
+mod early_elections;
+mod flushes;
 mod leader_tasks;
 pub(crate) mod log_limits;
 pub(crate) mod membership;
@@ -38,11 +39,11 @@ use super::integrity::compare;
 use super::integrity::full_scan::scan_periodically;
 use super::integrity::repair;
 use super::log::LogStore;
+use super::state::State;
 use super::state::compaction::compact_in_steps;
 use super::state::defragmentation::defragment_when_needed;
 use super::state::hash_checkpoints::Verdict;
 use super::state::rate_limit::RateLimiter;
-use super::state::{FLUSH_EVERY, State};
 use crate::error::{Error, Fault, Reason};
 use crate::logging::{Library, quietly};
 use crate::wire::Security;
@@ -177,10 +178,10 @@ impl RaftMember {
         } else {
             context.client_exits.turn_off();
         }
-        tasks.spawn(first_election::elect_after_start(Arc::clone(&context)));
+        tasks.spawn(early_elections::elect_early(Arc::clone(&context)));
         tasks.spawn(leader_tasks::manage_leases(Arc::clone(&context)));
         tasks.spawn(leader_tasks::expire(Arc::clone(&context)));
-        tasks.spawn(flush_in_time(Arc::clone(&context)));
+        tasks.spawn(flushes::flush_in_time(Arc::clone(&context)));
         let state = Arc::clone(&context.state);
         tasks.spawn(async move { state.started(last).await });
         tasks.spawn(compact_in_steps(Arc::clone(&context.state)));
@@ -254,8 +255,8 @@ impl RaftMember {
                     }
                     return;
                 }
-                // The follower gets the missing entries within a heartbeat.
-                Successor::Behind => tokio::time::sleep(self.context.timing.heartbeat / 4).await,
+                // The follower usually gets the missing entries within a round trip, and all writes wait meanwhile.
+                Successor::Behind => tokio::time::sleep(self.context.timing.heartbeat / 50).await,
                 Successor::Missing => return,
             }
         }
@@ -297,16 +298,6 @@ impl RaftMember {
         let _ = timeout(grace, self.log.flush()).await;
         let _ = timeout(grace, self.context.state.flush()).await;
         (self.log.clone(), Arc::clone(&self.context.state))
-    }
-}
-
-/// Flushes applied entries after [`FLUSH_EVERY`] at the latest.
-async fn flush_in_time(context: Arc<MemberContext>) {
-    let mut progress = context.state.progress_changes();
-    while progress.changed().await.is_ok() {
-        tokio::time::sleep(FLUSH_EVERY).await;
-        // The flush reports its own errors.
-        let _ = context.state.flush().await;
     }
 }
 

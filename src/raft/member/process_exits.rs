@@ -1,13 +1,9 @@
-//! What a member does when the process of another one has ended.
+//! Detects that the process of another member has ended, and ends the sessions of that process.
 //!
 //! ```text
-//! its port refuses connections ─┬─ it was the leader ─▶ give way to voters with lower ids ─▶ an election, at once
+//! its port refuses connections ─┬─ it was the leader ─▶ an election, at once (`early_elections`)
 //!                               └─ this member leads ─▶ two heartbeats without a sign of life ─▶ its sessions end
 //! ```
-//!
-//! The election needs the votes of members that have noticed the leader's exit themselves: the other members still
-//! respect the leader's Raft lease, and refuse to vote. So if only one member cannot reach the leader, the leader
-//! stays. An election is safe at any time: at worst it replaces a running leader, and no data is at risk.
 //!
 //! The leader ends the sessions of a process that has ended, which releases their locks. Sessions of a running process
 //! must not end early, so the leader first waits two heartbeats for a sign of life. A running process gives that sign
@@ -18,32 +14,22 @@
 
 use crate::api::member_leases::MemberLeases;
 use crate::fault::{Bug, Point, bug, point};
-use crate::logging::{Library, quietly};
-use crate::raft::Vote;
 use crate::raft::consensus::context::MemberContext;
 use crate::raft::consensus::leadership::LeadershipTerm;
 use crate::wire::refuses_connections;
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
-use openraft::async_runtime::WatchReceiver;
-use openraft::raft::TransferLeaderRequest;
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-/// Voters start their elections in the order of their ids, `heartbeat / TURN_PART` apart. If two voters started at the
-/// same time, they could split the votes.
-const TURN_PART: u32 = 10;
-/// The maximum number of times that a voter asks for votes after the leader's exit.
-const ATTEMPTS: usize = 10;
 /// The number of heartbeats without a sign of life after which the sessions of a process end.
 const GRACE_HEARTBEATS: u32 = 2;
 
-/// Checks whether the process of a member has ended, whenever its last connection closes or a call to it fails. Starts
-/// an election if the leader's process has ended.
+/// Checks whether the process of a member has ended, whenever its last connection closes or a call to it fails.
 pub(crate) async fn watch_exits(context: Arc<MemberContext>) {
     let mut checks = FuturesUnordered::new();
     // The members that are being checked. The value is true if the member was suspected again during its check.
@@ -79,42 +65,24 @@ pub(crate) async fn watch_exits(context: Arc<MemberContext>) {
     }
 }
 
-/// Probes the port of `member` to see whether its process has ended. If the leader's process has ended, starts an
-/// election. Returns `member`.
+/// Probes the port of `member` to see whether its process has ended. Returns `member`.
+///
+/// A process may close its port some time after its connections. If `member` is a follower, the leader's failing calls
+/// cause further checks. A follower sends no Raft calls, so if `member` is the leader, this function probes again and
+/// again: until `member` connects, or no longer counts as the leader.
 async fn check(context: &MemberContext, member: u64) -> u64 {
-    let heartbeat = context.timing.heartbeat;
-    if !refuses(context, member).await {
-        // The member is running, or its host is down. Pause, so that repeated suspicions do not cause one check after
-        // another.
-        sleep(heartbeat / 4).await;
-        return member;
-    }
-    context.exits.note_ended(member);
-    let Some((vote, before)) = followed(context).filter(|it| it.0.leader_id.node_id == member)
-    else {
-        return member;
-    };
-    // Disables the Raft lease of the old leader on this member only, so that this member can grant votes. A leadership
-    // transfer whose target is not this member has no other effect.
-    let nowhere = TransferLeaderRequest::new(vote, member, None);
-    let disabled = quietly(Library::Openraft, context.raft.handle_transfer_leader(nowhere));
-    let _ = timeout(context.timing.patience(), disabled).await;
-    point(Point::LeaderEnded);
-    let node = context.identity.node;
-    tracing::info!(
-        node,
-        member,
-        "the process of the leader has ended: this node starts an election"
-    );
-    sleep(heartbeat / TURN_PART * before).await;
-    // The other voters refuse their votes until they have noticed the leader's exit too, so ask several times.
-    for _ in 0..ATTEMPTS {
-        if followed(context).is_none_or(|(now, _)| now != vote) {
+    while context.membership().get_node(&member).is_some() {
+        let began = Instant::now();
+        if refuses(context, member).await {
+            context.exits.note_ended(member);
             break;
         }
-        let election = context.raft.trigger();
-        let _ = quietly(Library::Openraft, election.elect(true)).await;
-        sleep(heartbeat / TURN_PART / 2).await;
+        // Limits the rate of probes. The time counts from the start of the probe, because an exit is noticed at once
+        // during a probe, but not during this pause.
+        sleep_until(began + context.timing.heartbeat / 4).await;
+        if context.leader.current().leader != Some(member) || context.exits.is_connected(member) {
+            break;
+        }
     }
     member
 }
@@ -128,20 +96,6 @@ async fn refuses(context: &MemberContext, member: u64) -> bool {
     let Some(address) = address else { return false };
     let refuses = refuses_connections(&address, &context.security);
     timeout(context.timing.patience(), refuses).await == Ok(true)
-}
-
-/// Returns this member's vote for its leader, and the number of voters whose turn to start an election comes before
-/// this member's. `None` unless this member is a voter that follows a leader.
-fn followed(context: &MemberContext) -> Option<(Vote, u32)> {
-    let metrics = context.raft.server_metrics();
-    let metrics = metrics.borrow_watched();
-    let (own, leader) = (context.identity.node, metrics.vote.leader_id.node_id);
-    let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
-    if !metrics.vote.committed || leader == own || !voters.contains(&own) {
-        return None;
-    }
-    let before = voters.range(..own).filter(|id| **id != leader).count();
-    Some((metrics.vote, u32::try_from(before).unwrap_or(u32::MAX)))
 }
 
 /// Ends the sessions of processes that have ended, while this member leads.

@@ -43,8 +43,9 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
-/// How long to wait for a new leader before the next attempt.
-const RETRY_EVERY: Duration = Duration::from_millis(25);
+/// The shortest and the longest pause before the next attempt of a request.
+const RETRY_MIN: Duration = Duration::from_millis(1);
+const RETRY_MAX: Duration = Duration::from_millis(25);
 
 /// The gateway for one caller: a connection, or a client in this process. Clones share their watch streams.
 #[derive(Clone, Debug)]
@@ -354,10 +355,13 @@ impl Gateway {
         }
     }
 
-    /// Waits until the leader changes, or for [`RETRY_EVERY`]. Returns whether there is time left.
+    /// Waits until the leader changes, or for a short pause. Returns whether there is time left.
     pub(super) async fn wait_for_change(&self, before: &LeadershipTerm, deadline: Instant) -> bool {
         let mut changes = self.context.leader.changes();
-        let retry_at = (Instant::now() + RETRY_EVERY).min(deadline);
+        // A new leader refuses requests until a quorum has answered it, which takes one round trip. So the pauses are
+        // short after a change, and grow with the time since.
+        let pause = self.context.leader.unchanged_for().clamp(RETRY_MIN, RETRY_MAX);
+        let retry_at = (Instant::now() + pause).min(deadline);
         let changed = changes.wait_for(|now| now != before && now.leader.is_some());
         let _ = timeout_at(retry_at, changed).await;
         Instant::now() < deadline

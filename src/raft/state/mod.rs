@@ -10,7 +10,7 @@
 //!
 //! Readers see an applied entry at once, through the newest [`StateVersion`]. A majority already has the entry in its
 //! logs on the disk, so the tables can follow later. The apply thread starts a flush
-//! - when the memtable has [`FLUSH_BYTES`](threads::FLUSH_BYTES), or [`FLUSH_EVERY`] after its first entry;
+//! - when the memtable has [`FLUSH_BYTES`](threads::FLUSH_BYTES), or a timer of the member asks for a flush;
 //! - when a snapshot, a backup or the shutdown needs all applied entries in the tables.
 //!
 //! Invariants
@@ -70,12 +70,6 @@ use watches::{WatchRegistry, WatchStreams, WatchedState};
 
 /// The size of the queue of entries that wait to be applied, in kilobytes.
 const QUEUE_UNITS: u32 = 32 << 10;
-
-/// The longest time between applying an entry and flushing it. With a longer interval fewer bytes are written, because
-/// a page that several entries change is written only once. The simulation flushes more often, so that more happens in
-/// its short runs.
-pub(crate) const FLUSH_EVERY: Duration =
-    Duration::from_millis(if cfg!(any(test, feature = "sim")) { 100 } else { 400 });
 
 /// How far this member has applied the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

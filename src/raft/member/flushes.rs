@@ -1,0 +1,74 @@
+//! Decides when applied entries are flushed from memory to the tables. The entries are already durable in the log.
+//!
+//! A flush writes each page that it changes as a whole. So small writes that follow each other closely are collected,
+//! and share pages. They are flushed when the writes pause, so that the measured size of the tables is up to date.
+//! Under heavy load flushes are frequent, because a large flush delays the syncs of the log.
+
+use crate::raft::consensus::context::MemberContext;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How often the member checks whether a flush is due, while it has unflushed entries.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// The longest time for which entries are collected.
+const COLLECT_TIME: Duration = Duration::from_secs(2);
+/// Entries are collected until they take this much memory.
+const COLLECT_BYTES: u64 = 2 << 20;
+
+/// The entries that are applied but not flushed.
+#[derive(Clone, Copy)]
+struct Unflushed {
+    age: Duration,
+    bytes: u64,
+    /// Whether entries were applied since the previous check.
+    is_growing: bool,
+    /// Whether the space alarm is raised, or these entries may raise it. The used space is measured at each flush.
+    is_space_short: bool,
+}
+
+impl Unflushed {
+    fn is_due(self) -> bool {
+        !self.is_growing
+            || self.is_space_short
+            || self.bytes >= COLLECT_BYTES
+            || self.age >= COLLECT_TIME
+    }
+}
+
+pub(super) async fn flush_in_time(context: Arc<MemberContext>) {
+    let mut progress = context.state.progress_changes();
+    while progress.changed().await.is_ok() {
+        let first = Instant::now();
+        loop {
+            sleep(CHECK_EVERY).await;
+            let is_growing = progress.borrow_and_update().has_changed();
+            let bytes = context.state.version().map_or(0, |version| version.bytes_ahead());
+            let is_space_short = context.is_short_of_room()
+                || context.quota.is_short(context.state.used() + bytes, true);
+            let unflushed = Unflushed { age: first.elapsed(), bytes, is_growing, is_space_short };
+            // Simulations and crash tests flush at each check, so that more of their faults hit a flush.
+            if unflushed.is_due() || cfg!(feature = "sim") {
+                break;
+            }
+        }
+        // The flush reports its own errors.
+        let _ = context.state.flush().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_steady_stream_of_small_writes_is_collected() {
+        let slow =
+            Unflushed { age: CHECK_EVERY, bytes: 50_000, is_growing: true, is_space_short: false };
+        assert!(!slow.is_due());
+        assert!(Unflushed { is_growing: false, ..slow }.is_due());
+        assert!(Unflushed { is_space_short: true, ..slow }.is_due());
+        assert!(Unflushed { bytes: COLLECT_BYTES, ..slow }.is_due());
+        assert!(Unflushed { age: COLLECT_TIME, ..slow }.is_due());
+    }
+}

@@ -99,6 +99,19 @@ impl WatchBuffer {
         lock(&self.state)
     }
 
+    /// Takes the changes of the next revision without waiting for the lock. Returns `None` if the buffer is locked or
+    /// empty, and for the last changes of a paused buffer, which only [`poll_take`](Self::poll_take) may take.
+    pub(super) fn try_take(&self) -> Option<Changes> {
+        let mut state = self.state.try_lock().ok()?;
+        if state.paused && state.queue.len() == 1 {
+            return None;
+        }
+        let queued = state.queue.pop_front()?;
+        state.bytes -= queued.bytes;
+        drop(state);
+        Some(Arc::unwrap_or_clone(queued.changes))
+    }
+
     /// Takes the changes of the next revision. The returned `bool` is true if this has emptied a paused buffer: the
     /// caller must then ask the multiplexer to fill the buffer again.
     pub(super) fn poll_take(&self, context: &Context<'_>) -> Poll<Result<(Changes, bool)>> {

@@ -149,6 +149,11 @@ impl WatchMultiplexer {
         buffer: &WatchBuffer,
         context: &Context<'_>,
     ) -> Poll<Result<Changes>> {
+        // In a process without a node, the check for a fork is a system call, which costs more than an event. So a
+        // forked child may still receive the changes that were buffered before the fork, and then gets the error.
+        if let Some(changes) = buffer.try_take() {
+            return Poll::Ready(Ok(changes));
+        }
         if self.runtime.is_forked() {
             return Poll::Ready(Err(self.runtime.closed()));
         }

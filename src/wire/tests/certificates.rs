@@ -270,16 +270,19 @@ fn a_chain_without_its_intermediate_certificate_names_the_missing_issuer() {
 }
 
 /// Whether a text contains a part of the secret number of a key, in base64, in hex, or as a list of numbers.
+///
+/// A part has 48 bits in each form. The key is random, so a shorter part could match by chance: debug output has the
+/// name of the protocol as a list of numbers.
 fn shows(text: &str, key: &str) -> bool {
     // The position of the secret in PKCS #8 for the curve P-256. The rest of the file is not secret.
     let secret = &decoded(key)[36..66];
     let base64 = &base64_of(key)[48..88];
-    let list = |bytes: &[u8]| bytes.iter().map(|it| format!("{it}, ")).collect::<String>();
-    let hex = secret.iter().map(|it| format!("{it:02x}")).collect::<String>();
-    let forms = [list(base64.as_bytes()), list(secret), hex.to_uppercase(), hex, base64.to_owned()];
-    forms.iter().any(|form| {
-        form.as_bytes().windows(12).any(|part| text.contains(std::str::from_utf8(part).unwrap()))
-    })
+    let list = |bytes: &[u8]| bytes.iter().map(u8::to_string).collect::<Vec<_>>().join(", ");
+    let hex = |bytes: &[u8]| bytes.iter().map(|it| format!("{it:02x}")).collect::<String>();
+    let raw = secret.windows(6).flat_map(|part| [list(part), hex(part), hex(part).to_uppercase()]);
+    let encoded = base64.as_bytes().windows(8);
+    let encoded = encoded.flat_map(|part| [list(part), String::from_utf8_lossy(part).into_owned()]);
+    raw.chain(encoded).any(|part| text.contains(&part))
 }
 
 #[test]
@@ -288,6 +291,8 @@ fn no_error_and_no_debug_output_shows_a_part_of_a_key() {
     let key = files.text("member.key");
     assert!(shows(&format!("error: {:?}", key.as_bytes()), &key), "`shows` finds a key");
     assert!(shows(&key.replace('\n', " "), &key), "`shows` finds a key");
+    assert!(shows(&format!("{:?}", &decoded(&key)[40..46]), &key), "`shows` finds six bytes");
+    assert!(!shows(&format!("{:?}", &decoded(&key)[40..45]), &key), "fewer can match by chance");
     let half = &key[..key.len() / 2];
     let variants = [
         key.clone().into_bytes(),

@@ -376,6 +376,7 @@ impl Entry {
     fn is_final(&self, error: &Error) -> bool {
         match error.kind() {
             ErrorKind::Closed | ErrorKind::InvalidInput | ErrorKind::LeaseExpired => true,
+            _ if *error.reason() == Reason::GroupMismatch => true,
             _ => !may_open_later(error) && !self.session.client().sender().is_remote(),
         }
     }

@@ -238,6 +238,16 @@ async fn an_instance_is_registered_again_after_a_member_has_refused_its_key() {
     assert_eq!(fake.keys().len(), 1);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_registration_ends_when_another_group_answers_at_the_endpoints() {
+    let fake = Fake::new();
+    let session = session(&fake.remote_client()).await;
+    let registration = register(&session, "a").await;
+    fake.outage(Some(Reason::GroupMismatch));
+    sleep(TTL * 3).await;
+    assert_eq!(registration.ended().map(|error| error.kind()), Some(ErrorKind::WrongGroup));
+}
+
 #[test]
 fn a_registration_ends_with_the_runtime_of_its_client() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();

@@ -13,14 +13,17 @@ use tokio::time::{Instant, sleep};
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The longest time for which entries are collected.
 const COLLECT_TIME: Duration = Duration::from_secs(2);
-/// Entries are collected until they take this much memory.
-const COLLECT_BYTES: u64 = 2 << 20;
+/// Entries are flushed before they take this much memory. Reads are served from a cache of recent flushes, which has
+/// this size and cannot keep a larger flush.
+const COLLECT_BYTES: u64 = 8 << 20;
 
 /// The entries that are applied but not flushed.
 #[derive(Clone, Copy)]
 struct Unflushed {
     age: Duration,
     bytes: u64,
+    /// The part of `bytes` that was added since the previous check. As much is expected until the next check.
+    new_bytes: u64,
     /// Whether entries were applied since the previous check.
     is_growing: bool,
     /// Whether the space alarm is raised, or these entries may raise it. The used space is measured at each flush.
@@ -31,7 +34,7 @@ impl Unflushed {
     fn is_due(self) -> bool {
         !self.is_growing
             || self.is_space_short
-            || self.bytes >= COLLECT_BYTES
+            || self.bytes + self.new_bytes >= COLLECT_BYTES
             || self.age >= COLLECT_TIME
     }
 }
@@ -40,13 +43,17 @@ pub(super) async fn flush_in_time(context: Arc<MemberContext>) {
     let mut progress = context.state.progress_changes();
     while progress.changed().await.is_ok() {
         let first = Instant::now();
+        let mut bytes_before = 0;
         loop {
             sleep(CHECK_EVERY).await;
             let is_growing = progress.borrow_and_update().has_changed();
             let bytes = context.state.version().map_or(0, |version| version.bytes_ahead());
+            let new_bytes = bytes.saturating_sub(bytes_before);
+            bytes_before = bytes;
             let is_space_short = context.is_short_of_room()
                 || context.quota.is_short(context.state.used() + bytes, true);
-            let unflushed = Unflushed { age: first.elapsed(), bytes, is_growing, is_space_short };
+            let unflushed =
+                Unflushed { age: first.elapsed(), bytes, new_bytes, is_growing, is_space_short };
             // Simulations and crash tests flush at each check, so that more of their faults hit a flush.
             if unflushed.is_due() || cfg!(feature = "sim") {
                 break;
@@ -63,12 +70,20 @@ mod tests {
 
     #[test]
     fn only_a_steady_stream_of_small_writes_is_collected() {
-        let slow =
-            Unflushed { age: CHECK_EVERY, bytes: 50_000, is_growing: true, is_space_short: false };
+        let slow = Unflushed {
+            age: CHECK_EVERY,
+            bytes: 50_000,
+            new_bytes: 50_000,
+            is_growing: true,
+            is_space_short: false,
+        };
         assert!(!slow.is_due());
         assert!(Unflushed { is_growing: false, ..slow }.is_due());
         assert!(Unflushed { is_space_short: true, ..slow }.is_due());
         assert!(Unflushed { bytes: COLLECT_BYTES, ..slow }.is_due());
+        let half = COLLECT_BYTES / 2;
+        assert!(!Unflushed { bytes: half, ..slow }.is_due());
+        assert!(Unflushed { bytes: half, new_bytes: half, ..slow }.is_due());
         assert!(Unflushed { age: COLLECT_TIME, ..slow }.is_due());
     }
 }

@@ -111,7 +111,7 @@ struct Compare {
     /// Only rows whose names begin with one of these.
     #[arg(long, value_delimiter = ',')]
     workloads: Vec<String>,
-    /// Short rounds and few keys: under six minutes. The default.
+    /// Short rounds and few keys: about seven minutes. The default.
     #[arg(long, conflicts_with = "full")]
     quick: bool,
     /// Long rounds and a million keys: under forty minutes.

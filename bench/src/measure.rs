@@ -143,8 +143,9 @@ async fn written(
     let usual = load(Act::Put, callers);
     // Files that still grow are written more often, so run a warm-up before. It is a separate job, because the disk
     // counter would include the warm-up of a measured job.
-    let warm = Job::Load(Load { warm_ms: 0, run_ms: scale.warm_ms, ..usual });
+    let warm = Job::Load(Load { warm_ms: 0, run_ms: plan::growth_ms(callers, scale), ..usual });
     group.work(column, &warm).await?;
+    sleep(Duration::from_millis(plan::LAST_FLUSH_MS)).await;
     let others = disk_bytes_per_second_of_others(group, scale).await?;
     let job = Job::Load(Load { warm_ms: 0, run_ms: plan::WRITTEN_MS, ..usual });
     let before = group.disk_written_bytes()?;

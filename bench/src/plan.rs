@@ -156,7 +156,9 @@ impl Task {
         };
         match self {
             Self::Load { .. } => window,
-            Self::Written { .. } => 2 * window + WRITTEN_MS + LAST_FLUSH_MS,
+            Self::Written { callers } => {
+                growth_ms(*callers, scale) + window + WRITTEN_MS + 2 * LAST_FLUSH_MS
+            }
             Self::Distinct { keys, .. } => at_rate(*keys, 5_500, 15_000),
             Self::WatchLatency | Self::Lock { .. } => window + 50,
             Self::FanOut { watchers, .. } => window + at_rate(*watchers as u64, 8_000, 8_000),
@@ -178,6 +180,13 @@ impl Task {
 pub(crate) const LAST_FLUSH_MS: u64 = 400;
 /// How long puts run while the bytes of a disk are counted: the longest interval between flushes under load.
 pub(crate) const WRITTEN_MS: u64 = 2000;
+
+/// How long puts run before the bytes of a disk are counted. quorate fills its first three log files with zeros
+/// before it writes to them, and reuses them from then on. Many callers get past that within seconds. One caller would
+/// need minutes, so its figure includes the zeros.
+pub(crate) fn growth_ms(callers: usize, scale: &Scale) -> u64 {
+    if callers == 1 { scale.warm_ms } else { 7000 }
+}
 
 /// All rows.
 pub(crate) fn plans(scale: &Scale) -> Vec<Plan> {

@@ -555,6 +555,7 @@ mod tests {
     #[test]
     #[expect(clippy::print_stdout, reason = "a failure can be repeated with the printed seed")]
     fn every_file_that_lmdb_writes_passes_and_damage_never_causes_a_panic() {
+        use std::os::unix::fs::FileExt;
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("data.mdb");
         let seed = u64::from(std::process::id()) | 1;
@@ -579,15 +580,16 @@ mod tests {
         }
         let whole = std::fs::read(&file).unwrap();
         assert!(whole.len() > 1 << 20, "{} bytes are too few for this test", whole.len());
+        let writer = std::fs::File::options().write(true).open(&file).unwrap();
+        let set = |at: usize, byte: u8| writer.write_all_at(&[byte], at as u64).unwrap();
         let mut found = 0;
         for flip in 0..400 {
             let pages = whole.len() as u64 / 4096;
             let head = if flip % 8 == 0 { 4096 } else { 40 };
             let at = (dice.roll(pages) * 4096 + dice.roll(head)) as usize;
-            let mut damaged = whole.clone();
-            damaged[at] ^= 1 << dice.roll(8);
-            std::fs::write(&file, &damaged).unwrap();
+            set(at, whole[at] ^ 1 << dice.roll(8));
             found += usize::from(audit(&file, Depth::Small).is_err());
+            set(at, whole[at]);
         }
         assert!(found > 0, "none of 400 flipped bits was found");
         // A truncated file.

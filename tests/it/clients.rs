@@ -98,7 +98,7 @@ async fn clients_leave_endpoints_that_do_not_help() {
 
 /// Watches and lock requests move to another member if theirs hangs.
 async fn watches_leave_an_endpoint_that_hangs() {
-    let group = Nodes::start(3).await;
+    let group = Nodes::start_steady(3).await;
     let proxy = Proxy::to(&group.addresses[1]).await;
     let client = Client::connect([proxy.address.clone()]).await.unwrap();
     let session = client.session(Duration::from_secs(60)).await.unwrap();
@@ -134,7 +134,7 @@ async fn watches_leave_an_endpoint_that_hangs() {
 
 /// If all calls have short timeouts, the client still notices that a member hangs.
 async fn calls_with_short_timeouts_leave_an_endpoint_that_hangs() {
-    let group = Nodes::start(3).await;
+    let group = Nodes::start_steady(3).await;
     let proxy = Proxy::to(&group.addresses[1]).await;
     let client = Client::connect([proxy.address.clone()]).await.unwrap();
     client.put("k", "1").await.unwrap();

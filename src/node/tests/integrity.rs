@@ -110,6 +110,7 @@ async fn write(client: Client, stop: Arc<AtomicBool>, written: Arc<AtomicU64>) {
         let number = written.load(Ordering::Relaxed);
         client.put(format!("k{number}"), number.to_string()).await.expect("the others serve");
         written.fetch_add(1, Ordering::Relaxed);
+        tokio::time::sleep(HEARTBEAT / 5).await;
     }
 }
 

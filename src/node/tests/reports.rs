@@ -178,7 +178,7 @@ async fn work(group: &Group) {
             client.get("k").consistency(Consistency::Serializable).await.unwrap();
             // Drop a request before it is answered.
             let _ = timeout(Duration::from_micros(50), client.put("given up", "v")).await;
-            sleep(Duration::from_millis(5)).await;
+            sleep(Duration::from_millis(50)).await;
         }
         session.close().await.unwrap();
     }

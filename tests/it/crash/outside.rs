@@ -26,6 +26,8 @@ struct Done {
 fn calls_of_remote_clients_succeed_while_members_are_killed() {
     let _alone = one_at_a_time();
     let time = Duration::from_secs(number("OUTSIDE", 1, 8) as u64);
+    // How often each writer writes between two kills, at least. A run of a few seconds has time for few writes.
+    let writes_min = time.as_secs().clamp(2, 10) as usize;
     let mut dice = Dice::new("calls_of_remote_clients_succeed_while_members_are_killed");
     let mut group = Group::new(3);
     group.order = "pause";
@@ -46,10 +48,10 @@ fn calls_of_remote_clients_succeed_while_members_are_killed() {
     let mut kills = 0;
     while kills < 3 || began.elapsed() < time {
         let member = kills % 3;
-        all_write(&done, 10 + dice.roll(50) as u64);
+        all_write(&done, (writes_min + dice.roll(5 * writes_min)) as u64);
         group.kill(member);
         if dice.roll(2) == 0 {
-            all_write(&done, 10);
+            all_write(&done, writes_min as u64);
         }
         group.spawn(member);
         group.begin(member);

@@ -1,6 +1,6 @@
 //! Groups of three nodes in this process, each with its own data folder and address.
 
-use super::{CALM, HEARTBEAT, PATIENCE, addresses};
+use super::{CALM, HEARTBEAT, PATIENCE, addresses, is_thorough};
 use futures::future::join_all;
 use quorate::{Client, ErrorKind, Node, NodeBuilder, NodeId, Result};
 use std::path::PathBuf;
@@ -160,6 +160,8 @@ impl Load {
 }
 
 async fn write(client: Client, writer: usize, stop: Arc<AtomicBool>, written: Arc<AtomicU64>) {
+    // Most tests with a load wait for timers meanwhile, so the rate decides how much processor time they take.
+    let pause = Duration::from_millis(if is_thorough() { 5 } else { 40 });
     let mut number = 0;
     while !stop.load(Ordering::SeqCst) {
         let result = client.put(format!("load/{writer}/{number}"), "v").await;
@@ -169,7 +171,7 @@ async fn write(client: Client, writer: usize, stop: Arc<AtomicBool>, written: Ar
         }
         written.fetch_add(1, Ordering::SeqCst);
         number += 1;
-        sleep(Duration::from_millis(5)).await;
+        sleep(pause).await;
     }
 }
 

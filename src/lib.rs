@@ -98,13 +98,13 @@ pub mod _docs {
     pub mod design {}
     #[doc = include_str!("../CHANGELOG.md")]
     pub mod changelog {}
-    #[doc = "[docs/operations.md]: operations\n\n"]
+    #[doc = "[docs/operations.md]: operations\n[docs/guarantees.md]: guarantees#sessions-and-locks\n\n"]
     #[doc = include_str!("../docs/recipes.md")]
     pub mod recipes {}
     #[doc = "[docs/recipes.md]: recipes#distributed-lock\n[docs/operations.md]: operations#replacing-a-member\n\n"]
     #[doc = include_str!("../docs/guarantees.md")]
     pub mod guarantees {}
-    #[doc = "[docs/tls.md]: tls\n[docs/recovery.md]: recovery\n\n"]
+    #[doc = "[docs/tls.md]: tls\n[docs/recovery.md]: recovery\n[docs/guarantees.md]: guarantees#sessions-and-locks\n\n"]
     #[doc = include_str!("../docs/operations.md")]
     pub mod operations {}
     #[doc = include_str!("../docs/storage.md")]

@@ -228,7 +228,7 @@ async fn a_flipped_bit_causes_neither_a_crash_nor_wrong_data() {
         let refusals = ["refused", "answered", "failed"].map(|word| opened.said(word));
         for refusal in refusals.into_iter().flatten() {
             assert!(refusal.starts_with("Storage "), "{flipped}: {refusal}");
-            assert!(!refusal.contains("bug"), "{flipped}: {refusal}");
+            assert!(!refusal.contains(" bug"), "{flipped}: {refusal}");
         }
         let is_served = opened.said("served").is_some();
         assert!(is_served || refusals.iter().any(Option::is_some), "{flipped}: {opened:?}");

@@ -124,7 +124,7 @@ impl Node {
 }
 
 fn not_written(error: io::Error) -> Error {
-    // The path is empty, because the writer need not write to a file.
+    // The error names no path, because the destination of the backup need not be a file.
     lmdb::disk_fault("cannot write the backup".to_owned(), Path::new(""), error).into()
 }
 

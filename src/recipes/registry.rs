@@ -201,8 +201,8 @@ impl Registration {
     }
 
     /// Why the instance is not registered any more, and will not be registered again: its session was closed, its
-    /// client was shut down, or the group has refused it permanently. `None` as long as the instance is registered or a
-    /// background task tries to register it again.
+    /// client was shut down, the group has refused it permanently, or [another group](Reason::GroupMismatch) answers at
+    /// the endpoints. `None` as long as the instance is registered or a background task tries to register it again.
     ///
     /// ```
     /// # #[tokio::main]

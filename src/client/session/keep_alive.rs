@@ -51,7 +51,7 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 const URGENT_ATTEMPT: Duration = Duration::from_millis(300);
 /// The longest pause before a failed renewal is retried, just after a connection has closed.
 const URGENT_PAUSE: Duration = Duration::from_millis(20);
-/// The timeout of the check whether the member at the other end of a closed connection has ended.
+/// After a connection has closed, the client probes the member's port for this long, to see if its process has ended.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(250);
 /// A lease may be renewed early, to share a call with a lease that is due. It is early by at most a twelfth of the
 /// shorter of their two times to live, and by at most [`EARLY_MAX`].
@@ -509,8 +509,8 @@ impl KeepAliveLoop {
                 // A renewal sent before the latest connection change may have used the old connection: repeat it now.
                 let is_enough = self.changed.is_none_or(|changed| sent >= changed);
                 let at = if is_enough { sent + renewal_pause(ttl) } else { sent };
-                // Only a renewal that names the leader's term binds a session. If this answer has brought a new term, a
-                // `ConnectionChange` is waiting, and the renewal that it causes binds the session.
+                // Dropping `binding` lets `Client::session` return. Keep it if this answer has brought a new term: only
+                // the next renewal, which names that term, binds the session to the connection.
                 let has_changes = || self.renewals.as_ref().is_some_and(|it| it.has_changes());
                 kept.binding.take_if(|_| is_enough && !has_changes());
                 kept.due = Some(at);

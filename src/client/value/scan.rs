@@ -65,7 +65,7 @@ pub(super) enum Loss {
     NegativeInfinite,
     /// JSON writes this `Some` as `null`, like `None`.
     SomeNull,
-    /// JSON writes the same key twice.
+    /// Two keys of a map become the same key in JSON.
     SameKey,
     /// JSON can write the integer, but a type that tries several variants may read it as a float.
     LongInteger,

@@ -149,8 +149,8 @@ impl WatchMultiplexer {
         buffer: &WatchBuffer,
         context: &Context<'_>,
     ) -> Poll<Result<Changes>> {
-        // In a process without a node, the check for a fork is a system call, which costs more than an event. So a
-        // forked child may still receive the changes that were buffered before the fork, and then gets the error.
+        // Take buffered changes before the check for a fork, because that check is a system call in a process without
+        // a node. So a forked child may receive the changes that were buffered before the fork, and then the error.
         if let Some(changes) = buffer.try_take() {
             return Poll::Ready(Ok(changes));
         }

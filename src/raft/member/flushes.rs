@@ -1,8 +1,10 @@
 //! Decides when applied entries are flushed from memory to the tables. The entries are already durable in the log.
 //!
 //! A flush writes each page that it changes as a whole. So small writes that follow each other closely are collected,
-//! and share pages. They are flushed when the writes pause, so that the measured size of the tables is up to date.
-//! Under heavy load flushes are frequent, because a large flush delays the syncs of the log.
+//! and share pages. The member flushes them sooner in two cases:
+//!
+//! - The writes pause, or space is short. Only a flush updates the size that is compared with the quota.
+//! - They have become large. A large flush delays the syncs of the log, for which all writes wait.
 
 use crate::raft::consensus::context::MemberContext;
 use std::sync::Arc;

@@ -319,7 +319,7 @@ fn is_alive(context: &MemberContext, silent_for: Option<Duration>) -> bool {
 }
 
 /// Whether a member receives entries from the log, and lags behind by at most [`LAG_MAX`]. A member without entries, or
-/// whose log ends before the leader's log begins, is waiting for a snapshot, even if the log is short.
+/// whose log ends before the leader's log begins, needs a snapshot: the result is false, however small its lag is.
 fn follows(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> bool {
     if node == own {
         return true;

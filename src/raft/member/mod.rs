@@ -255,7 +255,7 @@ impl RaftMember {
                     }
                     return;
                 }
-                // The follower usually gets the missing entries within a round trip, and all writes wait meanwhile.
+                // Check again soon: all writes wait meanwhile, and a follower usually catches up within a round trip.
                 Successor::Behind => tokio::time::sleep(self.context.timing.heartbeat / 50).await,
                 Successor::Missing => return,
             }

@@ -67,9 +67,9 @@ pub(crate) async fn watch_exits(context: Arc<MemberContext>) {
 
 /// Probes the port of `member` to see whether its process has ended. Returns `member`.
 ///
-/// A process may close its port some time after its connections. If `member` is a follower, the leader's failing calls
-/// cause further checks. A follower sends no Raft calls, so if `member` is the leader, this function probes again and
-/// again: until `member` connects, or no longer counts as the leader.
+/// A process may close its port some time after its connections, so one probe can miss its end. Each Raft call that
+/// fails causes another probe, but only followers receive such calls. So if `member` is the leader, this function
+/// repeats the probe until `member` connects, or no longer counts as the leader.
 async fn check(context: &MemberContext, member: u64) -> u64 {
     while context.membership().get_node(&member).is_some() {
         let began = Instant::now();

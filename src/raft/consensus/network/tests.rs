@@ -422,8 +422,8 @@ async fn damaged_rows_are_not_sent_and_stop_the_sender() {
         let members = crate::raft::Membership::new(vec![(1..=voters).collect()], nodes).unwrap();
         damage(&folder, &[3; 1000]);
         let mut kit = kit(&[], 1 << 40).await;
-        // The sender stops only if the other voters are a majority. It counts them in its current membership, and not
-        // in that of the snapshot.
+        // A member that finds its state damaged while it sends a snapshot fails only if the other voters are a
+        // majority without it. It counts them in its current membership, and not in that of the snapshot.
         let position = LogPosition { term: 1, node: 1, index: 9 };
         let body = EntryBody::Membership(members.to_bytes());
         kit.connection.source.state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);

@@ -14,9 +14,9 @@
 //!         └─────┴──────┴───────┴────────┴─────┴────────┴──────────────────────────────────────┘
 //! ```
 //!
-//! Each kind of traffic has a connection of its own, so that a snapshot never delays a heartbeat, and a page of events
-//! never delays a small call. A client makes many calls at once, which are answered in any order; tarpc matches
-//! requests with answers. Between members the calls are ordered, and do not need tarpc.
+//! Each kind of traffic has a connection of its own, so that a snapshot never delays a heartbeat, and a large answer to
+//! a watch never delays a small call. A client makes many calls at once, which are answered in any order; tarpc matches
+//! requests with answers. Calls between members are handled and answered in order, and do not need tarpc.
 //!
 //! | file | what it is |
 //! |---|---|
@@ -37,7 +37,7 @@
 //! - An error tells whether the request may have been handled. A request that was never sent was not handled. A write
 //!   that was sent and not answered may have been applied
 //!   ([`Error::may_have_applied`](crate::error::Error::may_have_applied)).
-//! - Every request is answered as long as its caller waits, also if its handler panics.
+//! - Every request is answered as long as its caller waits, even if its handler panics.
 //! - No task is detached: each task ends when the value that owns it is dropped.
 //!
 //! This module does not repeat a request that may have been received, does not choose between servers, and does not

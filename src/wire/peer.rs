@@ -14,17 +14,18 @@
 //! handshake also agrees on a *format level*: the version number of the log, storage and message formats.
 //!
 //! Invariants
-//! - A response belongs to the request with the same id. If the caller has dropped that call, the response is skipped,
-//!   and the connection stays open. Otherwise a member that answers more slowly than its caller waits would need a new
-//!   handshake for each call, and be slower still.
+//! - A response belongs to the request with the same id. If the caller has dropped that call, it skips the response and
+//!   keeps the connection open. If it closed the connection instead, a member that always answers too late would have
+//!   to do a new handshake for each call, and would be slower still.
 //! - The caller closes the connection after an error, and if a request was sent only in part. It also closes it if too
 //!   many calls are [unanswered](Unanswered), or if nothing arrived for the whole timeout of a call.
-//! - If a request could not be sent, the call fails with [`Reason::Unreachable`] or with the refusal in the handshake.
-//!   If it was sent and not answered, the call fails with [`Reason::ConnectionLost`] or [`Reason::DeadlinePassed`].
+//! - If a request could not be sent, the call fails with [`Reason::Unreachable`], or with the reason for which the
+//!   callee refused the handshake. If the request was sent and not answered, the call fails with
+//!   [`Reason::ConnectionLost`] or [`Reason::DeadlinePassed`].
 //! - The callee handles one call of a connection at a time, and drops its handler when the caller disconnects.
 //!
-//! The order holds within one connection only. After a reconnect, the callee may still be dropping the last call of the
-//! old connection when it receives the first one of the new.
+//! The order holds within one connection only. After a reconnect, the callee may receive the first call on the new
+//! connection before it has stopped handling the last call of the old connection.
 
 use super::connection::{Connection, ConnectionError, ConnectionTimeouts};
 use super::dial::Dialer;
@@ -91,20 +92,21 @@ pub(crate) struct PeerClient {
     dialer: Dialer,
     introduce: Introduce,
     connection: Option<Connection<Socket>>,
-    /// The highest format level to which the callee lets the leader raise the group, as of the latest handshake.
+    /// The highest format level that the callee allows the group to use, as of the latest handshake. This equals
+    /// `supported`, unless the callee has set the feature bit `HOLDS_LEVEL` to prevent an upgrade of the formats.
     level: Level,
     /// The highest format level that both members support, as of the latest handshake.
     supported: Level,
     /// The pending attempt to connect, and when it began. If a call times out or is dropped, the next call continues
-    /// the attempt. A handshake with a distant member can outlast the timeout of a heartbeat, and would otherwise never
-    /// finish.
+    /// the attempt. If each call started over, a handshake with a distant member might never finish, because it can
+    /// take longer than the timeout of a heartbeat.
     connecting: Mutex<Option<(Instant, Connecting)>>,
     next_id: u64,
     unanswered: Unanswered,
 }
 
-/// An attempt to connect. This future is not `Sync`, so a mutex around it makes [`PeerClient`] `Sync`. No task ever
-/// waits for the lock.
+/// An attempt to connect. [`PeerClient`] keeps it in a mutex only in order to be `Sync`, which this future is not. No
+/// task ever waits for the lock.
 type Connecting = BoxFuture<'static, Result<(Connection<Socket>, Endpoint), Error>>;
 
 /// Tracks the calls on a connection that the caller has dropped and the callee has not answered yet.
@@ -112,8 +114,8 @@ type Connecting = BoxFuture<'static, Result<(Connection<Socket>, Endpoint), Erro
 struct Unanswered {
     /// The id of the last answered call. On a new connection, the id of the last call on earlier connections.
     last_answered: u64,
-    /// The deadline of the first request since the last answer. If no answer has arrived by this time, the connection
-    /// counts as broken.
+    /// The deadline of the first request that was sent after the last answer arrived. If no further answer arrives by
+    /// this time, the connection counts as broken.
     silent_until: Option<Instant>,
 }
 
@@ -172,7 +174,7 @@ impl PeerClient {
         }
     }
 
-    /// The highest format level to which the callee lets the leader raise the group, as of the latest handshake.
+    /// The highest format level that the callee allows the group to use, as of the latest handshake.
     pub(crate) fn level(&self) -> Level {
         self.level
     }

@@ -26,8 +26,8 @@
 //! A [level](crate::api::level) is a version number of the log, storage and message formats. The handshake agrees on a
 //! level, and neither side then sends a format that a higher level adds.
 //!
-//! An *incarnation* is a random number that identifies a data folder. If the folder of a member was lost and made
-//! again, it has a new incarnation, and the other members refuse the member.
+//! An *incarnation* is a random number that identifies a data folder. If a member loses its folder and starts with an
+//! empty one, it has a new incarnation, and the other members refuse its connections.
 //!
 //! Invariants
 //! - The callee keeps no state for a caller until it has read the preamble and checked the limit for this kind of
@@ -111,8 +111,8 @@ pub(crate) enum PreambleStatus {
     NotAMember = 10,
 }
 
-/// The second message of a member that calls another: the ids of both, and the settings that have to be the same in the
-/// whole group.
+/// The caller's second handshake message on a connection between members. It has the ids of caller and callee, and the
+/// settings that must be the same in the whole group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     pub(crate) from: u64,
@@ -188,8 +188,8 @@ impl Preamble {
         Ok(Self { kind, caller })
     }
 
-    /// Whether a member of `group` accepts the caller's group. The caller may send group 0, for any group, only on an
-    /// Rpc connection.
+    /// Checks that the caller has named `group`, the callee's group. On an Rpc connection, and only there, the caller
+    /// may instead send 0, which means any group.
     pub(crate) fn check_group(&self, group: u128) -> PreambleStatus {
         let any = self.caller.group == 0 && self.kind == ConnectionKind::Rpc;
         if any || self.caller.group == group {
@@ -268,8 +268,8 @@ impl PreambleStatus {
             Self::TimingDiffers => Reason::TimingDiffers,
             Self::TooManyConnections => Reason::TooManyRequests,
             Self::Starting => Reason::Starting,
-            // Do not return `Closed`: the client would conclude that it was closed itself, and end sessions that
-            // another member can still renew.
+            // Return `Unreachable`, not `Closed`. A client takes `Closed` to mean that the client itself was closed,
+            // and would end its sessions although it could still renew them through another member.
             Self::ShuttingDown => {
                 Reason::Unreachable { detail: format!("{address}: it is shutting down") }
             }

@@ -13,9 +13,9 @@
 //! | [`renewals`] | notices when a connection closes over which sessions were renewed |
 //! | [`server`] | answers the calls of one connection |
 //!
-//! tarpc matches requests with answers, and tracks deadlines and cancellations, on both sides. Watches use a second
-//! connection, named `follows`, because their large answers would delay small calls. Lease renewals also use `follows`,
-//! because a large call on the first connection could delay them.
+//! tarpc matches requests with answers, and tracks deadlines and cancellations, on both sides. A client has two
+//! connections to its server. Most requests use `calls`. Watches use `follows`, because their large answers would delay
+//! small calls. Lease renewals also use `follows`, because a large request on `calls` could delay them.
 //!
 //! The error of a failed call says what is known about the request. If it was never sent, the error is
 //! [`Reason::Unreachable`](crate::error::Reason) or the server's refusal in the handshake, and the request has not been
@@ -78,8 +78,8 @@ impl RpcClient {
         Self(Arc::new(Inner { sender, batcher: RequestBatcher::default() }))
     }
 
-    /// From now on, accepts only servers of this group. A remote client calls this once it has learned the group from
-    /// the status of a member.
+    /// From now on, accepts only servers of the group with this id. A remote client calls this once it has learned the
+    /// id from a member's answer to a status request.
     pub(crate) fn expect_group(&self, group: u128) {
         self.0.sender.expect_group(group);
     }

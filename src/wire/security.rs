@@ -49,8 +49,8 @@ impl Security {
         }
     }
 
-    /// Returns the setting after the application has chosen `other`. `other` replaces `self`, except that TLS and plain
-    /// text together become `Both`, which no later choice replaces.
+    /// Combines the current setting with the application's next choice, `other`. Normally `other` wins. But if one is
+    /// TLS and the other is `Plaintext`, the result is the invalid setting `Both`, which no later choice replaces.
     pub(crate) fn and(self, other: Self) -> Self {
         match (self, other) {
             #[cfg(feature = "tls")]

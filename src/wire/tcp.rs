@@ -1,7 +1,7 @@
 //! Connecting and listening: resolves addresses, and refuses plain text where others could read it.
 //!
-//! Unless the application allows plain text or uses TLS, both ends must be on loopback addresses. The check is made
-//! with the resolved addresses and at each connect, because a name may get another address.
+//! Unless the application allows plain text or uses TLS, both ends must be on loopback addresses. Every attempt to
+//! connect checks the resolved addresses again, because the address of a host name can change.
 //!
 //! Nagle's algorithm is off on both sides. It would hold back each small message until the previous one is
 //! acknowledged.
@@ -60,9 +60,9 @@ async fn connect_stream(address: &str, security: &Security) -> Result<Stream, Er
     connect_first(resolved).await.map_err(|error| unreachable(address, &error))
 }
 
-/// Connects to the first candidate that answers. If an attempt takes longer than [`CANDIDATE_HEAD_START`], the next
-/// candidate is tried in parallel. Otherwise a candidate that drops all packets would use up the timeout of a Raft
-/// call.
+/// Connects to the first of the addresses that answers. If an attempt takes longer than [`CANDIDATE_HEAD_START`], the
+/// next address is tried in parallel. If the attempts ran strictly in turn, an address that drops all packets would use
+/// up the whole timeout of a Raft call.
 async fn connect_first(candidates: impl IntoIterator<Item = SocketAddr>) -> io::Result<Stream> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     let mut candidates = candidates.into_iter().peekable();
@@ -92,9 +92,9 @@ async fn connect_first(candidates: impl IntoIterator<Item = SocketAddr>) -> io::
 /// Whether the port at `address` refuses connections, because no process listens there any more. If a name has several
 /// addresses, all of them have to refuse.
 ///
-/// A process that is just ending may still accept a connection, and closes it at once. In that case this function tries
-/// the port again. It stops after `ENDING`, because a proxy may go on accepting and closing connections for a process
-/// that ended long ago.
+/// The port of an exiting process may still accept a connection, which then closes at once. In that case this function
+/// tries again. After `ENDING` it gives up and returns `false`, because a proxy may go on accepting and closing
+/// connections long after the process behind it has ended.
 ///
 /// # Cancel safety
 /// If this is dropped, its socket is closed.
@@ -162,8 +162,8 @@ pub(super) async fn bind(address: &str, security: &Security) -> Result<BoundPort
     Ok(port)
 }
 
-/// Opens a port on all of the candidates that are available. If the system chooses the port number, all candidates get
-/// the same number. Also returns the last error of a candidate that is not available.
+/// Listens on as many of the `candidates` as possible. If their port is 0, the system chooses a port for the first
+/// address, and the others use the same port. If some of the addresses fail, also returns the last of their errors.
 fn open_all(candidates: Vec<SocketAddr>) -> io::Result<(BoundPort, Option<io::Error>)> {
     let mut failure = None;
     let (mut listeners, mut seen) = (Vec::<Listener>::new(), BTreeSet::new());
@@ -214,7 +214,7 @@ fn listen(address: SocketAddr) -> io::Result<Listener> {
         return world.bind(address).map(Listener::Simulated);
     }
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // On Windows this option would let another process open the same port.
+    // Set `SO_REUSEADDR` only on Unix. On Windows it would let another process open the same port.
     #[cfg(unix)]
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
@@ -250,8 +250,8 @@ async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
             Ok(lookup_host((format!("{ip}%{interface}"), port)).await?.collect())
         }
         Host::Name(name) => {
-            // The dot at the end of a name tells the resolver not to try this machine's search domains. DNS knows this
-            // form and `/etc/hosts` does not, so try the name without the dot as well.
+            // If the lookup of a name with a trailing dot fails, try again without the dot. The dot tells the resolver
+            // to skip this machine's search domains. That works with DNS, but matches no entry in `/etc/hosts`.
             let (short, has_dot) = name.strip_suffix('.').map_or((name, false), |it| (it, true));
             let is_local = short.eq_ignore_ascii_case("localhost");
             match lookup_host((if is_local { short } else { name }, port)).await {

@@ -236,8 +236,8 @@ impl Kit {
         socket
     }
 
-    /// Asserts that the server still answers. Retries, because a slow machine may exceed a test's short server
-    /// timeouts.
+    /// Asserts that the server still answers. Retries failed calls: some tests give the server very short timeouts,
+    /// which can expire on a slow machine.
     async fn assert_serves(&self) {
         let asks = async {
             let client = self.client();

@@ -10,19 +10,20 @@
 //!  a member's certificate:  signed by the authority, and valid for one of the names of members
 //! ```
 //!
-//! The certificates of all members share a subject alternative name, the *name of members*. It need not be a host name,
-//! because the addresses of a group change, and a member may not know the latest addresses yet. This name also lets a
-//! client distinguish a member from other processes that have certificates of the authority.
+//! A member's certificate is recognized by a subject alternative name, the *name of members*, which by default all
+//! members share. This name lets a client distinguish a member from other processes that have certificates of the
+//! authority. It need not be a host name: the addresses of a group change, so a check against them could fail on a
+//! member that does not know the latest addresses yet.
 //!
 //! Invariants
-//! - The files are read again at most once a second, when a connection is opened. If a member could not start with the
-//!   new files, the last good ones stay in use. A warning is logged at once, and then every minute.
+//! - The files are read again when a connection is opened, but at most once a second. If the new files fail the checks
+//!   that apply at start-up, the last valid ones stay in use. A warning is then logged at once, and again every minute.
 //! - A background thread reads the files. If it takes longer than `RELOAD_WAIT`, a new connection uses the previous
 //!   certificates.
 //! - New files do not affect open connections.
 //! - TLS session resumption is off, so each connection is checked with the current certificates.
 //! - No error, no log record and no `Debug` output shows a part of a private key.
-//! - The rest of the program may use rustls with its own settings. [`provider`] says how the two are kept apart.
+//! - The rest of the program may use rustls with its own settings. [`provider`] says why this crate does not interfere.
 //!
 //! | file | what it is |
 //! |---|---|
@@ -62,21 +63,22 @@ const REMIND_EVERY: Duration = Duration::from_secs(60);
 
 /// The certificates and keys for encrypted connections, in PEM files.
 ///
-/// All members and clients of a group have certificates of one authority. The certificate of a member is also valid for
-/// the [name of members](Self::member_names), in addition to any other names. If the certificate limits its usage, it
-/// has to allow both the usage of a server and that of a client. No other certificate may have the name of members: by
-/// this name a member recognizes the Raft traffic of another member, and a client recognizes a member.
+/// All members and clients of a group have certificates from one certificate authority. Members and clients recognize a
+/// member by a special name in its certificate, the [name of members](Self::member_names), so no other certificate may
+/// have this name. A member's certificate may have further names. If it has an extended key usage, that must allow both
+/// server and client authentication.
 ///
 /// The files may be replaced one after the other while they are in use. New connections use the new files about a
 /// second later, once they fit together: the key belongs to the certificate, and the authority has signed the
 /// certificate. To change the authority, first add the new one to the authority's file everywhere, then replace the
 /// certificates, and then remove the old authority.
 ///
-/// A member signs each handshake on the same few threads that do its other work. A signature takes a tenth of a
-/// millisecond or less with an elliptic curve key (ECDSA, Ed25519), and milliseconds with an RSA key.
+/// The type of a member's key affects its speed, because the member signs each handshake on the same few threads that
+/// do its other work. A signature takes a tenth of a millisecond or less with an elliptic curve key (ECDSA, Ed25519),
+/// and milliseconds with an RSA key.
 ///
-/// Only TLS 1.3 is supported. A program that uses rustls itself is not affected: this crate neither enables nor
-/// installs a provider for the whole process.
+/// Only TLS 1.3 is supported. This crate does not affect a program's own use of rustls: it neither enables nor installs
+/// a cryptography provider for the whole process.
 ///
 /// Needs the feature `tls`.
 ///
@@ -151,8 +153,9 @@ impl Tls {
         Self { settings, reload_interval: RELOAD_INTERVAL, state: Arc::default() }
     }
 
-    /// Uses the certificate and the private key in these PEM files. The certificate file may also contain intermediate
-    /// certificates, after the first one. A member needs an identity; a client only if the members ask for it.
+    /// Uses the certificate and the private key in these PEM files. In the certificate file, intermediate certificates
+    /// may follow the first one. A member always needs an identity. A client needs one unless the members accept
+    /// anonymous clients.
     ///
     /// ```
     /// # use quorate::Tls;
@@ -165,11 +168,12 @@ impl Tls {
         self.with(|settings| settings.identity = identity)
     }
 
-    /// Sets the names that make a certificate that of a member. They are domain names or IP addresses; the default is
-    /// `member.quorate.internal`. All members and clients of a group need the same names.
+    /// Sets the names that identify members: a certificate that is valid for any of them counts as a member's. They are
+    /// domain names or IP addresses; the default is `member.quorate.internal`. All members and clients of a group must
+    /// set the same names.
     ///
-    /// If the members have certificates for their own machines only, pass the names of all of these machines, and of
-    /// those that will join later.
+    /// If each member's certificate names only its own host, pass the names of all these hosts, including the hosts
+    /// that will join later.
     ///
     /// ```
     /// # use quorate::Tls;

@@ -7,15 +7,15 @@
 //!                 ◀══                 ◀──       ◀─ OutgoingReply ──
 //! ```
 //!
-//! The caller encodes a request, and the task that handled it encodes the response. So a large message does not hold up
-//! the task of the connection.
+//! The transport carries only bytes: the caller's task encodes a request, and the handler's task encodes the response.
+//! So encoding a large message does not hold up the task that runs the connection.
 //!
 //! Invariants
 //! - Client and server check the size of every payload before it reaches the transport. An oversized frame would make
 //!   the receiver close the connection, with all its calls.
 //! - Both sides cap a timeout before they pass it to tarpc, which would panic on a huge timeout.
-//! - A request is taken out of its [`Unsent`] only when it is written to the connection. So the caller can tell a
-//!   request that was never sent from one whose answer was lost.
+//! - A request waits in an [`Unsent`], from which its caller can withdraw it, until the transport writes it to the
+//!   connection. So the caller can tell a request that was never sent from one whose answer was lost.
 //! - When the stream from a client ends, tarpc on the server cancels all calls of that client.
 
 use super::connection::{Connection, ConnectionError};

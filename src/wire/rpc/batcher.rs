@@ -1,8 +1,9 @@
 //! Joins small requests of many callers into one call.
 //!
-//! A call costs both sides far more than the small request that it carries: bookkeeping, a frame, a task, and wake-ups.
-//! So each batched call needs one of a few semaphore permits, called *slots*. Requests queue until a slot is free, and
-//! are then sent together. If no request of its kind is in flight, a request is sent at once.
+//! The overhead of a call (bookkeeping, a frame, a task, and wake-ups) costs both sides far more than a small request
+//! itself. So the batcher limits the calls in flight: each batched call needs one of a few semaphore permits, called
+//! *slots*. Requests queue until a slot is free, and are then sent together. A request skips the queue if no other
+//! request of its kind is in flight.
 //!
 //! ```text
 //!                 ┌─ no other of its kind in flight ──▶ a call of its own
@@ -16,10 +17,10 @@
 //! Invariants
 //! - All requests of one call wait for the same step on the server, such as a round to a quorum, so none of them delays
 //!   another.
-//! - A background task of the client makes the calls. If the future of one caller made them, and the caller stopped
-//!   polling it, all requests in the same call would hang.
+//! - A background task of the client sends the batches. If one caller's future sent a batch, and that caller stopped
+//!   polling the future, all requests in the batch would hang.
 //! - A request that is still queued when its caller's deadline passes, or when its caller drops the future, is never
-//!   sent. After the deadline the caller gets an error for which `may_have_applied` is false.
+//!   sent. In the first case the caller gets an error for which `may_have_applied` is false.
 //! - If the server refuses a whole call, or if an answer does not fit into the common response, the affected requests
 //!   are sent again, each in a call of its own.
 
@@ -44,13 +45,14 @@ use tokio::time::Instant;
 
 /// The number of calls of one kind that may be in flight, not counting the [slow](SLOW) ones.
 ///
-/// The number is small, because fewer calls carry more requests each. It is above one, so that queued writes can still
-/// be sent while one call hangs.
+/// The number is small, so that more requests accumulate for each call. It is above one, so that queued writes can
+/// still be sent while one call hangs.
 const SLOTS: u32 = 2;
 /// The number of calls with forwarded writes that may be in flight.
 const FORWARDING_SLOTS: u32 = 4;
-/// A call that takes longer than this releases its slot, unless it carries forwarded writes. One more call costs little
-/// compared with such a delay, and the server may be able to answer the queued requests sooner.
+/// A call that takes longer than this releases its slot, so that the queued requests can be sent: the server may be
+/// able to answer them sooner, and an extra call costs little compared with such a delay. A call with forwarded writes
+/// never releases its slot early.
 const SLOW: Duration = Duration::from_millis(if cfg!(test) { 3000 } else { 20 });
 /// The most calls of one kind that may be in flight, including calls that have taken longer than `SLOW`.
 const CALLS_MAX: usize = 64;
@@ -69,8 +71,8 @@ pub(super) enum BatchKind {
     QuorumRead,
     /// A write, which waits until its log entry is committed and applied.
     Write,
-    /// A write that a follower forwards to the leader. The leader must not forward it again, so it does not share a
-    /// call with the other writes.
+    /// A write that a follower forwards to the leader. It cannot share a call with ordinary writes, because the flag
+    /// `forwarded`, which forbids the receiver to forward it again, applies to the whole call.
     ForwardedWrite,
     /// A renewal of leases, which needs a round to a quorum.
     Renewal,
@@ -104,9 +106,9 @@ impl BatchKind {
 
     /// How many slots the next call takes. `queued` is the number of requests that wait for a call.
     ///
-    /// If all queued reads or renewals fit into one call, that call takes all slots: the answer comes so fast that
-    /// later requests can wait for it. A call with writes takes only one slot: if such calls did not overlap, the
-    /// server's disk would be idle between them.
+    /// If all queued reads or renewals fit into one call, that call takes all slots, so that later requests accumulate
+    /// until it is answered. The answer comes fast, so they do not wait long. A call with writes takes only one slot,
+    /// so that such calls overlap. Otherwise the server's disk would be idle between them.
     fn slots(self, queued: usize) -> u32 {
         if self.is_write() || queued >= self.requests_max() { 1 } else { SLOTS }
     }
@@ -238,9 +240,10 @@ impl RequestBatcher {
         let (parts, bytes) = (parts_of(&request), request.small_bytes());
         let (answer, answered) = oneshot::channel();
         let (request, guard) = Unsent::new(request);
-        // The queue is unbounded, because a bounded channel reserves free capacity for the next waiting sender, even if
-        // that future is no longer polled. If the background task has ended, `answered` fails below.
+        // The queue is unbounded. A bounded channel reserves free capacity for the next waiting caller, so callers that
+        // stop polling their futures could block all others.
         let pending = PendingRequest { request, parts, bytes, deadline, answer };
+        // Ignore a failed `send`: the background task has then ended, and `answered` fails below.
         let _ = self.queue(sender, kind).send(pending);
         let (timer, cancelled) = (pin!(sender.timer(deadline)), pin!(cancelled));
         let cancelled = select(timer, cancelled);
@@ -376,8 +379,8 @@ async fn send_batch(
     let answered = async {
         let call = sender.exchange(kind, requests, latest);
         if kind == BatchKind::ForwardedWrite {
-            // Keep the slot even after `SLOW`. If the leader hangs, the queued writes stay unsent, so the follower can
-            // forward them to the next leader without the risk that they are applied twice.
+            // Keep the slot even after `SLOW`, so that later writes stay in the queue if the leader hangs. The follower
+            // can forward unsent writes to the next leader without the risk that they are applied twice.
             let answers = call.await;
             drop(slot);
             return answers;
@@ -547,8 +550,8 @@ fn split_response(
     }
 }
 
-/// Copies small values out of a large common response. All keys and values are slices of one buffer, so a caller that
-/// keeps a few bytes would otherwise keep the values of all other callers in memory.
+/// Copies small values out of a large response to a batch. All keys and values are slices of one buffer. Without the
+/// copy, a caller that keeps a few bytes would keep the whole buffer in memory, with the values of all other callers.
 fn copy_small_values(outcomes: &mut [Result<TxnOutcome, Error>]) {
     let bytes = |kv: &KeyValue| kv.key.len() + kv.value.len();
     let all: usize = key_values(outcomes).map(|kv| bytes(kv)).sum();
@@ -646,8 +649,8 @@ mod tests {
         assert!(matches!(&answers[1], Ok(Response::KeepAlive(it)) if it[..] == [Ok(SLOW), gone()]));
     }
 
-    /// A remote client sends several writes in one request, and a follower may forward several such requests in one
-    /// call.
+    /// A forwarded request can contain several writes of a remote client, and a follower may merge several such
+    /// requests into one call. Splitting the call and its response must restore the boundaries between the requests.
     #[test]
     fn a_batch_of_writes_is_split_into_the_requests_it_was_made_of() {
         let put = |key: &'static str| Command::Txn(TxnOp::single(Op::put(key, "v").0)).into();

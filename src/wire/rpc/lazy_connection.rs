@@ -70,7 +70,8 @@ pub(super) struct LazyConnection {
 pub(super) struct OpenChannel {
     pub(super) channel: Channel,
     received: ReceiveCounter,
-    /// The id under which [`RenewalConnections`] tracks this connection; `None` if sessions cannot be bound to it.
+    /// The id under which [`RenewalConnections`] tracks this connection, in order to notice when it closes. `None` if
+    /// the connection never carries a `RenewSessions` request.
     pub(super) renewals: Option<u64>,
     generation: u64,
     state: Arc<watch::Sender<State>>,
@@ -194,8 +195,8 @@ fn retire(state: &watch::Sender<State>, is_meant: impl FnOnce(&State) -> bool) -
     })
 }
 
-/// One attempt to connect, and the connection that it opens. It changes the state only as long as no newer attempt
-/// exists.
+/// One attempt to connect, and the connection that results from it. Once a newer attempt has started, this one no
+/// longer changes the shared `State`.
 struct Attempt {
     state: Arc<watch::Sender<State>>,
     generation: u64,
@@ -252,8 +253,8 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     let (goodbye, drained) = oneshot::channel();
     let mut config = tarpc::client::Config::default();
     config.max_in_flight_requests = CALLS_IN_FLIGHT_MAX;
-    // Make tarpc's request buffer unbounded. A bounded buffer reserves free capacity for the next waiting caller. If
-    // that caller's future is no longer polled, other callers can never use the capacity.
+    // Make tarpc's request buffer unbounded. A bounded buffer reserves free capacity for the next waiting caller, so
+    // callers that stop polling their futures could block all others.
     config.pending_request_buffer = Semaphore::MAX_PERMITS;
     let received = connection.receive_counter();
     let transport = ClientTransport::new(connection, goodbye);
@@ -279,8 +280,8 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     let ended = match ended {
         Some(ended) => ended,
         None => {
-            // The server has announced its shutdown, so new calls must open a new connection. The old connection still
-            // delivers the outstanding answers, and ends when their callers drop the channel.
+            // The server has announced its shutdown, so make new calls open a new connection. Keep running the old
+            // connection for the outstanding answers. It ends when the last caller drops its clone of the `Channel`.
             attempt.set(Phase::Idle);
             open.into_iter().for_each(OpenConnection::note_goodbye);
             dispatch.await

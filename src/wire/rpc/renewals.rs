@@ -1,8 +1,9 @@
 //! Watches the connections over which a remote client renews the leases of its sessions.
 //!
 //! The leader *binds* a session to the connection that carried the session's latest renewal. When that connection
-//! closes, the process of the client has probably ended, and the group ends the session soon after. So a client that is
-//! still running must notice the close at once, and renew its sessions over another connection.
+//! closes, the client's process has probably ended. The member at the other end reports the close to the leader, which
+//! soon ends the session without waiting for its lease to expire. So a client that is still running must notice the
+//! close at once, and renew its sessions over another connection.
 //!
 //! ```text
 //! client ── a ping every 200 ms ──▶ member      if only the member's side of the connection has closed, the member's
@@ -79,8 +80,8 @@ struct RenewalState {
 struct BoundConnection {
     /// tarpc keeps the connection open as long as this handle exists.
     channel: Channel,
-    /// When the client sent the first renewal that could bind a session to this connection. If any session is bound,
-    /// the connection was open at that time.
+    /// When the client sent the first renewal that could bind a session to this connection. If a session is bound, such
+    /// a renewal has arrived, which proves that the connection was still open at this time.
     since: Instant,
     /// When the latest renewal was sent over the connection.
     used: Instant,
@@ -89,9 +90,8 @@ struct BoundConnection {
 /// A reason to renew all sessions at once.
 #[derive(Clone, Debug)]
 pub(crate) enum ConnectionChange {
-    /// The client must renew its sessions so that the leader binds them again: the leader has changed, the member has
-    /// announced its shutdown, or the client uses another connection. The group does not end sessions for these
-    /// reasons.
+    /// The leader has changed, the member has announced its shutdown, or the client has switched to another connection.
+    /// None of these events ends a session, but the client must renew its sessions so that the leader binds them again.
     Rebind,
     /// A connection to which sessions may be bound has ended, and the member had not announced a shutdown.
     Closed {
@@ -126,8 +126,9 @@ impl RenewalConnections {
         self.state().bound.len() > 1
     }
 
-    /// Stops watching the connections that have carried no renewal since `renewed`. The caller must ensure that every
-    /// session has an acknowledged renewal that was sent at `renewed` or later.
+    /// Stops watching the connections that have carried no renewal since the time `renewed`. The caller must ensure
+    /// that no session is still bound to them: for every session, a renewal sent at `renewed` or later must have been
+    /// acknowledged.
     pub(crate) fn release_unused_since(&self, renewed: Instant) {
         self.state().bound.retain(|_, connection| connection.used >= renewed);
     }
@@ -155,11 +156,12 @@ impl RenewalConnections {
         }
     }
 
-    /// Whether the process of a member has ended, judging by whether its advertised port refuses connections. Such a
-    /// member cannot report the closed connection to the leader.
+    /// Whether the process of a member has ended, judging by whether its advertised port refuses connections. If so,
+    /// the member cannot report the client's closed connection to the leader, so the close ends no session.
     ///
-    /// The refusal counts only if `dialed`, the address that the client had connected to, is the advertised port.
-    /// Behind a tunnel or proxy, the advertised address may refuse this client all the time.
+    /// A refusal counts only if the client had connected directly, that is, if `dialed` is the advertised address or
+    /// resolves to it. If the client uses a tunnel or proxy, the advertised address may refuse it even while the member
+    /// is running.
     pub(crate) async fn has_ended(&self, member: u64, dialed: &str) -> bool {
         let Some(advertised) = self.state().members.get(&member).cloned() else { return false };
         is_same_port(dialed, &advertised).await
@@ -226,16 +228,16 @@ pub(super) struct OpenConnection {
 }
 
 impl OpenConnection {
-    /// Drops the guard because the member has announced its shutdown. This reports `Rebind` instead of `Closed`,
-    /// because a member that shuts down does not report closed connections to the leader.
+    /// Drops the guard because the member has announced its shutdown. The resulting change is `Rebind`, not `Closed`: a
+    /// member that shuts down does not tell the leader about closed connections, so the close ends no session.
     pub(super) fn note_goodbye(mut self) {
         self.is_goodbye = true;
     }
 
     /// Pings whenever sessions may be bound to this connection.
     pub(super) async fn keep_pinging(&mut self) -> Infallible {
-        // A suspended member answers no ping, but its kernel still resets a connection that has closed. So the client
-        // sends each ping without waiting for the answer to the previous ping.
+        // Send each ping without waiting for the answer to the previous one. Pings are useful even while the member's
+        // process is suspended and answers none: if its side has closed, its kernel replies with a TCP reset.
         let mut unanswered = FuturesUnordered::new();
         loop {
             let mut next = pin!(sleep(PING_EVERY));

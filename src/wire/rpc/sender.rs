@@ -25,9 +25,9 @@ use tarpc::client::RpcError;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
-/// The timeout of a probe: a status request, which a member answers at once, however busy it is. If no bytes at all
-/// arrive in this time, a network device between client and member has probably dropped the connection. TCP would
-/// notice that only after a quarter of an hour.
+/// The timeout of a probe, which is a status request that tests a silent connection. Even a busy member answers it at
+/// once. So if no bytes at all arrive in this time, a network device between client and member has probably dropped the
+/// connection. TCP would notice that only after a quarter of an hour.
 const PROBE: Duration = Duration::from_secs(2);
 
 /// How many connections are tried for one request. The first may have broken unnoticed, so the client tries a second
@@ -128,8 +128,8 @@ impl CallSender {
             let received = open.received();
             let (unsent, guard) = Unsent::new(payload.into());
             let outgoing = OutgoingCall { method, unsent };
-            // Pin each future here and pass a reference. A future passed by value would be stored twice, in this
-            // function's future and in the wrapper's.
+            // To keep this function's future small, pin each inner future here and pass a reference to its wrapper. A
+            // future passed by value would be stored twice: once here, and once in the wrapper.
             let answer = open.channel.call(context_for(left), outgoing);
             let answer = pin!(quietly(Library::Tarpc, answer));
             let answer = pin!(unless_retired(&open, &call.request, answer));
@@ -161,8 +161,8 @@ impl CallSender {
         Err(self.server.dialer.unreachable("the connection broke"))
     }
 
-    /// If `request` is a remote client's `RenewSessions`, returns the request to send over `open` instead: the renewal
-    /// with its sequence number and term filled in, or a `KeepAlive`.
+    /// If `request` is a remote client's `RenewSessions`, returns the request to send over `open` in its place. That is
+    /// the same renewal with its sequence number and term filled in, or a `KeepAlive` for a member of an older version.
     fn renewal_over(&self, open: &OpenChannel, request: &Request) -> Option<Request> {
         let (Request::RenewSessions(renewal), Some(renewals)) = (request, &self.renewals) else {
             return None;
@@ -181,8 +181,8 @@ impl CallSender {
             Err(if request.is_write() { error.unknown_outcome() } else { error })
         });
         answer.map_err(|error| match error.reason() {
-            // `Closed` from the server would read as if this client was closed. Return `Unreachable`, so that the
-            // client tries another server.
+            // Replace the server's `Closed` by `Unreachable`, so that the client tries another server. The caller would
+            // take `Closed` to mean that this client was closed.
             Reason::Closed => {
                 let unreachable = self.server.dialer.unreachable("the node was shut down");
                 if error.may_have_applied() { unreachable.unknown_outcome() } else { unreachable }

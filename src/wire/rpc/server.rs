@@ -1,15 +1,15 @@
 //! The server's side of calls: one task for each connection, and one more for each call that has to wait for something.
 //!
-//! Every request is answered, also if it cannot be read, if too many calls are in flight, if its handler panics or
+//! Every request is answered, even if it cannot be decoded, if too many calls are in flight, if its handler panics or
 //! takes too long, or if the response is too large. There is one exception: if the caller cancels the call or
 //! disconnects, the handler is dropped, and nothing is sent.
 //!
 //! Invariants
 //! - A handler runs only as long as its connection is open, its caller waits, and its deadline has not passed.
-//! - Each connection has its own [`Budget`] of memory, for the requests that are being handled and the responses that
-//!   are being written. Responses that wait for this budget count against a second budget of the same size, the
-//!   backlog. If the backlog is full too, the server replaces a large response by an error, although it has handled the
-//!   request. So a client that sends requests faster than it reads the answers harms only itself.
+//! - A client that sends requests faster than it reads the answers harms only itself. Each connection has its own
+//!   [`Budget`] of memory, for the requests that are being handled and the responses that are being written. A response
+//!   that does not fit waits, and meanwhile counts against a second budget of the same size, the backlog. If the
+//!   backlog is full too, the server replaces a large response by an error, although it has handled the request.
 
 use crate::api::level::Level;
 use crate::api::{Call, Request, Response};
@@ -40,7 +40,8 @@ use tower::util::BoxCloneSyncService;
 /// The service of one connection.
 type Service = BoxCloneSyncService<Call, Response, Error>;
 
-/// The bytes that one semaphore permit of a budget stands for. A task can acquire fewer than 2^32 permits at once.
+/// The bytes that one semaphore permit of a budget stands for. A permit per byte would cap a budget at 4 GiB, because
+/// tokio takes the number of permits to acquire as a `u32`.
 const BUDGET_UNIT: usize = 1024;
 /// The server never replaces a response up to this size by an error to save memory: the error would be about as large.
 const SMALL_BYTES: usize = 4 * 1024;

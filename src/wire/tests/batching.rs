@@ -8,8 +8,8 @@ use futures::future::join_all;
 /// Each test write has a number as its key. While `is_shut` is set, the handler blocks writes with a number below this.
 const HELD: u64 = 100;
 
-/// A handler that answers a read with the requested key, and a write with its number as the revision. It counts the
-/// calls.
+/// A handler that counts its calls. It answers a read with the requested key. It answers a write with a revision that
+/// equals the number in the write's key.
 #[derive(Default)]
 struct Echo {
     calls: AtomicU64,
@@ -217,8 +217,8 @@ async fn requests_that_hang_do_not_delay_others() {
     let leaving = futures::future::select(all_have_left, slow.as_mut());
     let left = tokio::time::timeout(TIMEOUT, leaving).await.expect("all leave");
     assert!(matches!(left, futures::future::Either::Left(_)), "they hang");
-    // The hanging calls use up the batcher's limit of calls in flight. After `SLOW` they no longer count, so the
-    // batcher sends the next write.
+    // Send one more write, which the handler does not block. At first it stays queued, because the hanging calls use up
+    // the batcher's limit of calls in flight. After the batcher's timeout `SLOW` they no longer count, and it is sent.
     let (slow, other) = futures::future::join(slow, async {
         let other = write(&client, HELD).await.unwrap();
         echo.is_shut.send_replace(false);
@@ -312,8 +312,8 @@ async fn requests_of_callers_that_have_gone_are_not_sent() {
     wait_for_tasks(0).await;
 }
 
-/// A follower stops waiting for the leader when the leader changes. It may send a write to the next leader only if the
-/// write was never sent.
+/// A follower cancels its forwarded writes when the leader changes. Each error must say whether the write was sent,
+/// because the follower may forward only unsent writes to the next leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cancelled_write_has_an_unknown_outcome_only_if_it_was_sent() {
     let (echo, server, client) = kit().await;

@@ -222,8 +222,8 @@ async fn a_refusal_is_a_typed_error_and_starts_the_back_off() {
             let (client, began) = (kit.client(), tokio::time::Instant::now());
             let error = send_text(&client, "x").await.unwrap_err();
             assert_eq!(*error.reason(), reason);
-            // During the back-off the client repeats the error without connecting. On a slow machine the back-off may
-            // end before the second call, and the loop then tries again.
+            // The server would accept the second call, but during the back-off the client must repeat the error without
+            // connecting. On a slow machine the back-off may end before that call; the loop then starts over.
             *kit.handler.status.lock().unwrap() = PreambleStatus::Ok;
             let again = send_text(&client, "x").await;
             if began.elapsed() < limits::BACK_OFF_MIN {

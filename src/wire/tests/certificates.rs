@@ -269,10 +269,10 @@ fn a_chain_without_its_intermediate_certificate_names_the_missing_issuer() {
     assert!(refused.contains("has to be the first, and is number 2"), "{refused}");
 }
 
-/// Whether a text contains a part of the secret number of a key, in base64, in hex, or as a list of numbers.
+/// Whether `text` contains a part of the secret bytes of `key`, in base64, in hex, or as a list of numbers.
 ///
-/// A part has 48 bits in each form. The key is random, so a shorter part could match by chance: debug output has the
-/// name of the protocol as a list of numbers.
+/// Only a match of 48 bits counts, in each form. A shorter part of the random key could match unrelated text by chance,
+/// such as the protocol name, which `Debug` prints as a list of numbers.
 fn shows(text: &str, key: &str) -> bool {
     // The position of the secret in PKCS #8 for the curve P-256. The rest of the file is not secret.
     let secret = &decoded(key)[36..66];

@@ -63,8 +63,8 @@ async fn a_handshake_during_the_shutdown_is_refused_with_the_reason() {
         let late = async {
             let words = Preamble::new(ConnectionKind::Rpc, MEMBER).encode();
             let mut status = PreambleStatus::Ok;
-            // The server accepted `early` before the shutdown. Let the shutdown begin, and only then start the
-            // handshake.
+            // The server accepted the TCP connection `early` before the shutdown. Yield so that the shutdown begins,
+            // and only then start the handshake on that connection.
             tokio::task::yield_now().await;
             if early.write_all(&words).await.is_ok() {
                 status = read_reply(&mut early).await.status;

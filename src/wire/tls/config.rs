@@ -1,8 +1,8 @@
 //! Builds the rustls client and server configurations from the contents of the certificate and key files.
 //!
-//! If peers would refuse this process's certificate, building fails with an error that names the file. An expired
-//! certificate only causes a warning: the clock of this machine may be wrong, and if all certificates of a group have
-//! expired, its members have to start before new certificates can be installed.
+//! If peers would refuse this process's certificate, building fails with an error that names the file. The exception is
+//! an expired certificate, which only causes a warning, for two reasons. The clock of this machine may be wrong. And if
+//! all certificates of a group have expired, its members must still start, so that new certificates can be installed.
 
 use super::der;
 use super::files::{
@@ -116,7 +116,7 @@ impl TlsSettings {
         Ok((RustlsConfigs { client, server, members }, notes))
     }
 
-    /// Fails if members or clients would refuse our own certificate for another reason than its dates.
+    /// Fails if members or clients would refuse our own certificate for any reason other than its validity period.
     fn check_own(
         &self,
         file: &Path,

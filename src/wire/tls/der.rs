@@ -1,5 +1,5 @@
-//! A small reader for DER, the binary format of certificates (RFC 5280) and keys. It reads what error messages need,
-//! and finds the key in a file.
+//! A small reader for DER, the binary format of certificates (RFC 5280) and keys. It extracts only the keys themselves
+//! and the fields that error messages need.
 //!
 //! It does not decide whether a certificate is trusted: `webpki` does that.
 
@@ -151,7 +151,7 @@ impl KeyAlgorithm {
 }
 
 /// The size of an RSA key in bits, which is the length of its modulus. In a public key the modulus is the first
-/// integer. In a private key a version precedes it, which is a single byte and is skipped.
+/// integer. A private key begins with a one-byte version number, which this function skips.
 pub(super) fn rsa_bits(key: &[u8]) -> Option<usize> {
     let numbers = contents(key, SEQUENCE)?.take_while(|value| value.tag == INTEGER);
     let mut numbers = numbers.map(|value| value.content).skip_while(|number| number.len() < 2);

@@ -1,8 +1,8 @@
 //! Reads certificates and private keys from PEM files. An error names the file, the fault, and the command that
 //! corrects it.
 //!
-//! Files are read as OpenSSL reads them: a file may contain both certificates and keys, and text between the blocks and
-//! blocks of other types are skipped. In the cases in which OpenSSL silently ignores the rest of a file, this module
+//! Files are read as OpenSSL reads them. A file may contain both certificates and keys. Other types of PEM blocks are
+//! skipped, and so is text between the blocks. But where OpenSSL would silently ignore the rest of a file, this module
 //! returns an error.
 
 use super::der::{self, Certificate, DerValues};
@@ -56,8 +56,8 @@ pub(super) fn certificates(
     Ok(found)
 }
 
-/// Whether the block is a trusted certificate of OpenSSL or a PKCS #7 bundle. If such a block cannot be read and the
-/// file has other certificates, the block is skipped, as in quorate 0.1.0.
+/// Whether the block is in OpenSSL's `TRUSTED CERTIFICATE` format, or is a PKCS #7 bundle. For compatibility with
+/// quorate 0.1.0, an unreadable block of these types is skipped if the file has other certificates.
 fn is_of_openssl(block: &PemBlock) -> bool {
     matches!(&*block.label, "TRUSTED CERTIFICATE" | "PKCS7" | "CMS")
 }
@@ -247,8 +247,9 @@ pub(super) fn fault_of_authorities(authorities: &[CertificateDer<'_>]) -> Option
     let mut fault = None;
     for der in authorities {
         let authority = Certificate::read(der)?;
-        // Detect a member's certificate that was given as the authority. A missing CA flag is not enough, because an
-        // authority without extensions lacks it too. But a member's certificate always has alternative names.
+        // Detect a member's certificate that was passed as the authority by mistake. A missing CA flag does not prove
+        // this, because an authority's certificate without extensions lacks the flag too. So also check for subject
+        // alternative names, which a member's certificate always has.
         let is_end =
             !authority.is_authority && authority.has_names && authority.issuer != authority.subject;
         let end = || {

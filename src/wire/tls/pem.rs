@@ -190,8 +190,8 @@ fn joined_lines(number: usize, line: &str) -> String {
     format!("line ends are missing in line {number}: {remedy}")
 }
 
-/// Whether a line outside of the blocks is a part of a certificate or key. Its BEGIN line is then missing or
-/// misspelled.
+/// Whether a line outside of the blocks looks like a part of a certificate or key. If so, the BEGIN line of that
+/// certificate or key is missing or misspelled.
 fn looks_like_data(line: &str) -> bool {
     // In base64, every certificate begins with `MI`, and so do most keys.
     let is_data =

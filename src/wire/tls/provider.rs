@@ -1,13 +1,13 @@
 //! A cryptography provider for rustls, made of the crate `ring`, for TLS 1.3 only.
 //!
-//! rustls has built-in providers, which cargo features enable for the whole program. If two providers are enabled and
-//! the application has installed no default, its calls of `ClientConfig::builder()` panic. So quorate enables none of
-//! these features, and passes its own provider to its own configurations.
+//! quorate passes this provider to its own configurations, and enables none of the providers built into rustls. Those
+//! are enabled by cargo features, which apply to the whole program. If quorate enabled one and the application another,
+//! the application's calls of `ClientConfig::builder()` would panic, unless it had installed a default provider.
 //!
 //! Invariants
 //! - The default provider of the process is neither set nor used.
-//! - The algorithms and their order match rustls' own `ring` provider, because a group may have members of an earlier
-//!   version of quorate that use that provider.
+//! - The algorithms and their order match rustls' own `ring` provider. An earlier version of quorate uses that
+//!   provider, and members of both versions may be in one group.
 
 mod records;
 
@@ -60,8 +60,9 @@ static VERIFIED: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
         verify::RSA_PKCS1_2048_8192_SHA384_ABSENT_PARAMS,
         verify::RSA_PKCS1_2048_8192_SHA512_ABSENT_PARAMS,
     ],
-    // In TLS 1.3 each scheme has a fixed curve. PKCS #1 is not used in handshakes, but listed all the same: a peer may
-    // use this list to decide which certificates it can show, and some are signed with PKCS #1.
+    // Each scheme maps to one algorithm, because in TLS 1.3 the scheme determines the curve. The PKCS #1 schemes never
+    // sign a handshake, but are listed because some certificates are signed with them, and a peer may use this list to
+    // decide which certificates it can show.
     mapping: &[
         (SignatureScheme::ECDSA_NISTP384_SHA384, &[verify::ECDSA_P384_SHA384]),
         (SignatureScheme::ECDSA_NISTP256_SHA256, &[verify::ECDSA_P256_SHA256]),

@@ -48,8 +48,8 @@ impl MemberVerifier {
         Ok(Self { chain: chain.map_err(|error| bad_option(error.to_string()))?, names })
     }
 
-    /// The server name that a client sends in the handshake. Any of `names` works, because a member has only one
-    /// certificate.
+    /// The server name (SNI) that a client sends in the handshake. Any of `names` would work, because a member shows
+    /// the same certificate whichever name the client asks for.
     pub(super) fn first_name(&self) -> ServerName<'static> {
         self.names.first().expect("there is at least one").clone()
     }

@@ -11,11 +11,14 @@
 //! size, and trusts nothing in it. The reader passes its own output to a verifier, so that a damaged disk is noticed
 //! when the backup is taken and not when it is needed.
 //!
-//! The verifier stores no rows. It checks three relations: the hashes of the rows add up to the hash in the *head*, the
-//! row with the counters of the state; each *large value*, which has a row of its own, belongs to one key or change;
-//! and each key with a lease is in the key list of that lease. For each relation the verifier adds the hashes of one
-//! side and subtracts those of the other side, and this *sum* must be 0 at the end. Whether the leases themselves exist
-//! is checked when the backup is restored.
+//! The verifier checks that the rows match each other in three ways:
+//! - the hashes of the rows add up to the hash in the *head*, the row with the counters of the state;
+//! - each *large value* (a value with a row of its own) belongs to one current key or one change in the history;
+//! - the leases that the keys name agree with the table `lease_keys`, which lists the keys of each lease.
+//!
+//! The verifier stores no rows for this. Each check keeps a *sum*: it adds the hashes of what is expected and subtracts
+//! the hashes of what is found, so the sum must be 0 at the end. Whether the named leases exist is checked only when
+//! the backup is restored.
 //!
 //! Invariants
 //! - The error for a damaged backup contains the byte offset of the damage, and the row if it is known.
@@ -68,8 +71,8 @@ impl BackupOrigin {
     }
 }
 
-/// Reads a state as a backup. It holds a [`View`], so LMDB cannot reuse pages and its file grows until the reader is
-/// dropped.
+/// Reads a state as a backup. The reader holds a [`View`], which keeps LMDB from reusing freed pages, so writes make
+/// the LMDB file grow until the reader is dropped.
 #[derive(Debug)]
 pub(crate) struct BackupReader {
     header: Option<Bytes>,
@@ -395,8 +398,8 @@ impl BackupTotals {
             (Some(begin), Some(end)) => begin.revision == first && end.revision == head.revision,
             _ => head.revision == Revision::FIRST,
         };
-        // No key may have a revision above `head.revision`, because new revisions must be higher than those of all
-        // keys.
+        // No key may have a revision above `head.revision`. New revisions count on from there, and must be higher than
+        // the revisions of all existing keys.
         let is_present = self.newest <= head.revision;
         let sums = [head.rows_hash.wrapping_sub(self.rows_hash), self.large, self.attached];
         if has_history
@@ -419,8 +422,10 @@ fn of_large(key: &[u8], image: &Image) -> u128 {
     }
 }
 
-/// The hash of a large value with its key and the position of its put. A value that is short enough to be inline must
-/// not be in the table of large values. Such a value gets a hash that matches no reference, so the backup is refused.
+/// Hashes a large value together with its key and the position of its put.
+///
+/// A damaged backup can have a short value, which belongs inline, in the table of large values. No key or change can
+/// refer to such a value, so nothing cancels its hash in `BackupTotals::large` and the backup is refused.
 fn of_value(key: &[u8], at: Position, value: &StoredValue) -> u128 {
     let digest = match value {
         StoredValue::Large { digest, .. } => *digest,

@@ -15,13 +15,13 @@
 //! ```
 //!
 //! Each change contains the state that it replaced, so no read at or above C needs a row below C. Physical compaction
-//! always continues at the front of `ev`, so it does not have to store its progress. A large value is deleted with the
-//! change that replaced it. A current large value has not been replaced, so it stays.
+//! always continues at the front of `ev`, so it does not have to store its progress. The row of a large value is
+//! deleted when compaction reaches the change that *replaced* the value, so a key never loses its current value.
 //!
-//! Retention by age also works without a clock in the state machine. The leader proposes a
-//! [`HistoryTick`](crate::api::Command::HistoryTick) command at regular intervals, and the state records the newest
-//! revision at each of the last few ticks. Each tick compacts up to the oldest recorded revision. After a change of the
-//! leader, history stays for at most one interval longer.
+//! History can also be compacted by age, although the state machine has no clock. The leader proposes a
+//! [`HistoryTick`](crate::api::Command::HistoryTick) command at regular intervals, and the state records which revision
+//! was the newest at each of the last few ticks. Each tick compacts up to the oldest of these revisions. A new leader
+//! measures its own interval, so a change of leader delays compaction by at most one interval.
 
 use super::apply::Writer;
 use super::head::Head;
@@ -62,7 +62,7 @@ impl Writer<'_> {
         }
         let revision = self.head.revision;
         let oldest = self.head.history_ticks.advance(revision);
-        // There is no history before the first write.
+        // Skip a compaction up to `Revision::FIRST`: that is the revision of the empty group, which has no history.
         if oldest > self.head.compact_revision.max(Revision::FIRST) {
             self.forget(oldest);
         }
@@ -91,8 +91,9 @@ pub(super) fn step(env: &lmdb::Env, tables: Tables, rows_max: usize) -> Result<b
     Ok(dead.len() < rows_max)
 }
 
-/// The bytes that the history of revision `newest` takes. Compaction can delete this history only after a later
-/// revision exists. Returns 0 while rows of older revisions remain.
+/// The size of the history that even a full compaction leaves behind: the changes of revision `newest` and the values
+/// that they replaced. These can be compacted only after a later revision exists. Returns 0 if rows of older revisions
+/// have not been deleted yet.
 pub(super) fn bytes_held(txn: &RoTxn<'_>, tables: Tables, newest: Revision) -> Result<u64, Fault> {
     let start = tables::position_key(Position::start_of(newest));
     let (all, start) = (Bound::Unbounded, &start[..]);
@@ -171,8 +172,8 @@ impl Store {
     /// The approximate size of all rows. LMDB reuses the space of deleted rows before the file grows.
     ///
     /// If the history is compacted up to the newest revision, the data that this revision replaced does not count.
-    /// Compaction can delete that data only after the next write, so a quota that counted it could block writes
-    /// forever.
+    /// Compaction can delete that data only after one more write. If the data counted, it could keep the storage quota
+    /// exceeded, so that this write is rejected and the space is never freed.
     pub(crate) fn bytes_in_use(&self) -> Result<u64, Fault> {
         let txn = self.env.read_txn()?;
         let pages = self.bytes_of_rows(&txn)?;

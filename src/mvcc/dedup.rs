@@ -15,10 +15,10 @@
 //! changed since the previous flush.
 //!
 //! Invariants
-//! - A change and its kept answer belong to the same log entry: in memory, on disk, in snapshots and in the hash.
-//! - Each client id is used once. A write of a forgotten client is rejected. A client is forgotten only if it has not
-//!   written for [`limits::CLIENT_IDLE`]. The leader measures this time by proposing `ClientTick` commands at
-//!   intervals.
+//! - A write and its kept answer are recorded atomically: in memory, on disk, in snapshots and in the state's hash.
+//! - No client id is assigned twice. The state machine *forgets* (unregisters) a client only if it has not written for
+//!   [`limits::CLIENT_IDLE`], and then rejects its writes. This time is counted in `ClientTick` commands, which the
+//!   leader proposes at intervals.
 //! - The size of the kept answers is limited, for each client and in total. For an answer that is too large only its
 //!   revision is kept.
 
@@ -230,9 +230,9 @@ impl Clients {
             // The answer was encoded by `bytes_of`, so it can be decoded unless its row was damaged.
             return Ok(Some(kept.map_err(|_| Table::Dedup.corrupt(&id.to_be_bytes()))?));
         }
-        // The limit applies to the distance from the lowest outstanding number and not to the count of kept answers.
-        // Otherwise later writes could use up the limit and block the lowest outstanding write, which the client needs
-        // to make progress.
+        // Limit how far the number of a write can be ahead of the lowest outstanding number. With a limit on the count
+        // of kept answers instead, later writes could fill it and the lowest outstanding write would be rejected. The
+        // client would be stuck, because the later answers are dropped only after that write is answered.
         let is_far =
             sequence.saturating_sub(client.lowest_outstanding) >= limits::OUTSTANDING_MAX as u64;
         let is_full = self.bytes > ALL_BYTES_MAX
@@ -293,8 +293,8 @@ impl Clients {
     }
 }
 
-/// Encodes an answer to keep it. A rejection is kept without its text, so that all versions of quorate store and hash
-/// the same bytes.
+/// Encodes an answer to keep it. A rejection is encoded without its message text, which can differ between versions of
+/// quorate: all members must store and hash the same bytes.
 fn bytes_of(outcome: &Outcome) -> Bytes {
     match outcome {
         Ok(_) => outcome.to_bytes(),

@@ -1,9 +1,9 @@
 //! Reads one step of a watch: the events from a cursor on.
 //!
-//! The table `ev` contains all changes in the order of revisions, so the state of a watch is only a position in this
-//! table: 4.1 is change 1 (`sub`) of revision 4. A *cursor* holds this position and the filters of the watch. A *step*
-//! reads a limited number of changes, and the node stores nothing between two steps. Each step returns the position
-//! where the next step continues, even if no event matched.
+//! The table `ev` contains all changes in the order of revisions, so the progress of a watch is just a *position* in
+//! this table. Position 4.1 is change 1 of revision 4, and the field `sub` holds the 1. A *cursor* holds the position
+//! and the filters of a watch. A *step* reads a limited number of changes, and the node stores nothing between two
+//! steps. Each step returns `next`, the position where the next step continues, even if no event matched.
 //!
 //! ```text
 //! ev      2.0  3.0  4.0  4.1  4.2  5.0  6.0
@@ -12,16 +12,16 @@
 //!                             ▲ next               fragment, next = 4.2
 //! ```
 //!
-//! A step ends at the requested revision. It ends earlier, with `more` set, when it has enough bytes or has read enough
-//! rows. It ends between two revisions if possible, because clients must see each transaction as a whole. Only a
-//! revision that is too large for one step is split into fragments.
+//! A step reads up to the revision that the caller requests. It ends earlier, with `more` set, when it reaches its
+//! limit of bytes or of rows. It ends between two revisions if possible, because clients must see each transaction as a
+//! whole. Only a revision that is too large for one step is split into *fragments*.
 //!
 //! Invariants
 //! - `next` never decreases, and no event before it is sent again.
-//! - If and only if `fragment` is set, `next.sub` is above 0: the last revision of the step continues in the next step.
-//!   A step that begins inside a revision returns an entry for this revision even if it has no events, so that the
-//!   client learns where the fragments end. The only exception is a step for a revision that this member has not
-//!   applied yet.
+//! - `fragment` is set if and only if `next.sub` is above 0: the last revision of the step continues in the next step.
+//! - A step that begins inside a revision lists this revision in `changes` even if no event matches, so that the client
+//!   learns when the revision is complete. The exception: if this member has not applied the revision yet, `changes` is
+//!   empty.
 //! - A missing row of the history is a fault. A watch never skips it.
 
 use super::read::{OpError, Reader};
@@ -172,15 +172,15 @@ impl<'step> EventCollector<'step> {
         Self { reader, cursor, bytes_max, rows: 0, bytes: 0, whole: Vec::new(), open }
     }
 
-    /// Whether `at` directly follows `last`, the previous row of the scan, or is the right first row if `last` is
-    /// `None`. If not, a row of the history is missing.
+    /// Checks that no row of the history is missing before `at`. The row must directly follow `last`, the previous row
+    /// of the scan. If `last` is `None`, it must be the first change from the cursor on.
     fn follows(&self, last: Option<Position>, at: Position) -> bool {
         let start = self.cursor.next;
         match last {
             Some(last) if at.revision == last.revision => Some(at.sub) == last.sub.checked_add(1),
             Some(last) => at == Position::start_of(last.revision.next()),
             None if start < first_change() => at == first_change(),
-            // The cursor can be after the last change of its revision.
+            // If the cursor is past the last change of its revision, the scan begins with the next revision.
             None => {
                 at == start || (start.sub > 0 && at == Position::start_of(start.revision.next()))
             }

@@ -13,11 +13,11 @@
 //! ```
 //!
 //! Invariants
-//! - A state is complete and durable before `CURRENT` names it. The file has a checksum, because a wrong name would
-//!   lead to the deletion of the right state.
-//! - A process never gives a new state a number that it has already used or found in the same data folder. Otherwise
-//!   the cleanup of a node that was shut down, which can take minutes, could delete the state of a new node in the same
-//!   folder.
+//! - A state is complete and durable before `CURRENT` names it. `CURRENT` has a checksum, because a starting node
+//!   deletes all states but the named one: with a damaged name it would delete the current state.
+//! - A process never gives a new state a number that it has already used or found in the same data folder. A node can
+//!   still be deleting a state minutes after its shutdown. If a new node in the same process and folder reused the
+//!   number, the old node would delete the state of the new one.
 //! - States are published one at a time. The caller ensures this.
 //! - A folder with states but without `CURRENT` is refused, and so is one whose `CURRENT` names a missing state. If a
 //!   new, empty state was created there, the member would lack entries that it has acknowledged to its group.
@@ -38,8 +38,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 const CURRENT: &str = "CURRENT";
 const PREFIX: &str = "state-";
 const FIRST: u64 = 1;
-/// The number of a restored state. It is not 1, because a missing state 1 is no error: a new node may have crashed
-/// before it created this state. A missing restored state must be an error.
+/// The number of a restored state. It is not 1, so that the loss of a restored state is reported as an error. A missing
+/// state 1 is tolerated, because a new node can crash between writing `CURRENT` and creating that state.
 const RESTORED: u64 = FIRST + 1;
 const MARK: &str = "RESTORING";
 const UNTRUSTED: &str = "UNTRUSTED";
@@ -48,8 +48,9 @@ const DRAFT: &str = "draft";
 /// The folder of the log. Another module creates it.
 const LOG: &str = "raft";
 
-/// The highest state number that this process has used in each data folder. The entries are small and are never
-/// removed, because this module cannot tell when a stopped node has finished deleting its files.
+/// The highest state number that this process has used in each data folder. An entry is needed as long as a stopped
+/// node may still be deleting states in its folder. This module cannot tell how long that is, so the entries, which are
+/// small, are never removed.
 static GIVEN: Mutex<BTreeMap<PathBuf, Arc<AtomicU64>>> = Mutex::new(BTreeMap::new());
 
 /// Returns the counter with the highest state number that this process has used in a folder. The counter is raised to
@@ -432,7 +433,7 @@ mod tests {
         Generations::open(folder.path()).unwrap();
     }
 
-    /// A node that was shut down can delete a draft minutes later, when another node already uses the folder.
+    /// A node can delete its draft minutes after its shutdown, so a new node in the folder must not reuse the number.
     #[test]
     fn no_number_is_used_twice_in_one_process() {
         let folder = tempfile::tempdir().unwrap();
@@ -445,8 +446,8 @@ mod tests {
             if life == 0 {
                 fill(&states.current());
             }
-            // The next `Generations::open` finds the first draft and deletes it. The second draft has a number but no
-            // folder.
+            // Only the first draft gets a folder, which the next `Generations::open` finds and deletes. The second
+            // draft leaves nothing on disk, but its number must not be used again either.
             let drafts = [states.draft(), states.draft()];
             fill(&drafts[0]);
             let fresh =

@@ -18,8 +18,9 @@
 //!
 //! The encoded rows are hashed. If the encoding changes, the hash changes too, and [`HASH_FORMAT`] must be increased.
 
-/// The version of the hash. Members compare hashes only if they have the same version. It must be increased whenever
-/// the same state gets another hash. Otherwise a rolling upgrade would look like damage.
+/// The version of the hash. Members compare hashes only if their versions are equal. Increase it whenever a code change
+/// gives the same state a different hash. Otherwise old and new members would take their different hashes for damage
+/// during a rolling upgrade.
 pub(crate) const HASH_FORMAT: u8 = 4;
 
 /// A 128-bit hash of the bytes and their length.

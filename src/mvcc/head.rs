@@ -87,7 +87,7 @@ impl TickRevisions {
         Revision::from(oldest)
     }
 
-    /// Whether the state was at `revision` at all recorded ticks.
+    /// Whether every recorded revision equals `revision`.
     pub(super) fn are_all(&self, revision: Revision) -> bool {
         self.0.iter().all(|age| *age == revision.get())
     }

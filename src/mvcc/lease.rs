@@ -37,8 +37,8 @@ impl Writer<'_> {
         if ttl > limits::TTL_MAX {
             return Err(Reason::TtlTooLarge.into());
         }
-        // Round down to milliseconds, as the encoded log entry does. Otherwise the leader would keep a finer value than
-        // its followers.
+        // Round down to milliseconds, the precision of an encoded log entry. The leader can apply the command from
+        // memory without decoding it, and would otherwise keep a more precise `ttl` than its followers.
         let ttl = Duration::from_millis(ttl.as_millis().try_into().expect("below 100 years"));
         // Id 0 stands for "no lease" in comparisons and on disk.
         let id = match id.filter(|id| id.get() != 0) {

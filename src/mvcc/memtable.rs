@@ -15,20 +15,20 @@
 //!                       are merged
 //! ```
 //!
-//! A [`StateVersion`](super::store::StateVersion) fixes how many entries of each memtable a reader sees. Applied
-//! entries become visible when the member publishes a new version.
+//! A reader uses a *version* ([`StateVersion`](super::store::StateVersion)), which records the length of each memtable.
+//! Changes that are added later stay invisible until the member publishes a new version.
 //!
-//! Recent flushes are a cache. A lookup in the tables needs a transaction, a walk down a tree and the check of a row,
-//! and most lookups are for keys that were written recently. Small memtables are merged, as in an LSM tree, so that few
-//! remain and each entry is copied a logarithmic number of times. Large ones are not copied any more. One hash index
-//! covers all large ones, so that a lookup does not have to search each of them.
+//! The *recent flushes* are flushed memtables that stay in memory as a read cache. Most lookups are for recently
+//! written keys, and the cache saves them a transaction, a B-tree search and a checksum. Small memtables in the cache
+//! are merged, as in an LSM tree, so that few remain and each entry is copied a logarithmic number of times. Large ones
+//! are *indexed* instead: one hash index covers all of them, so that a lookup does not have to search each one.
 //!
 //! Invariants
 //! - The memtables and the tables together contain the whole state. Each new version includes the frozen memtable until
 //!   its flush is committed. Where a memtable and the tables overlap, their data is equal.
-//! - A reader first gets its version and then begins its transaction. The tables can therefore contain more than they
-//!   did when the memtables were created, but never less. If they are newer than the version itself, the reader gets
-//!   another version ([`View::open`](super::view::View::open)).
+//! - A reader first gets its version and then begins its read transaction on the tables. The transaction therefore sees
+//!   every change that is older than the memtables of the version. If it also sees changes that are newer than the
+//!   version, the reader starts again with a newer version ([`View::open`](super::view::View::open)).
 //! - The history in the memtables continues the history in the tables without a gap.
 //! - The cache of recent flushes has no gap either: each dropped entry is older than all remaining entries, and deletes
 //!   are cached too. Otherwise a lookup could find an outdated state of a key.
@@ -122,8 +122,8 @@ impl Memtable {
     }
 
     pub(super) fn put_change(&self, key: Bytes, change: MemtableChange) {
-        // Count only the previous value, which can be a copy from the tables. The new value was already counted with
-        // its log entry.
+        // Count the previous value, which can be a copy from the tables, but not the new value. That is a slice of its
+        // log entry, and `Core::charge` has already added the size of the whole entry.
         let prev = match change.prev.as_ref().map(|image| &image.value) {
             Some(StoredValue::Inline(value)) => value.len(),
             _ => 0,
@@ -409,8 +409,8 @@ impl RecentFlushes {
         }
         let first = if parts.len() == 1 { Arc::clone(flushed) } else { Arc::new(merged(&parts)) };
         let small = std::iter::once(first).chain(older.cloned()).collect::<Vec<_>>();
-        // If the merged memtable is large enough to be indexed, it is the only one in `small`: each older one was small
-        // enough to be merged into it.
+        // Move all of `small` to the index if the merged memtable has become large. In that case `small` contains
+        // nothing else: each older memtable was small enough to be merged by the loop above.
         if small[0].bytes() >= INDEXED_BYTES {
             let indexed = Arc::new(self.indexed.followed_by(small.iter().rev()));
             return Self::new(Arc::default(), indexed);
@@ -508,8 +508,9 @@ impl IndexedFlushes {
         indexed
     }
 
-    /// Copies the slots of the index `other`, except those of its first `before` entries, whose memtables were dropped.
-    /// Each key occurs once in `other`, so inserting needs no comparison of keys.
+    /// Fills this index from the old index `other`. Entries with a number below `before` are skipped, because their
+    /// memtables were dropped, and the others are renumbered from 0. Each key occurs once in `other`, so inserting
+    /// needs no comparison of keys.
     fn take_over(&mut self, other: &Self, before: u32) {
         let mask = self.slots.len() - 1;
         for (key_hash, number) in other.slots.iter().filter_map(|slot| unpack_slot(*slot)) {

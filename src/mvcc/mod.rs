@@ -1,7 +1,7 @@
 //! The replicated state machine: keys with their history, leases, and the rules by which commands change them.
 //!
-//! [`Core::apply`] applies committed log entries to the state in memory. At intervals a [`Flush`] writes the new
-//! changes, which a memtable has collected, to the tables of LMDB. A [`View`] reads one version of the state.
+//! [`Core::apply`] applies committed log entries to the state in memory, where a *memtable* collects the changes. At
+//! intervals a [`Flush`] writes the memtable to the tables of LMDB. A [`View`] reads one version of the state.
 //!
 //! ```text
 //!            entries                                                     ┌─ query: ranges, read-only transactions
@@ -25,7 +25,7 @@
 //! This layout has four effects:
 //! - reading the current state takes one lookup, however long the history is;
 //! - a watch reads `ev` in order, and finds the previous values there;
-//! - a read at an old revision uses the first change after that revision (`read.rs`);
+//! - a read of a key at an old revision returns the state that the key's next change replaced (`read.rs`);
 //! - compaction deletes rows from the front of `ev` (`compact.rs`).
 //!
 //! Invariants
@@ -36,7 +36,7 @@
 //!   changes only the log position and the answers that are kept for its client.
 //! - A [`Fault`](crate::error::Fault) is an error of this member alone. It changes nothing, and the node stops.
 //! - Revisions increase without gaps, and a reader sees a revision completely or not at all.
-//! - No answer depends on data that only this member has, such as which compacted rows it has already deleted.
+//! - No answer depends on anything that differs between members, such as which compacted rows are already deleted.
 //!
 //! | files | |
 //! |---|---|

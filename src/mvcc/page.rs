@@ -1,4 +1,4 @@
-//! Reads one page of a range: filters, sorts, counts and cuts its entries.
+//! Reads one page of a range: filters, sorts and counts its entries, and applies the limits.
 //!
 //! ```text
 //! keys of the range ──▶ revision filters ──▶ sort ──▶ limit of entries and of bytes ──▶ entries, more
@@ -72,9 +72,9 @@ impl Reader<'_> {
 
 /// The entries of a page during a scan.
 ///
-/// A page has as many entries as the limits allow, but at least one. An entry that does not fit into the page now will
-/// not fit after more entries are scanned either. The scan can therefore drop the excess early, and it holds at most
-/// about two pages in memory.
+/// A page has as many entries as the limits allow, but at least one. Further scanning can only push an entry further
+/// back in the sort order, so an entry that is beyond the limits can be dropped before the scan ends. The scan
+/// therefore holds at most about two pages in memory.
 struct Listing<'op, 'txn> {
     op: &'op RangeOp,
     reader: &'op Reader<'txn>,
@@ -111,14 +111,14 @@ impl<'op, 'txn> Listing<'op, 'txn> {
         let value = sorts_by_value.then(|| self.reader.value(key, &image)).transpose()?;
         let bytes = ENTRY_BYTES + key.len() + value_bytes;
         let entry = Entry { key: Bytes::copy_from_slice(key), image, value, bytes };
-        // A small entry may fit where a large one did not, but the page must not skip the large one.
+        // Drop an entry that sorts after a dropped one, even if it is small enough to fit: a page must have no gap.
         if self.next.as_ref().is_some_and(|next| next.compare(&entry, self.op).is_lt()) {
             return Ok(());
         }
         self.kept_bytes += bytes;
         self.kept.push(entry);
-        // In ascending key order, the entry that exceeds a limit is the last one and can be dropped at once. In other
-        // orders each `trim` must reorder the entries, so let them grow to twice the limits first.
+        // Trim as soon as a limit is exceeded if the page is in ascending key order, which is the order of the scan.
+        // For any other order each `trim` must reorder the entries, so wait until they exceed twice a limit.
         let slack = if self.op.sort == SortBy::Key && !self.op.descending { 1 } else { 2 };
         if self.kept.len() > self.entries_max().saturating_mul(slack)
             || self.kept_bytes > limits::PAGE_BYTES_MAX * slack

@@ -1,20 +1,20 @@
 //! Plans a transaction and checks it before its first operation runs.
 //!
-//! All comparisons look at the state before the transaction, also those of nested transactions. The plan therefore
-//! knows all branches before the first operation runs, and all reasons for a rejection can be checked first: an unknown
-//! lease, a missing key whose value is to be kept, a compacted revision, an answer that is too large. A rejected
-//! transaction has changed nothing.
+//! All comparisons, including those of nested transactions, see the state before the transaction. The branches to take
+//! are therefore known before the first operation runs, and all reasons for a rejection can be checked first: an
+//! unknown lease, a put that keeps the old value (`ignore_value`) of a missing key, a compacted revision, an answer
+//! that is too large. A rejected transaction has changed nothing.
 //!
 //! ```text
 //! TxnOp ── Plan::resolve: compare ──▶ Plan ── check, check_budget, LeaseKeyCounts::check ──▶ run
 //! ```
 //!
-//! A check against the state before the transaction is exact: no key changes twice in a transaction
-//! ([`check_txn`](crate::api::check_txn)), so no operation creates or deletes a key whose value a later put keeps with
-//! `ignore_value`.
+//! A put with `ignore_value` needs its key to exist, and it is enough to check this in the state before the
+//! transaction. No earlier operation can have created or deleted the key, because a transaction may change each key
+//! only once ([`check_txn`](crate::api::check_txn)).
 //!
-//! The size of the answer depends on the state at this log entry, so the member that received the request cannot check
-//! it. `check_budget` computes an upper bound:
+//! The size of the answer depends on the state when the log entry is applied, so it cannot be checked when the request
+//! arrives. `check_budget` computes an upper bound, in which each operation counts as follows:
 //!
 //! ```text
 //! get; put or delete with prev     the current entry, or the one that the transaction has put
@@ -225,9 +225,12 @@ impl<'a> Budget<'a> {
 
     /// An upper bound for the size of the page of a range.
     fn page_bytes(&mut self, range: &RangeOp) -> Result<usize, OpError> {
-        // A range operation sees the earlier writes of its transaction. Each key that they deleted or moved in the sort
-        // order can let one more entry into a page that has a limit. A read of an old revision sees none of these
-        // writes. After the first write, the revision at which the transaction began counts as old too.
+        // Read `moved` more entries than the limit of the range. The operation will see the earlier writes of its
+        // transaction, which are not in `self.state` yet. Each of these writes can delete a key of the page or move it
+        // back in the sort order, and then one more entry enters the page.
+        //
+        // A read at an old revision sees none of these writes, so `moved` is 0. The first write begins a new revision,
+        // so from then on the revision at which the transaction began is old too.
         let changes = self.deleted + self.put.len() as u64;
         let now = self.state.revision;
         let state = Reader { revision: if changes > 0 { now.next() } else { now }, ..*self.state };
@@ -239,8 +242,8 @@ impl<'a> Budget<'a> {
         self.scan_limit.check()?;
         let most = if range.limit == 0 { usize::MAX } else { range.limit as usize };
         if more && each.len() as u64 != u64::from(limit) && moved > 0 {
-            // The page ends at its byte limit. The entries that can move into it are unknown, so assume that they have
-            // the maximum size.
+            // The byte limit of a page ended the read before all entries that can move into the page were seen. Their
+            // sizes are unknown, so assume the maximum size for each entry.
             return Ok(most.saturating_mul(ENTRY_BYTES_MAX).min(limits::PAGE_BYTES_MAX));
         }
         each.sort_unstable_by(|one, other| other.cmp(one));

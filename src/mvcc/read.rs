@@ -187,9 +187,9 @@ impl<'a> Reader<'a> {
         self.scan_within(range, at, &ScanLimit::for_read(), visit)
     }
 
-    /// Like [`scan`](Self::scan), but stops when `scan_limit` is used up. A scan of an old revision counts the current
-    /// keys and the tombstones that are not compacted. The count is the same on all members, whatever they have flushed
-    /// or deleted.
+    /// Like [`scan`](Self::scan), but stops when `scan_limit` is used up. In a scan of an old revision, each current
+    /// key and each uncompacted tombstone counts towards the limit, even if the key did not exist at that revision.
+    /// This count is the same on all members, however far each has flushed or deleted compacted rows.
     pub(super) fn scan_within(
         &self,
         range: &KeyRange,
@@ -367,8 +367,9 @@ const VALUE_BYTES: usize = 4096;
 /// The maximum number of keys that a write can scan.
 pub(super) const READ_KEYS_MAX: u64 = if cfg!(test) { 20_000 } else { limits::READ_KEYS_MAX };
 
-/// The number of keys that a transaction can still scan. Every member scans the keys of a write on the thread that
-/// applies entries, so the number is limited. All members must count the same number for the same transaction.
+/// The number of keys that a transaction can still scan. A transaction that writes has a limit, because every member
+/// runs its scans on the thread that applies entries, and later entries have to wait. All members must count the same
+/// number of keys, or only some of them would reject the transaction.
 pub(super) struct ScanLimit {
     left: Cell<Option<u64>>,
 }
@@ -626,8 +627,8 @@ impl<'a> Reader<'a> {
         Ok(newest.filter(|at| self.is_kept(*at)))
     }
 
-    /// Chooses where a backward search for `from` begins: at the key's first change in `kidx` at or after `from`, or
-    /// else at `newest`, which is the newest change of the key in the tables.
+    /// Chooses where to start following the key's chain of changes back to `from`: at its first change in the index
+    /// `kidx` at or after `from`. If there is none, starts at `newest`, the key's newest change in the tables.
     fn nearest(&self, key: &[u8], from: Position, newest: Position) -> Result<Position, Fault> {
         let bound = tables::history_key(key, from);
         let Some((row_key, _)) = self.tables.seek(self.txn, Table::History, &bound)? else {

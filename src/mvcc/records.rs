@@ -41,8 +41,8 @@ use std::time::Duration;
 pub(super) const VERSION: u8 = 1;
 /// The key in the table `meta` of the [head](super::head), the row with the counters and settings of the state.
 pub(super) const HEAD_KEY: &[u8] = b"head";
-/// The version byte of the head row in a group at format level 2 or higher. Such a row ends with the level, which says
-/// which formats the members of the group may use.
+/// The version byte of the head row from format level 2 on. The *format level* of a group says which formats its
+/// members may use. A head row of this version has the level as an additional last field.
 pub(super) const HEAD_WITH_LEVEL: u8 = 2;
 /// Sequence numbers wrap around at this value, so `kidx` indexes every 64th change of a key.
 pub(super) const SEQUENCE_COUNT: u8 = 64;
@@ -202,8 +202,8 @@ pub(super) struct Image {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum StoredValue {
     Inline(Bytes),
-    /// The value is in the table `val`, under the position of the put. The digest of the value reveals a wrong row
-    /// there. It also allows the hash of the state to be updated without reading the value.
+    /// The value is in the table `val`, under the position of the put. `digest` is the hash of the value. It serves to
+    /// detect a wrong value in `val`, and to update the hash of the state without reading the value.
     Large {
         length: u32,
         digest: u128,
@@ -391,8 +391,8 @@ impl TableRow for Tombstone {
     const TABLE: Table = Table::Tombstones;
 }
 
-/// A value that is too long to be stored inline in its `Image`. The row also contains the user key, so that the
-/// snapshot reader can look up whether the value is still needed.
+/// A value that is too long to be stored inline in its `Image`. The row also contains the user key: the snapshot reader
+/// looks up this key, to leave out values that only compacted history refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LargeValue {
     pub(super) key: Bytes,

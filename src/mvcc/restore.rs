@@ -6,15 +6,17 @@
 //! new        revision + bump, lease and client ids + bump; compact_revision = the new revision
 //! ```
 //!
-//! The new group has a new log, but its clients can still hold numbers from the old group. No number may be used twice:
-//! revisions, which are also fencing tokens, and ids of leases and clients. The restore therefore adds `bump` to each
-//! of these counters. `bump` is more than the old group can have counted since the backup was taken. The new history
-//! (the table `ev`) has only a marker row at the new revision, so a watch from a revision of the old group fails with
-//! `Compacted`.
+//! Clients of the new group can still hold numbers from the old group: revisions, which are also fencing tokens, and
+//! ids of leases and clients. The new group starts a new log, but must not issue any of these numbers again. The
+//! restore therefore adds `bump` to each of the three counters. `bump` must be more than any of them can have advanced
+//! in the old group since the backup was taken.
+//!
+//! The new history (the table `ev`) has only a marker row at the new revision, so a watch from a revision of the old
+//! group fails with `Compacted`.
 //!
 //! Invariants
 //! - A key keeps its value, lease, revisions, version, and the sequence number of its last change.
-//! - The state is created only after the whole backup was verified, and is then durable.
+//! - The new state can be opened only after the whole backup was verified. It is durable when `finish` returns.
 //! - The same backup and the same bump always give the same state with the same hash.
 
 use super::backup::{BackupVerifier, VerifiedBackup};
@@ -69,7 +71,7 @@ impl Restorer {
         Ok(Self { env, tables, verifier: BackupVerifier::new(), bump, forgotten: 0 })
     }
 
-    /// Adds the next bytes of the backup, and writes the rows that are kept in one transaction.
+    /// Adds the next bytes of the backup. In one transaction, writes those of their rows that the new state keeps.
     pub(crate) fn push(&mut self, chunk: &[u8]) -> Result<(), Fault> {
         let Self { env, tables, verifier, forgotten, .. } = self;
         let mut txn = env.write_txn()?;

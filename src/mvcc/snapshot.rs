@@ -1,7 +1,7 @@
 //! Snapshots: a whole state as a stream of bytes, for members that are new or too far behind the log.
 //!
-//! A snapshot is not a copy of the LMDB file, because the pages of this file depend on the platform and contain data of
-//! a single member. The stream contains the rows in order, encoded as in the tables. All members produce the same
+//! A snapshot is not a copy of the LMDB file, because the pages of this file depend on the platform and differ from
+//! member to member. The stream contains the rows in order, encoded as in the tables. All members produce the same
 //! stream at the same log position.
 //!
 //! ```text
@@ -59,8 +59,8 @@ pub(super) const ROW_BYTES_MAX: usize = 2 * limits::VALUE_BYTES_MAX;
 /// The maximum size of the data that the loader writes in one transaction.
 pub(super) const LOAD_BYTES: usize = 8 * 1024 * 1024;
 
-/// Reads a state as a stream. It holds a [`View`], so LMDB cannot reuse pages and its file grows until the reader is
-/// dropped.
+/// Reads a state as a stream. The reader holds a [`View`], which keeps LMDB from reusing freed pages, so writes make
+/// the LMDB file grow until the reader is dropped.
 #[derive(Debug)]
 pub(crate) struct SnapshotReader {
     view: View,
@@ -173,7 +173,7 @@ fn is_needed(view: &View, table: Table, key: &[u8], row: &[u8]) -> Result<bool, 
                 return Ok(true);
             };
             // The put of this value is compacted. The value is needed only if the key still had it just before the
-            // compact revision.
+            // compact revision: then it is either current, or the previous value of a change that is not compacted.
             let value = LargeValue::decode(key, row)?;
             let image = view.reader().image_at(&value.key, Revision::from(before))?;
             Ok(image.is_some_and(|image| image.modified == at))
@@ -281,7 +281,7 @@ impl SnapshotLoader {
 
     /// Adds the next bytes of the stream.
     pub(crate) fn push(&mut self, chunk: &Bytes) -> Result<(), LoadError> {
-        // A chunk can be larger than the memory limit of the loader.
+        // Split the chunk, because it can be larger than the memory limit of the loader.
         for part in chunk.chunks(LOAD_BYTES) {
             self.stream.push(part);
             if self.stream.waiting() >= self.batch_bytes {
@@ -322,8 +322,8 @@ impl SnapshotLoader {
     }
 }
 
-/// Attributes a fault to the folder into which the snapshot is loaded. Otherwise the current state of the member would
-/// count as damaged.
+/// Marks a fault as coming from the new folder into which the snapshot is loaded. Without the mark, the member would
+/// conclude that its current state is damaged.
 fn of_draft(error: LoadError) -> LoadError {
     match error {
         LoadError::Fault(fault) => LoadError::Fault(fault.elsewhere()),
@@ -331,11 +331,11 @@ fn of_draft(error: LoadError) -> LoadError {
     }
 }
 
-/// Checks that the hashes of the rows add up to the hash in the head, and that the index rows, which have no checksum,
-/// match the rows that they refer to. A member must not spread damaged data.
+/// Checks a newly loaded state, so that damaged data does not spread between members. The hashes of the rows must add
+/// up to the hash in the head. The index rows, which have no checksum, must match the rows that they refer to.
 ///
-/// A small state gets the complete `View::verify`. The node runs that check on a small state at each start, so damage
-/// that was accepted here would make the next start fail.
+/// If the state `is_small`, runs the more thorough `View::verify` instead. A node runs `View::verify` on a small state
+/// at each start, so a weaker check here could accept a state with which the next start fails.
 pub(super) fn check_sums(view: &View, is_small: bool) -> Result<(), LoadError> {
     const WHAT: &str = "the rows of the snapshot do not match each other";
     let wrong = |_| LoadError::Malformed(WHAT);

@@ -1,8 +1,8 @@
 //! The state on disk, the versions that readers see, and the flushes from memory to disk.
 //!
-//! A *memtable* collects applied changes in memory, and is *frozen* when it takes no more. The *head* is the row with
-//! the counters and the log position of the state. A [`Flush`] writes a frozen memtable to the tables (described in
-//! `tables.rs`) in one transaction:
+//! A *memtable* collects applied changes in memory until it is *frozen*, which makes it read-only. The *head* is the
+//! row with the counters and the log position of the state. A [`Flush`] writes a frozen memtable to the tables
+//! (described in `tables.rs`) in one transaction:
 //!
 //! ```text
 //! memtable  all changes, in the order of history ──▶ ev, val, kidx       appended
@@ -83,8 +83,9 @@ impl Store {
         self.env.path() == other.env.path()
     }
 
-    /// Whether both stores contain the same state, judged by their heads, members, row counts and newest changes. Their
-    /// oldest changes can differ, because each store deletes compacted rows at its own pace.
+    /// Whether both stores contain the same state. Compares their heads, their members, the row counts of the tables
+    /// with current data, and the positions of their newest changes. The rest of the history is not compared, because
+    /// each store deletes compacted rows at its own pace.
     pub(crate) fn has_state_of(&self, other: &Self) -> Result<bool, Fault> {
         Ok(self.read_head()? == other.read_head()? && self.outline()? == other.outline()?)
     }
@@ -110,8 +111,8 @@ impl Store {
         Table::ALL.into_iter().map(|table| self.tables.bytes(txn, table)).sum()
     }
 
-    /// Records that a scan of all rows is running, until the result is dropped. If a damaged page crashes the process
-    /// during the scan, the next start finds the marker and checks all pages.
+    /// Creates a marker file for a scan of all rows, and keeps it until the result is dropped. If a damaged page
+    /// crashes the process during the scan, the next start finds the file and checks all pages.
     pub(crate) fn walk(&self) -> lmdb::ScanMarker {
         lmdb::mark_full_scan(&self.env, &self.walks)
     }
@@ -131,9 +132,10 @@ impl Store {
         self.env.info().map_size as u64
     }
 
-    /// Commits the current state again. A node does this at its start: if an earlier flush has failed, the page with
-    /// the last commit can be in the page cache only, and a later sync would not write it. Only the thread that writes
-    /// the tables may call this.
+    /// Commits the unchanged state again, so that the next sync makes it durable. A node does this at its start, in
+    /// case a sync failed in its previous run. After a failed sync the kernel marks the unwritten pages as clean, so
+    /// later syncs skip them and the last commit can remain in the page cache only. Only the thread that writes the
+    /// tables may call this.
     pub(crate) fn commit_again(&self) -> Result<(), Fault> {
         let mut txn = self.env.write_txn()?;
         let head: Head = self.tables.meta(&txn)?;
@@ -153,8 +155,8 @@ impl Store {
         Ok((self.tables.meta(&txn)?, self.tables.find_meta(&txn)?))
     }
 
-    /// A read transaction for internal purposes. It uses a reserved reader slot, so it is available even at
-    /// `VIEWS_MAX`.
+    /// Begins a read transaction that does not count as a view. It uses a reserved reader slot of LMDB, so it succeeds
+    /// even when `VIEWS_MAX` views are open.
     pub(super) fn writers_txn(&self) -> Result<lmdb::ReadTxn<'_>, Fault> {
         Ok(self.env.read_txn()?)
     }
@@ -205,10 +207,10 @@ pub(super) struct NewestHead(Arc<RwLock<Option<(usize, Head)>>>);
 impl NewestHead {
     /// The head that a read transaction sees.
     ///
-    /// A transaction id identifies the committed rows as long as the environment is open. But when LMDB begins a read
-    /// transaction, it reads the id first and the root pages of the tables afterwards, so the roots can belong to a
-    /// later commit. The cache is therefore used only if the id of `txn` is still that of the newest commit. Otherwise
-    /// the head is read from the tables.
+    /// The cache is used only if the id of `txn` is still that of the newest commit. Otherwise the head is read from
+    /// the tables, because `txn` may see a later commit than its id says: when LMDB begins a read transaction, it reads
+    /// the id first and the root pages of the tables afterwards, and commits can happen in between. Apart from this
+    /// race, an id always stands for the same rows while the environment is open.
     pub(super) fn of(
         &self,
         env: &lmdb::Env,
@@ -291,8 +293,9 @@ impl Flush {
         self.head.applied.map(|at| at.index)
     }
 
-    /// Returns the read cache of recent flushes, with this flush added. Moves the cache out of `self`, because
-    /// defragmentation can hold a `Flush` for a long time, which would keep the old cache in memory.
+    /// Returns the read cache of recent flushes, with this flush added. Moves the old cache out of `self` so that its
+    /// memory can be freed: a defragmentation can keep this `Flush` for a long time, to write it to its copy of the
+    /// tables later.
     pub(crate) fn take_recent(&mut self) -> RecentFlushes {
         std::mem::take(&mut self.recent).followed_by(&self.memtable)
     }
@@ -322,7 +325,7 @@ impl Flush {
         self.write_to(&self.store)
     }
 
-    /// Writes the memtable to a copy of the tables, which must be in the state before this flush.
+    /// Writes the memtable to `store`, which can be a copy of the tables. It must contain exactly the earlier flushes.
     pub(crate) fn write_to(&self, store: &Store) -> Result<(), Fault> {
         let Self { head, membership, memtable, clients, .. } = self;
         let mut txn = store.env.write_txn()?;

@@ -15,9 +15,10 @@
 //! Integers in keys are big-endian, so that LMDB sorts them by value. A position is a revision (`u64`) and the number
 //! of the change in it (`u32`).
 //!
-//! User keys have any length. If `kidx` contained them as they are, `a ++ position` could sort into the middle of the
-//! history of `a\0…`. Escaped keys avoid this: each byte `00` becomes `00 FF`, and `00 01` marks the end. No escaped
-//! key is a prefix of another one, and escaped keys sort like the original ones:
+//! User keys vary in length, so `kidx` escapes them (`esc`). Otherwise a row of the key `a` could sort between the rows
+//! of the key `a\0`, because the position after `a` can begin with a zero byte too. In an escaped key each byte `00`
+//! becomes `00 FF`, and `00 01` marks the end. No escaped key is a prefix of another one, and escaped keys sort like
+//! the original ones:
 //!
 //! ```text
 //! a      61 00 01            a\0    61 00 FF 00 01            ab     61 62 00 01
@@ -25,7 +26,7 @@
 //!
 //! Invariants
 //! - `ev` and `val` grow only at their end, so that LMDB fills their pages and does not write them again.
-//! - The row `format` is written first, and it is checked before any other row is read.
+//! - An empty state is created with the row `format`. Opening a state checks this row before any other row is read.
 
 use super::dedup::ClientRow;
 use super::head::Head;
@@ -313,8 +314,8 @@ impl Tables {
         row: &[u8],
     ) -> Result<(), Fault> {
         match self.rows(table).put_with_flags(txn, PutFlags::APPEND, key, row) {
-            // The table already has a row with this key or a higher one. That row would be newer than the newest
-            // revision of the state, so the table is damaged.
+            // The table already has a row with this key or a higher one. Report it as damage: a flush appends only new
+            // revisions, so the existing row would belong to a revision that the tables have not reached.
             Err(heed::Error::Mdb(heed::MdbError::KeyExist)) => Err(table.corrupt(key)),
             written => Ok(written?),
         }

@@ -81,7 +81,8 @@ fn the_oldest_flushes_are_dropped_at_the_size_limit() {
     }
     assert_eq!(shown(&recent, "k29"), Some((31, true)));
     assert_eq!(shown(&recent, "k0"), None);
-    // A memtable above `RECENT_BYTES` is not cached and evicts all older memtables, which could return outdated values.
+    // A memtable above `RECENT_BYTES` is not cached. All older ones are evicted too, or lookups would find outdated
+    // values in them.
     let huge = vec![0; RECENT_BYTES];
     recent = recent.followed_by(&flushed(&[("k29", 40, Some(&huge))]));
     assert_eq!(shown(&recent, "k29"), None);

@@ -116,7 +116,7 @@ fn the_encoding_of_leases_and_meta_rows_does_not_change() {
     let numbers = [5u64, 4, 3, 2, 8, 7, 6, 5, 5, 4, 1, 0, 0, 0, 0, 0, 0];
     let numbers = numbers.map(u64::to_be_bytes).concat();
     golden(&head, &[&[1], &log[..], &numbers, &[1], &1u128.to_be_bytes()].concat());
-    // From format level 2 on (the version of the formats that a group uses), the head row has version byte 2 and ends
+    // The format level says which formats a group may use. From level 2 on, the head row has version byte 2 and ends
     // with the level.
     let risen = Head { level: Level::new(2), ..head };
     let (old, new) = (head.encode(Head::KEY), risen.encode(Head::KEY));

@@ -143,8 +143,9 @@ fn each_flipped_byte_is_refused_with_its_offset() {
             }
             let (offset, detail) = refusal_of(inspect(&bytes, 999));
             assert!(offset <= bytes.len() as u64, "{at}: {detail}");
-            // The verifier notices two kinds of damage only at a later offset: damage in a row without a checksum, at
-            // the end of the stream, and a wrong length, in the next row or at the end of the stream.
+            // The reported offset must not be after the flipped byte, except for two kinds of damage that are found
+            // late. Damage in a row without a checksum is found at the end of the stream. A wrong length is found in
+            // the next row or at the end of the stream.
             let is_late = [
                 "the checksum",
                 "too early",
@@ -369,8 +370,8 @@ fn apply(store: &Store, index: u64, command: Command) {
     batch.outcomes[0].as_ref().unwrap().as_ref().unwrap();
 }
 
-/// A watch from an old revision gets an error. A watch from the restored revision gets the later changes with their
-/// previous values.
+/// A watch from a revision before the restore gets an error. A watch from the first revision of the restored state gets
+/// the later changes with their previous values.
 #[test]
 fn the_history_of_a_restored_state_begins_with_its_next_write() {
     let (_folder, store) = restore(whole(), BUMP).unwrap();
@@ -454,8 +455,8 @@ fn an_empty_state_and_a_restored_state_can_be_restored() {
     assert_eq!(all_keys(&twice.view().unwrap()), all_keys(&lab().view()));
 }
 
-/// The marker row that a restore writes is valid only as the first row of the history, and not above the compact
-/// revision.
+/// A restore begins the history with a marker row at the compact revision. The test writes a marker where it is
+/// invalid: as the first row but above the compact revision (revision 2), and as a later row (revision 3).
 #[test]
 fn a_restore_marker_inside_the_history_is_refused() {
     for revision in [2u64, 3] {

@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 const MAP_BYTES: usize = 1 << 30;
 
-/// Calls `View::events` until a watch reaches the newest revision. Returns the events, with the parts of each split
-/// revision joined, and the number of calls (steps).
+/// Calls `View::events` until a watch reaches the newest revision. Returns the events by revision, and the number of
+/// calls (*steps*). If a revision was split over several steps, its parts are joined.
 fn follow(view: &View, range: impl Into<KeyRange>, bytes_max: usize) -> (Vec<Changes>, u64) {
     let mut cursor = cursor(range, 0);
     let (mut all, mut steps) = (Vec::<Changes>::new(), 0);
@@ -127,8 +127,8 @@ fn a_revision_that_is_too_large_for_a_step_is_fragmented() {
         }
     }
 
-    // A step (one call of `View::events`) that ends inside a revision sets `fragment`, even without matching events.
-    // The step that completes the revision returns an entry for the revision, also without matching events.
+    // The revision of the delete takes three steps (calls of `View::events`), and only one of them has matching events.
+    // Each step must still return an entry for the revision, and the first two must set `fragment`.
     assert_eq!(
         steps(&view, "k0999", revision),
         [(4096, true, vec![0]), (8192, true, vec![0]), (0, false, vec![10])]
@@ -139,8 +139,9 @@ fn a_revision_that_is_too_large_for_a_step_is_fragmented() {
     );
 }
 
-/// Watches `prefix` through one revision. Returns for each call of `View::events`: the index of the next change,
-/// whether the revision is still incomplete, and the number of events in each returned entry.
+/// Watches `prefix` through one revision. Returns a tuple for each call of `View::events`: the index within the
+/// revision at which the next call continues, whether the revision is still incomplete, and the number of events in
+/// each element of `changes`.
 fn steps(view: &View, prefix: &str, revision: u64) -> Vec<(u32, bool, Vec<usize>)> {
     let mut cursor = cursor(KeyRange::prefix(prefix), revision);
     let mut steps = Vec::new();
@@ -185,8 +186,8 @@ fn a_page_ends_at_its_size_limit_and_the_next_one_continues() {
     }
 }
 
-/// Compaction can delete the data that the newest revision has replaced only after another write. If that data counted
-/// as used, a full quota could block this write forever.
+/// The newest revision deletes all keys. Compaction can free their old data only after one more write. If that data
+/// counted as used, it could keep the storage quota exceeded, and this write would be rejected forever.
 #[test]
 fn data_replaced_by_the_newest_revision_does_not_count_as_used() {
     let mut lab = Lab::new();
@@ -308,8 +309,8 @@ fn a_transaction_with_a_too_large_answer_is_rejected_without_effect() {
     assert_eq!(lab.run(Op::delete(KeyRange::prefix("p"))).unwrap().0, deleted(12));
 }
 
-/// If a transaction deletes or reorders keys before it reads a page with a limit, other entries take their place in the
-/// page. These entries can be much larger.
+/// A transaction deletes a small entry, or moves it back in the sort order, and then reads pages with a limit of one
+/// entry. A much larger entry takes its place in each page, and the check of the answer's size must foresee this.
 #[test]
 fn entries_that_move_into_a_page_count_for_the_answer_limit() {
     let mut lab = Lab::with_map(MAP_BYTES);
@@ -377,8 +378,8 @@ fn a_write_that_scans_too_many_keys_is_rejected() {
     for _ in 0..2 {
         lab.txn([], [put(), once()], []).unwrap();
         assert_eq!(lab.txn([], [put(), once(), once()], []).map(drop), refused);
-        // After the put, the revision at which the transaction began is an old revision, so its scan counts deleted
-        // keys.
+        // Scan at the revision at which the transaction begins. After a put in the transaction, this is an old
+        // revision, so the deleted keys count towards the limit. Before the put they do not.
         let present = RangeOp { at: Some(lab.view().revision()), ..once_op.clone() };
         let present = || Op(OpKind::Range(present.clone()));
         assert_eq!(lab.txn([], [put(), present(), present()], []).map(drop), refused);

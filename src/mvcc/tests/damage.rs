@@ -333,8 +333,8 @@ fn a_damaged_inner_page_is_found_by_a_full_scan() {
                 assert!(fault.is_of_tables(), "{fault:?}");
                 let mut reader = SnapshotReader::new(lab.view());
                 let sent = std::iter::from_fn(|| reader.next_chunk(4096).transpose());
-                // The snapshot succeeds only with damage 1 (`with_late_key`), because a sequential scan ignores
-                // separator keys.
+                // Reading a snapshot must fail too, except with damage 1 (`with_late_key`): the snapshot reader scans
+                // the rows in order, which does not use the separator keys.
                 let is_whole = sent.collect::<Result<Vec<_>, _>>().is_ok();
                 assert_eq!(is_whole, number == 1, "damage {number}");
                 times += 1;

@@ -411,7 +411,7 @@ fn history_is_forgotten_ten_slices_of_time_after_it_was_the_present() {
     assert_eq!(show(&lab.page(Op::range("k").at(rev(2))).entries[0]), "k{2,2,1}=1");
     assert_eq!(age(&mut lab), 3);
     assert_eq!(lab.watch(.., 2).unwrap_err(), Reason::Compacted { at: rev(3) });
-    // A tick that was decided in an earlier term is rejected, because the new leader measures the interval anew.
+    // A tick from the leader of an earlier term is rejected, because the new leader measures its own interval.
     let late = Command::HistoryTick { deciding_term: super::kit::TERM - 1 };
     assert_eq!(lab.apply(late), Err(Reason::LeaderChanged));
     // A `HistoryTick` never moves the compact revision back.

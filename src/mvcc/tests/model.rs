@@ -624,8 +624,9 @@ proptest! {
     }
 }
 
-/// One key changes so often that reads of old revisions use the index table `kidx`. Between the puts the test deletes
-/// the key, flushes and compacts. It reads and watches from every fifth revision, or from each under `make thorough`.
+/// One key changes so often that reads of old revisions use `kidx`, the index of every 64th change of a key. Between
+/// the puts the test deletes the key, flushes and compacts. Then it reads and watches the key at every fifth revision
+/// (at every revision under `make thorough`).
 #[test]
 fn a_long_history_of_a_key_is_readable_at_each_revision() {
     const CHANGES: u64 = 500;

@@ -13,8 +13,7 @@
 //!   it.
 //! - [`check`] refuses every command that a member could not apply. Otherwise one member could fail on an entry that
 //!   others accept.
-//! - One call carries many writes, watch cursors or leases, so that the number of calls does not grow with the load of
-//!   a caller.
+//! - One call can carry many writes, watches or lease renewals, so that a busier caller does not need more calls.
 
 pub(crate) mod address;
 mod layout;
@@ -35,9 +34,9 @@ use std::time::Duration;
 
 /// The most reads in one [`Request::Queries`].
 pub(crate) const QUERIES_MAX: usize = 128;
-/// The limit for the total size of the key ranges in one watch stream (all watches of one client). A client uses at
-/// most half of this, because the node may still count watches that the client has closed. If the node refused the
-/// stream, the client would have to send all its watches again.
+/// The node's limit for the total size of the key ranges in one watch stream (all watches of one client). A client
+/// stays within half of it, because the node may still count watches that the client has closed. Above the limit the
+/// node would refuse the stream, and the client would have to send all its watches again.
 pub(crate) const RANGE_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
 /// The size in bytes up to which a client batches a write with other writes. Batching saves little for a larger write.
 const SMALL: usize = 16 * 1024;
@@ -68,8 +67,9 @@ pub(crate) enum Request {
     Watch(WatchRequest),
     /// Renew leases. The leader answers from memory, after a quorum has confirmed that it leads.
     KeepAlive { leases: Vec<LeaseId>, forwarded: bool },
-    /// Renew the leases of a remote client's sessions, and bind the sessions to the connection that carries this
-    /// request: the leader ends them soon after that connection closes.
+    /// Renew the leases of a remote client's sessions (a session is a lease that a client renews in the background).
+    /// Also *bind* the sessions to the connection that carries this request: the leader ends them soon after that
+    /// connection closes.
     RenewSessions(SessionRenewal),
     /// Report that these client connections have closed, and end the sessions that are bound to them. The leader
     /// answers.
@@ -119,8 +119,8 @@ pub(crate) enum Response {
     EndSessions,
     RenewSessions {
         renewed: Vec<Result<Duration, Reason>>,
-        /// The term of the leader. 0 if the answering member knows no leader, or if sessions cannot be bound to that
-        /// member's connections (see `SessionRenewal`).
+        /// The leader's term, which the client sends in its next `SessionRenewal` to have its sessions bound. It is 0
+        /// if the answering member knows no leader, or if binding is turned off or not yet supported by the group.
         term: u64,
     },
 }
@@ -134,8 +134,9 @@ pub(crate) struct SessionRenewal {
     pub(crate) leases: Vec<LeaseId>,
     /// The client's sequence number of this renewal. It lets the leader detect renewals that arrive out of order.
     pub(crate) number: u64,
-    /// The latest term that the client knows, or 0. Only the leader of this term binds the sessions. A later leader
-    /// could not tell whether this renewal is stale, because newer renewals may have gone to its predecessor.
+    /// The latest term that the client knows, or 0. Only the leader of this term binds the sessions. The leader of a
+    /// later term has not seen the renewals that went to its predecessor, so it could take a delayed renewal for the
+    /// newest, and bind the sessions to an old connection.
     pub(crate) term: u64,
     /// The number of the client's connection. A member sets it when it forwards the request to the leader.
     pub(crate) connection: Option<u64>,
@@ -249,8 +250,8 @@ impl Request {
                 proposals.iter().all(|proposal| proposal.command.is_small())
             }
             Self::Propose { proposals, forwarded: false } => match &proposals[..] {
-                // Batch only a single transaction. The leader may refuse another command, such as a lease with too
-                // short a time to live, and the refusal would fail the whole batch.
+                // Batch a client's request only if it is a single transaction. Other commands may fail the leader's
+                // validation (a lease with too short a time to live does), and that would fail the whole batch.
                 [Proposal { command: Command::Txn(txn), .. }] => {
                     is_small_txn(txn) && txn_bytes(txn) <= SMALL
                 }
@@ -354,8 +355,8 @@ pub(crate) struct RequestOrigin {
     /// The client has the answers to all its writes with a `sequence` below this, so the group can discard those
     /// answers.
     pub(crate) lowest_outstanding: u64,
-    /// Whether this is a retry. The leader appends a retry to the log even while the group has no space, because an
-    /// earlier attempt may have been applied, and the state machine then returns the stored answer.
+    /// Whether an earlier attempt of this write may have been applied. If so, the leader appends the retry to the log
+    /// even while the group is out of storage space, so that the state machine can return the stored answer.
     pub(crate) again: bool,
 }
 
@@ -379,21 +380,21 @@ pub(crate) enum Command {
     Grant { id: Option<LeaseId>, ttl: Duration },
     /// End a lease, and delete its keys.
     Revoke(LeaseId),
-    /// End leases that have expired by the clock of the leader of `deciding_term`. The command has no effect in another
-    /// term: a leader that was paused after its decision must not end leases that its successor has renewed. A member
-    /// never forwards this command.
+    /// End leases that the leader of `deciding_term` has found expired. The command has no effect if it enters the log
+    /// in another term: a leader that was paused after its decision must not end leases that its successor has renewed.
+    /// A member never forwards this command.
     Expire { deciding_term: u64, leases: Vec<LeaseId> },
     /// Remove the history before a revision.
     Compact(Revision),
-    /// Marks that a tenth of the history's retention time has passed, by the clock of the leader of `deciding_term`.
-    /// Applying it removes the history that is older than [`HISTORY_TICKS`] such ticks. The command has no effect in
-    /// another term, whose leader measures the interval again. Never forwarded.
+    /// A clock tick for automatic compaction: the leader of `deciding_term` has measured that a tenth of the history's
+    /// retention time has passed. Applying it removes the history that is older than [`HISTORY_TICKS`] ticks. It has no
+    /// effect if it enters the log in another term, because a new leader measures the interval again. Never forwarded.
     HistoryTick { deciding_term: u64 },
     /// Assign an id to a client, so that the group can deduplicate the client's retried writes.
     Register,
-    /// Marks that a tenth of `limits::CLIENT_IDLE` has passed, by the clock of the leader of `deciding_term`. Applying
-    /// it removes the deduplication state of clients that have not written for more than `CLIENT_TICKS` such ticks. The
-    /// command has no effect in another term. A member never forwards this command.
+    /// A clock tick for forgetting idle clients: the leader of `deciding_term` has measured that a tenth of
+    /// `limits::CLIENT_IDLE` has passed. Applying it removes the deduplication state of clients that have not written
+    /// for more than `CLIENT_TICKS` ticks. It has no effect if it enters the log in another term. Never forwarded.
     ClientTick { deciding_term: u64 },
     /// Raise or clear the alarm that the group has no space left. While it is raised, commands that need space are
     /// refused. The leader proposes it when its state reaches the quota, or its disk is nearly full. Never forwarded.

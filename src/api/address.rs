@@ -8,9 +8,9 @@
 //! ```
 //!
 //! Invariants
-//! - An address keeps the spelling in which it was typed; parsing removes only quotes, white space, a scheme and the
-//!   like. The spelling matters, because existing groups have stored it, and applications search the list of members
-//!   for their own address.
+//! - Parsing removes only quotes, white space, a scheme and the like, and keeps the spelling of host and port.
+//!   Otherwise the address would differ from the one that an existing group has stored, and an application would not
+//!   find its own address, as it typed it, in the list of members.
 //! - Addresses are compared in canonical form (lower-case names, IP addresses in standard notation), never as typed.
 //! - No name is resolved here, so an invalid address is refused at once.
 //! - An error quotes the address, but no user name, password or path of a URL.
@@ -61,7 +61,7 @@ impl fmt::Display for Host<'_> {
 /// space. If `typed` is an empty slice, the result is an empty list.
 ///
 /// # Errors
-/// If a text contains something else than addresses, or all texts are empty.
+/// If a text contains anything other than addresses, or all texts are empty.
 pub(crate) fn parse_list<A: AsRef<str>>(typed: &[A]) -> Result<Vec<String>, Reason> {
     let mut found = Vec::new();
     for typed in typed {
@@ -120,8 +120,8 @@ pub(crate) fn canonical(address: &str) -> Cow<'_, str> {
     }
 }
 
-/// Returns the canonical forms of the addresses of one list. `localhost` becomes 127.0.0.1, unless the list has both
-/// with the same port.
+/// Returns the canonical form of each address in `list`. Also replaces `localhost:port` by `127.0.0.1:port`, unless the
+/// list already contains that address.
 pub(crate) fn canonical_list<A: AsRef<str>>(list: &[A]) -> Vec<String> {
     let found: Vec<String> =
         list.iter().map(|address| canonical(address.as_ref()).into_owned()).collect();
@@ -264,8 +264,8 @@ fn name_or_ipv4<'a>(host: &'a str, port: &str) -> Result<Host<'a>, String> {
     Ok(Host::Name(host))
 }
 
-/// Parses an IPv4 address like the operating system does: if it has fewer than four numbers, the last one fills all
-/// missing bytes.
+/// Parses an IPv4 address as the operating system does: if there are fewer than four numbers, the last number stands
+/// for all remaining bytes. So `127.1` is 127.0.0.1.
 fn ipv4(host: &str) -> Result<Ipv4Addr, String> {
     // The common short form of 0.0.0.0.
     if host == "0" {
@@ -275,7 +275,7 @@ fn ipv4(host: &str) -> Result<Ipv4Addr, String> {
     let mut numbers = Vec::new();
     for part in host.split('.') {
         let number: u32 = part.parse().map_err(|_| none.to_owned())?;
-        // Some programs read a number with a leading zero as octal, others as decimal.
+        // Refuse a number like `010`: some programs read it as octal, others as decimal.
         if part.len() > 1 && part.starts_with('0') && number > 7 {
             return Err(format!("has a zero in front of a number: write {number} for {part}"));
         }

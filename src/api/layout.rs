@@ -338,8 +338,8 @@ impl Layout for Reason {
 }
 
 impl Reason {
-    /// Encodes the reason with an empty message text, so that all members produce the same bytes. The wording of the
-    /// message may differ between versions.
+    /// Encodes the reason with an empty message text, for storing it in the replicated state. All members must store
+    /// the same bytes, and the wording of the message may differ between their versions.
     pub(crate) fn write_number(&self, out: &mut Vec<u8>) {
         String::new().write(out);
         Numbered::to_bytes(&Numbered(self.clone())).write(out);

@@ -62,8 +62,8 @@ impl Layout for Level {
     }
 }
 
-/// Appends the level to the end of a row or message. The first level is left out, because version 0.1.0 does not know
-/// the field.
+/// Appends the level as the last field of a row or message. Writes nothing for level 1, so that version 0.1.0, which
+/// does not know the field, can decode the result.
 pub(crate) fn write_last_level(level: Level, out: &mut Vec<u8>) {
     if level != Level::FIRST {
         level.write(out);

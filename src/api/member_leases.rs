@@ -1,7 +1,8 @@
 //! The ids of the leases that belong to the sessions of a process.
 //!
-//! When the process of a member ends, the sessions in that process end too. Every member must be able to find their
-//! leases, even after a restart of the whole group. So the id of such a lease encodes the member:
+//! A session is a lease that a client renews in the background. When the process of a member exits, the group ends the
+//! sessions that were opened in that process, without waiting for their leases to expire. For that, every member must
+//! be able to find these leases, even after a restart of the whole group. So the lease id encodes the member:
 //!
 //! ```text
 //! 0 1 | 31 bits: hash of group id and member id | 31 bits: a counter, which each process starts at a random value
@@ -10,8 +11,8 @@
 //! The session leases of remote clients encode the member id 0, which no member has. So a new leader can tell them from
 //! leases without a session.
 //!
-//! The group chooses the ids of other leases in ascending order, from 1. If an application chooses a lease id at
-//! random, it falls into the range of a given member with a probability of 1 in 2^33.
+//! Other leases are unlikely to be mistaken for session leases. The ids that the group chooses count up from 1. An id
+//! that an application chooses at random falls into the range of a given member with a probability of 1 in 2^33.
 //!
 //! No process uses a lease id twice, because a late request of an old session could otherwise affect a new session. A
 //! restarted member reuses an id of its earlier process with a probability of 1 in 2^31 for each session.

@@ -188,8 +188,8 @@ pub(crate) fn check_range(range: &KeyRange) -> Result<(), Reason> {
         return Err(Reason::EmptyRange);
     }
     let longest = range.start.len().max(range.end.as_ref().map_or(0, Bytes::len));
-    // The end may be one byte longer than a key, because the end of a range of one key is that key with a zero
-    // byte.
+    // Allow one byte more than the longest key. The end of a range is exclusive, so a range whose last key is `k` ends
+    // at `k` followed by a zero byte.
     within(longest, limits::KEY_BYTES_MAX + 1, |actual, limit| Reason::KeyTooLong { actual, limit })
 }
 

@@ -1,8 +1,7 @@
 //! Random, growing pauses between attempts.
 //!
-//! When a leader fails, all its clients notice that at the same time. If all of them waited for the same time, they
-//! would also come back at the same time. So each pause is a random time between half of a span and the whole span, and
-//! the span doubles up to a maximum.
+//! When a leader fails, all its clients notice that at once. With equal pauses they would all retry at once, too. So
+//! each pause is a random time between `span / 2` and `span`, and `span` doubles after each attempt, up to a maximum.
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};

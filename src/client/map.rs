@@ -169,8 +169,9 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     ///
     /// # Errors
     ///
-    /// [`DeadlinePassed`](crate::Reason::DeadlinePassed) if another write came first each time. If the error
-    /// [may have been applied](crate::Error::may_have_applied), the last result of `edit` may have been written.
+    /// [`DeadlinePassed`](crate::Reason::DeadlinePassed) if another write came first each time. After any error for
+    /// which [`may_have_applied`](crate::Error::may_have_applied) is true, the last result of `edit` may have been
+    /// written.
     ///
     /// # Cancel safety
     ///

@@ -76,9 +76,10 @@ impl Client {
     /// The errors of [`promote_member`](Self::promote_member), and [`Reason::BadMembers`] if there is no learner, or if
     /// there are several and [`with`](ReplaceMember::with) was not called.
     ///
-    /// If the outcome is unknown, call again with [`with`](ReplaceMember::with), which succeeds if the change has
-    /// already happened. Without `with`, the repeated call fails with [`Reason::MemberNotFound`] if the old member was
-    /// replaced or [removed](Self::remove_member). Use [`members`](Self::members) to find out which.
+    /// If the outcome is unknown, call again and name the learner through [`with`](ReplaceMember::with). That call
+    /// succeeds even if the change has already happened. Without `with`, it fails with [`Reason::MemberNotFound`] once
+    /// the old member is gone. [`members`](Self::members) then shows whether that member was replaced or only
+    /// [removed](Self::remove_member).
     ///
     /// ```
     /// # #[tokio::main]

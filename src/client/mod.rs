@@ -3,7 +3,7 @@
 //!
 //! A [`Client`] is a handle that is cheap to clone. All clones share two background tasks, which start when they are
 //! first needed. The first task waits for the changes of all watches in a single call. The second renews the leases of
-//! all sessions in batches. So the group serves ten thousand watches, or a thousand sessions, as one client.
+//! all sessions in batches. So ten thousand watches, or a thousand sessions, need only a few calls to the group.
 //!
 //! ```text
 //! get put delete range txn lease_* compact status ──────────────────────┐
@@ -153,8 +153,8 @@ impl Client {
     ///
     /// - Revoking a lease deletes all its keys, also those outside of the namespace.
     /// - The key that equals `prefix` appears as an empty key. It can be listed, but not read or written by name.
-    /// - A condition such as [`LockGuard::held`](crate::recipes::LockGuard::held) contains a key. Use it only in
-    ///   transactions of the same namespace.
+    /// - A transaction condition such as [`LockGuard::held`](crate::recipes::LockGuard::held) names its key without the
+    ///   prefix. Use it only in the namespace that it comes from: elsewhere it would check a different key.
     /// - The prefix counts towards the maximum length of a key.
     ///
     /// ```
@@ -184,9 +184,9 @@ impl Client {
     /// renewal of sessions are not limited. Releasing a lock, closing a session and withdrawing a service registration
     /// are limited and may have to wait, so use a client without a limit for these three.
     ///
-    /// A request counts until it is answered or dropped, even if its future is not polled. So do not await another
-    /// request of this client while unfinished ones are held without being polled, for example in a `buffer_unordered`
-    /// stream: that can block until the timeout.
+    /// A started request counts towards the limit until its future completes or is dropped. Futures that are no longer
+    /// polled, for example in a `buffer_unordered` stream, can therefore use up the limit. Do not await another request
+    /// of this client while holding such futures: it can block until its timeout.
     ///
     /// # Errors
     ///
@@ -210,18 +210,18 @@ impl Client {
         Self::of(sender, Arc::clone(&self.shared.tasks))
     }
 
-    /// Waits until the group has closed the sessions, and released the locks, leaderships and service registrations,
-    /// that the application has dropped.
+    /// Waits until the group has ended all sessions, locks, leaderships and service registrations that the application
+    /// has dropped.
     ///
-    /// Call it before the end of a process that is not a member. Destructors notify the group through a background
-    /// task, which ends with the runtime. Without this call, other clients may have to wait for a lock until its
-    /// session expires. [`Node::shutdown`](crate::Node::shutdown) does this itself.
+    /// Call it before a process with a remote client exits. Destructors leave their requests to a background task,
+    /// which stops with the runtime, perhaps before it has sent them. Other clients would then have to wait for a
+    /// dropped lock until its session expires. In a member, [`Node::shutdown`](crate::Node::shutdown) does this itself.
     ///
     /// # Errors
     ///
-    /// - [`DeadlinePassed`](crate::Reason::DeadlinePassed) if it takes longer than the timeout of the client. Then the
-    ///   group is unavailable, or an abandoned attempt to take a lock may still succeed. The work continues in the
-    ///   background.
+    /// - [`DeadlinePassed`](crate::Reason::DeadlinePassed) if it takes longer than the timeout of the client. Either
+    ///   the group is unavailable, or a cancelled lock request may still be applied, so that the client has to keep
+    ///   deleting its key for a while. The work continues in the background.
     /// - [`Closed`](crate::Reason::Closed) if the node was shut down or the runtime has ended.
     ///
     /// # Cancel safety
@@ -245,8 +245,8 @@ impl Client {
     pub async fn clear_up(&self) -> Result<()> {
         let (sender, waited) = (self.sender(), self.sender().timeout());
         match select(pin!(sender.runtime().cleanups_done()), pin!(sender.sleep(waited))).await {
-            // The wait also ends if the node was shut down, because the background task then discards its pending
-            // revocations and deletions. The status request detects that case: it fails with `Closed`.
+            // Nothing is pending, but that need not mean success: if the node was shut down, the background task has
+            // discarded its revocations and deletions. So request the status, which fails with `Closed` in that case.
             Either::Left(_) => self.status().await.map(drop),
             Either::Right(_) if sender.has_ended() => Err(sender.closed()),
             Either::Right(_) => Err(Error::new(Reason::DeadlinePassed { waited })),

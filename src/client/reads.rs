@@ -216,9 +216,10 @@ impl RangeRead<'_> {
 
     /// Returns the largest entries first.
     ///
-    /// Members read a range in ascending order, so each page in descending order reads the whole rest of the range.
-    /// That also applies to a [`stream`](Self::stream): ten times as many keys take a hundred times as long. For a
-    /// large range, set a [`limit`](Self::limit), or read it in ascending order and reverse it.
+    /// A member can scan keys only in ascending order, so for each descending page it scans all keys of the range that
+    /// have not been returned yet. A descending [`stream`](Self::stream) therefore takes quadratic time: ten times as
+    /// many keys take a hundred times as long. For a large range, set a [`limit`](Self::limit), or read it in ascending
+    /// order and reverse it.
     pub fn descending(mut self) -> Self {
         self.op.descending = true;
         self
@@ -250,11 +251,12 @@ impl RangeRead<'_> {
 
     /// Returns a stream of all entries as they were at one revision.
     ///
-    /// The stream reads one page after the other, and holds one page in memory. The timeout of the request applies to
-    /// each page, and the limit to the whole stream. If the entries are not sorted by key, the stream first reads all
-    /// of them into memory, and a timeout that was set on the request applies to that whole read. The stream ends after
-    /// its first error, which is [`Compacted`](crate::ErrorKind::Compacted) if the revision was compacted before the
-    /// stream has read everything.
+    /// The stream reads one page at a time, and holds only that page in memory. `timeout` applies to each page, and
+    /// `limit` to the whole stream. With a sort order other than by key, the stream first reads all entries into
+    /// memory, and `timeout`, if it was set, applies to that whole read.
+    ///
+    /// The stream ends after its first error. It fails with [`Compacted`](crate::ErrorKind::Compacted) if its revision
+    /// is compacted before it has read everything.
     ///
     /// ```
     /// # #[tokio::main]

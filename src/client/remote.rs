@@ -169,11 +169,15 @@ impl ClientBuilder {
     /// closed connection, and renews its sessions over another one. If the renewal does not succeed within about half a
     /// second, the sessions are lost.
     ///
-    /// Turn this off if a round trip takes more than 50 ms, or if something between the client and the group, such as a
-    /// restarting proxy, can close connections and accept no new ones for half a second. Also turn it off if a
-    /// connection can be closed while this process is paused: the process would notice that too late, and could go on
-    /// working after another process has taken its lock. With this turned off, the sessions of a process that has ended
-    /// last for their time to live.
+    /// Turn this off in any of these cases:
+    ///
+    /// - A round trip takes more than 50 ms, which may leave too little time for that renewal.
+    /// - Something between the client and the group, such as a restarting proxy, can close connections and accept no
+    ///   new ones for half a second.
+    /// - A connection can be closed while this process is paused. The process would notice that too late, and could go
+    ///   on working after another process has taken its lock.
+    ///
+    /// With this turned off, the sessions of a process that has ended last for their time to live.
     ///
     /// ```
     /// let builder = quorate::Client::builder().endpoints(["10.0.0.1:7401"]).detect_exits(false);
@@ -187,8 +191,8 @@ impl ClientBuilder {
     /// Connects to the endpoint that answers first, and learns the other members of the group from it. If no endpoint
     /// answers, the client tries again until the timeout, so a service can be started before its group.
     ///
-    /// If the member that it uses fails, the client continues with another one: with an endpoint of this builder, or
-    /// with a current member of the group.
+    /// If that endpoint fails later, the client switches to another endpoint of this builder, or to a current member of
+    /// the group.
     ///
     /// # Errors
     ///

@@ -12,10 +12,11 @@
 //!
 //! Invariants
 //! - A sequence number belongs to one write and is never reused.
-//! - The lowest outstanding number that a write carries belongs to the same client id as the write.
-//! - Outstanding numbers lie within [`limits::OUTSTANDING_MAX`] of each other, because the group keeps no more answers.
-//!   If the next number would be too far from the lowest one, its write waits. After [`BLOCKED_MAX`] the client
-//!   registers again, and continues with a new id.
+//! - Each client id has its own sequence numbers. A write carries the lowest outstanding number of its own client id,
+//!   even if the client has got a newer id since.
+//! - Outstanding numbers lie within [`limits::OUTSTANDING_MAX`] of each other, because the group keeps only that many
+//!   answers per client id. A new write waits while its number would be too far above the lowest one. If one slow write
+//!   blocks the others in this way for [`BLOCKED_MAX`], the client registers again, and they use the new client id.
 //! - A write whose deadline has passed is not outstanding, even if its future was neither polled nor dropped. It is
 //!   never sent again.
 //! - A background task registers the client. If the future of the first write did so, all other writes would depend on
@@ -45,8 +46,8 @@ const BLOCKED_MAX: Duration = Duration::from_secs(2);
 
 /// Gives an id to each write of a client.
 ///
-/// All clones of a client share one `RequestIds`, and so do all clients of a node: some programs make a client for each
-/// request, and the group remembers only [`limits::CLIENTS_MAX`] client ids.
+/// All clones of a client share one `RequestIds`, and so do all clients of a node. Otherwise a program that makes a
+/// client for each request would use up the [`limits::CLIENTS_MAX`] client ids that the group can remember.
 #[derive(Debug, Default)]
 pub(crate) struct RequestIds {
     sequences: Arc<Mutex<Sequences>>,
@@ -73,7 +74,7 @@ enum ClientId {
 /// The writes that wait for a sequence number because too many are outstanding.
 #[derive(Debug, Default)]
 struct Waiters {
-    /// Notified once for each further sequence number that can be given out after the lowest outstanding number rises.
+    /// When the lowest outstanding number rises by n, n more writes can start, so this wakes up to n waiters.
     freed: Notify,
     count: AtomicUsize,
 }
@@ -200,8 +201,8 @@ impl RequestIds {
                             // The slow write keeps its number, and all others continue with a new client id.
                             replace_client_id(&self.client_id, client, ClientId::Unknown);
                         } else if counted.is_none() {
-                            // Count this write as a waiter, and try again before sleeping. Only counted waiters are
-                            // notified, so this write would miss a number that became free just now.
+                            // Count this write as a waiter, and try again before sleeping. If a number became free
+                            // before the write was counted, no notification was sent for it.
                             counted = Some(CountedWaiter::new(&self.waiters));
                         } else {
                             let wait = runtime.sleep_until(deadline.min(blocked_until));
@@ -306,8 +307,8 @@ impl RequestIds {
                     tracing::warn!(%error, "writes of this client are not sent again when their answers are lost");
                     ClientId::Refused(Instant::now())
                 }
-                // This copy of the error drops the flag `may_have_applied`. If the group has applied the registration,
-                // the only effect is a client id that is never used.
+                // Rebuild the error without the flag `may_have_applied`, because it is returned to writes that were not
+                // sent. If the group has applied the registration, the only effect is an unused client id.
                 Err(error) => ClientId::Failed(Error::new(error.reason().clone())),
             });
         };

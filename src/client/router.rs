@@ -17,12 +17,11 @@
 //! Invariants
 //! - The router sends each request once, to one endpoint. Its caller, the `RequestSender`, decides whether to retry.
 //! - The client leaves an endpoint that hangs or is cut off, even if no caller waits long enough to see the failure.
-//! - Watches move to another endpoint later than other requests: when that endpoint has proved to have a quorum, or
-//!   when their own call fails. A move is expensive, because a hundred thousand watches may have to be registered
-//!   again.
+//! - When the router switches, watches stay at the old endpoint until the new one has passed a quorum check, or until
+//!   their `Watch` call fails. Moving them is expensive: a hundred thousand watches may have to be registered again.
 //! - All endpoints belong to the group of the first endpoint that answered. Endpoints of other groups are avoided.
-//! - Endpoints that the application has configured are never removed, even if no member advertises such an address. A
-//!   host name can lead to any member.
+//! - Endpoints that the application has configured are never removed, even if the list of members does not contain
+//!   their addresses: a configured host name may still resolve to a member.
 
 use super::backoff::{jitter, random};
 use crate::api::{Call, Query, Request, Response};
@@ -85,8 +84,8 @@ struct Endpoints {
     current: usize,
     /// The addresses that the members advertise. An endpoint that is not among them may be a proxy.
     advertised: Vec<String>,
-    /// Whether the client has tried the `advertised` addresses and reached none. If so, the router switches only to a
-    /// configured endpoint after a failure.
+    /// Whether the client has tried the `advertised` addresses and reached none. If so, the router chooses only among
+    /// the configured endpoints when the current one fails.
     is_behind_proxy: bool,
 }
 
@@ -161,15 +160,16 @@ impl Router {
         };
         match answer {
             Err(error) if is_endpoint_failure(&error) => {
-                // A load balancer that has dropped one connection probably accepts the next one, and may be the only
-                // endpoint that this client can reach. Trying the others first could cost the client its sessions.
+                // Do not switch after a lost connection to an address that no member advertises. It may be a load
+                // balancer, which probably accepts the next connection, and may be the only endpoint that this client
+                // can reach. The client's sessions could expire while it tries the others.
                 let may_recover =
                     *error.reason() == Reason::ConnectionLost && !self.0.is_advertised(&address);
                 if !may_recover && (is_long || !may_need_more_time(error.reason())) {
                     self.0.mark_failed(&address, &error);
                 } else {
-                    // This failure is not enough to blame the endpoint, but all requests may fail in this way. So the
-                    // background task checks the endpoint.
+                    // One such failure does not prove that the endpoint is broken. Have the background task check it,
+                    // or the client would never leave an endpoint at which all requests fail in this way.
                     self.0.failed.notify_one();
                 }
                 if is_watch {
@@ -177,7 +177,7 @@ impl Router {
                 }
                 Err(self.0.with_all_failures(&address, error))
             }
-            // If a member has stopped after a failure, the call still succeeds, and each outcome contains the error.
+            // Check each outcome too: a member that has stopped after a failure reports it there, in an `Ok` response.
             Ok(Response::Propose(outcomes)) => {
                 let of_each = outcomes.into_iter().map(|outcome| match outcome {
                     Err(error) if is_endpoint_failure(&error) => {
@@ -281,8 +281,8 @@ impl Inner {
         self.failed.notify_one();
     }
 
-    /// Returns all endpoints except `address`, with new connections that the caller drops after its quorum check. Idle
-    /// connections to all members would be expensive for a group with many clients.
+    /// Returns all endpoints except `address`, for a quorum check. Each gets a temporary connection, which closes when
+    /// the caller drops it: idle connections from many clients to all members would be expensive for the group.
     fn others(&self, address: &str) -> Vec<Endpoint> {
         let endpoints = self.endpoints();
         let others = endpoints.all.iter().filter(|it| it.address != address);
@@ -355,8 +355,8 @@ impl Inner {
         let is_of_others = |it: &Endpoint| {
             it.failed.as_ref().is_some_and(|(_, why)| *why.reason() == Reason::GroupMismatch)
         };
-        // If all endpoints belong to another group now, retries are pointless. That happens when a new group was
-        // started from a backup.
+        // Return the error unchanged if no other endpoint can help: there is none, or all belong to another group. The
+        // latter happens when the group was replaced by a new one that was started from a backup.
         if endpoints.all.iter().all(is_this) || endpoints.all.iter().all(is_of_others) {
             return error;
         }
@@ -459,9 +459,9 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
                 let watch_endpoint = inner.watch_endpoint.borrow().clone();
                 let before = inner.known(&watch_endpoint).filter(|_| watch_endpoint != address);
                 drop(inner);
-                // `before` is set if the watches still use an endpoint that the other requests have left after a
-                // failure. If that endpoint has a quorum now, the watches stay there: probably the whole group was
-                // unavailable, and not only that endpoint.
+                // `before` is the previous endpoint, if the router has switched but the watches have not moved yet.
+                // Leave them there if it has a quorum again: its failure was then probably an outage of the whole
+                // group.
                 if let Some((_, stub)) = before
                     && is_usable(&check_quorum(&stub).await)
                 {
@@ -489,8 +489,9 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
     }
 }
 
-/// Tries the advertised addresses of the members until one answers, and sets `is_behind_proxy` as long as none does. A
-/// client that switched to unreachable addresses after a failure would lose its sessions while it waits for them.
+/// Detects whether the client can reach the group only through a proxy. Tries the advertised addresses of the members
+/// until one answers, and sets `is_behind_proxy` as long as none does. Without that flag, the router would switch to
+/// these unreachable addresses after a failure, and the client's sessions could expire in the meantime.
 async fn notice_proxy(router: Weak<Inner>) {
     while let Some(inner) = router.upgrade() {
         let advertised = inner.endpoints().advertised.clone();

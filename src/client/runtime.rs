@@ -13,6 +13,10 @@
 //! any other end: the runtime drops its tasks ── `EndSignal` is dropped ──▶ the runtime fires its timers, which wakes all requests
 //! ```
 //!
+//! A *session* is a lease that a client renews in the background. With the option `detect_exits`, the group ends a
+//! session early, without waiting for its lease to expire, when the client's process exits. For a remote client, the
+//! group infers the exit from the close of the connection that carried the renewals.
+//!
 //! After a fork the child process has a copy of the client, but none of the threads that serve it.
 //!
 //! ```text
@@ -26,8 +30,9 @@
 //! - A request that waits is woken when the runtime ends, because the runtime fires all its timers.
 //! - In a forked child every request, wait and session fails at once. It would otherwise wait for a thread that does
 //!   not exist.
-//! - What a forked child drops is leaked. A destructor could wait for a lock that a thread of the parent held during
-//!   the fork, and it would remove the parent's sockets from the epoll instance that both processes share.
+//! - A forked child leaks its copy of the client instead of running the destructors. They could wait forever for a lock
+//!   that a thread of the parent held during the fork. They would also remove the parent's sockets from the epoll
+//!   instance that both processes share.
 
 use super::backoff::random;
 use crate::api::member_leases::{MemberLeases, ProcessLeases};
@@ -70,8 +75,7 @@ struct SharedSessions {
     /// Generates the lease ids for sessions. The group recognizes these ids, and revokes the leases early when this
     /// process exits. `None` if the option `detect_exits` is off.
     leases: Option<ProcessLeases>,
-    /// The connections that carry lease renewals. Set only for a remote client whose sessions the group ends when their
-    /// connection closes.
+    /// The connections that carry lease renewals. Set only for a remote client with `detect_exits` on.
     renewals: Option<RenewalConnections>,
     /// How many sessions are alive.
     alive: AtomicUsize,
@@ -150,8 +154,8 @@ impl RuntimeHandle {
         Self::with_leases(tokio, leases, None)
     }
 
-    /// Creates the handle for a remote client of `group` whose sessions the group ends soon after the client's
-    /// connections have closed.
+    /// Creates the handle for a remote client of `group` with `detect_exits` on: the group ends the client's sessions
+    /// soon after its connections have closed.
     pub(super) fn of_remote_client(
         tokio: Handle,
         group: u128,
@@ -200,7 +204,7 @@ impl RuntimeHandle {
         self.sessions.leases.as_ref().is_some_and(|leases| leases.is_of_earlier_process(lease))
     }
 
-    /// Whether there is a live session that the group would end if this process ended.
+    /// Whether `detect_exits` is on and a session is alive. The group ends such a session early if this process exits.
     pub(crate) fn has_sessions(&self) -> bool {
         self.sessions.leases.is_some() && self.sessions.alive.load(Ordering::Relaxed) > 0
     }
@@ -212,8 +216,7 @@ impl RuntimeHandle {
         self.sessions.renewals.iter().for_each(|renewals| renewals.set_sessions(alive));
     }
 
-    /// The connections over which the sessions are renewed. `None` unless this is a remote client whose sessions the
-    /// group ends when their connection closes.
+    /// The connections that carry lease renewals. `None` unless this is a remote client with `detect_exits` on.
     pub(super) fn renewals(&self) -> Option<&RenewalConnections> {
         self.sessions.renewals.as_ref()
     }
@@ -282,8 +285,9 @@ impl RuntimeHandle {
     ///
     /// Check [`has_ended`](Self::has_ended) first, because this does not detect a fork. Calls must not be nested.
     pub(crate) async fn poll_inside<F: Future>(&self, future: F) -> Option<F::Output> {
-        // `unconstrained` turns off tokio's cooperative budget. The caller may be another executor that blocks within a
-        // tokio task. tokio does not refill the budget of a blocked task, so the future would stop making progress.
+        // Turn off tokio's cooperative budget. The application may await the request with another executor's `block_on`
+        // inside a tokio task. That task never yields to tokio, so its budget is never refilled, and the future would
+        // hang once the budget is used up.
         let mut future = pin!(tokio::task::coop::unconstrained(future));
         poll_fn(|context| {
             let Some(_delay) = self.ended.delay() else { return Poll::Ready(None) };
@@ -312,8 +316,8 @@ impl RuntimeHandle {
 
 /// Yields once to the executor that polls this future, which need not be tokio.
 ///
-/// `tokio::task::yield_now` leaves the wake-up to one of tokio's worker threads, which may be the thread that blocks on
-/// this future.
+/// `tokio::task::yield_now` could hang here: it defers the wake-up until the worker thread returns to tokio's
+/// scheduler, which never happens if that thread waits for this future in another executor's `block_on`.
 pub(super) async fn yield_now() {
     let mut has_yielded = false;
     poll_fn(|context| match std::mem::replace(&mut has_yielded, true) {
@@ -330,8 +334,8 @@ pub(super) async fn yield_now() {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProcessId(u32);
 
-/// A function that returns the process id without a system call. A system call would take as long as a whole read from
-/// a member in this process.
+/// A function that returns the process id without a system call. Every request checks for a fork, and a system call
+/// would take as long as a whole read from a member in this process.
 static READ_ID: OnceLock<fn() -> u32> = OnceLock::new();
 
 impl ProcessId {

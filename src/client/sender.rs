@@ -215,8 +215,8 @@ impl RequestSender {
         command: Command,
         timeout: Option<Duration>,
     ) -> Result<Applied> {
-        // `call` makes the same check, but only after the client has asked the group for a client id. An invalid write
-        // must not cause that request.
+        // Validate the command first, so that an invalid write does not make the client ask the group for a client id.
+        // `call` makes the same check, but too late for that.
         api::check_command(&command, Duration::ZERO)?;
         if self.has_ended() {
             return Err(self.closed());
@@ -249,8 +249,8 @@ impl RequestSender {
                 false => Err(with_total_wait(error, total)),
             };
             if *error.reason() == Reason::AlreadyAnswered {
-                // A later write has told the group that the client no longer waits for this write. That happens only
-                // after the deadline of this write, so report a timeout.
+                // Report a timeout. Each write tells the group which earlier writes the client still waits for, and
+                // this error means that this write was no longer among them. That happens only after its deadline.
                 return failure(Error::new(Reason::DeadlinePassed { waited: total }));
             }
             if *error.reason() == Reason::ClientForgotten {
@@ -297,8 +297,9 @@ impl RequestSender {
         }
     }
 
-    /// Returns a sender for the task that registers this client. `RequestIds` owns that task, so the task must not keep
-    /// it alive. The task is exempt from the concurrency limit, because the writes that hold permits wait for it.
+    /// Returns a sender for the task that asks the group for a client id. It does not share `request_ids`, which owns
+    /// that task: that would be a reference cycle. It has no concurrency limit either, because all permits may be held
+    /// by writes that wait for the client id.
     fn without_request_ids(&self) -> Self {
         Self { request_ids: Arc::default(), permits: None, ..self.clone() }
     }

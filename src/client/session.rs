@@ -43,9 +43,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How many self-generated lease ids a client tries for a new session. Such ids let the group end the session early
-/// when the client's process exits. If all tried ids are taken, the group chooses the id, and after an exit the lease
-/// lasts for its whole time to live.
+/// How many lease ids a client generates and tries for a new session. The group recognizes generated ids, and ends
+/// their sessions early when the client's process exits. If all tried ids are in use, the client lets the group choose
+/// an ordinary id. Such a lease lasts for its whole time to live after an exit.
 const LEASE_IDS_TRIED: usize = 8;
 /// How long a remote client waits for the leader to learn which connection a new session belongs to.
 const BIND_WITHIN: Duration = Duration::from_secs(1);
@@ -56,8 +56,7 @@ const BIND_WITHIN: Duration = Duration::from_secs(1);
 /// live, and at least 100 ms. If a remote client loses the session because its connection has closed, the margin is 150
 /// ms, whatever the time to live: see [`ClientBuilder::detect_exits`](crate::client::ClientBuilder::detect_exits).
 ///
-/// All clones see the loss at the same time. If two tasks share a session, each of them holds all
-/// locks of the session.
+/// All clones see the loss at the same time. So if several tasks share a session, they lose their locks together.
 ///
 /// Mutual exclusion requires that the protected resource checks a token: a process can be paused between the check of
 /// its session and the write, for longer than any deadline. Pass the [`FencingToken`](crate::FencingToken) of a lock or
@@ -93,8 +92,8 @@ struct Inner {
     closed: watch::Sender<bool>,
     /// Whether the lease is known to have ended, or the background task has been told to revoke it.
     revoked: AtomicBool,
-    /// The sessions that service registrations have opened to replace this session after its loss. Closing this session
-    /// ends them as well.
+    /// The sessions that replace this one after its loss. A service registration opens such a session in order to stay
+    /// registered. Closing this session ends them as well.
     successors: Mutex<Vec<Session>>,
 }
 
@@ -146,11 +145,12 @@ impl Client {
     /// [`NodeBuilder::detect_exits`](crate::NodeBuilder::detect_exits) and
     /// [`ClientBuilder::detect_exits`](crate::client::ClientBuilder::detect_exits).
     ///
-    /// A short `ttl` has a price: if this process is paused for about that long, the session ends. The group refuses a
-    /// `ttl` that is shorter than a leader change takes. To survive every leader change, a session needs a `ttl` of 20
-    /// heartbeat intervals, which is 4 s with the default of 200 ms. Only a part of `ttl` is available for the change:
-    /// a third may have passed since the last renewal when the leader fails, and the session counts as lost a tenth of
-    /// `ttl` before the lease expires.
+    /// With a short `ttl` the session is lost more easily: it ends if this process is paused for about that long.
+    ///
+    /// No lease can be renewed during a leader change, so the group refuses a `ttl` that is shorter than such a change
+    /// takes. To survive every leader change, a session needs more: 20 heartbeat intervals, which is 4 s with the
+    /// default of 200 ms. The reason is that the last renewal may already be a third of `ttl` old when the leader
+    /// fails, and that the session counts as lost a tenth of `ttl` before the lease expires.
     ///
     /// # Errors
     ///
@@ -188,9 +188,10 @@ impl Client {
         };
         let session = Session { inner: Arc::new(ForkSafe::new(inner)) };
         if let Some(bound) = self.keep_alive().keep(state, sent)? {
-            // Wait until the leader knows the session's connection. Otherwise a process that takes a lock and crashes
-            // at once would keep the lock for the whole time to live. The session is safe to use without this, so after
-            // a failed or slow attempt the task goes on trying in the background.
+            // Wait until the leader knows the session's connection, so that it can end the session when that connection
+            // closes. Otherwise a process that takes a lock and crashes at once would keep the lock for the whole time
+            // to live. Safety does not depend on this, so wait only briefly, and only for the first attempt. The task
+            // that renews leases goes on trying in the background.
             let until = until.min(Instant::now() + BIND_WITHIN);
             select(bound, pin!(self.sender().sleep_until(until))).await;
         }
@@ -248,9 +249,9 @@ impl Session {
     /// that the lease has ended. If the process was paused past the deadline, this completes when the process
     /// continues.
     ///
-    /// The clock stops while a machine is suspended. After a suspension this completes only when the next renewal is
-    /// answered, which takes about a third of the time to live. Use a [fencing token](crate::FencingToken) for
-    /// operations that must not happen twice even then.
+    /// The clock stops while a machine is suspended, so the lease can expire unnoticed. This future then completes only
+    /// when the next renewal is answered, up to about a third of the time to live after the machine resumes. Use a
+    /// [fencing token](crate::FencingToken) for operations that must not happen twice even then.
     ///
     /// # Cancel safety
     ///
@@ -417,8 +418,8 @@ impl Session {
         self.inner.state.lose();
     }
 
-    /// Revokes the lease of a lost session in the background, because the group may keep the lease for long. The
-    /// revocation is delayed by the session's safety margin (a tenth of the time to live, at least 100 ms), so that
+    /// Revokes the lease of a lost session in the background. Otherwise its keys would remain until the lease expires.
+    /// The revocation is delayed by the session's safety margin (a tenth of the time to live, at least 100 ms), so that
     /// work that needs the session can stop first. Does not wait, spawn or panic.
     pub(crate) fn revoke_after_margin(&self) {
         self.inner.revoke_after(self.inner.state.margin());
@@ -441,8 +442,8 @@ impl Session {
     }
 }
 
-/// Whether another attempt to open a session can succeed. `SessionLost` means that the lease was granted too late to be
-/// used.
+/// Whether another attempt to open a session can succeed after this error. That includes `SessionLost`, which here
+/// means that the answer to the grant arrived after the new session's deadline.
 pub(crate) fn may_open_later(error: &Error) -> bool {
     error.is_retryable() || matches!(error.reason(), Reason::NoSpace | Reason::SessionLost)
 }

@@ -118,8 +118,9 @@ async fn a_forgotten_client_registers_again() {
     assert_eq!(client.get("k").await.unwrap().unwrap().version, 4);
 }
 
-/// A client can number only `OUTSTANDING_MAX` writes from its oldest unanswered write on. After two seconds the blocked
-/// writes continue with a new client id. The write that was not polled is still applied only once.
+/// One write is started and then not polled, so it stays unanswered. A client may be at most `OUTSTANDING_MAX` writes
+/// ahead of its oldest unanswered write, so later writes block. After two seconds they continue with a new client id.
+/// The write that was not polled is still applied only once.
 #[tokio::test(start_paused = true)]
 async fn a_write_that_is_not_polled_blocks_others_only_for_a_short_time() {
     let fake = Fake::new();
@@ -188,8 +189,8 @@ async fn a_forgotten_client_with_many_writes_registers_once() {
     assert_eq!(fake.count(Kind::Register), 2);
 }
 
-/// The test starts far more writes than a client may have in flight. As long as answers arrive, the client must not ask
-/// for a new client id, because the group would keep the answers of each old id for an hour.
+/// The test starts far more writes than a client may have in flight under one client id. As long as answers arrive, the
+/// excess writes must wait instead of getting a new id: the group would keep the answers of each old id for an hour.
 #[tokio::test(start_paused = true)]
 async fn many_concurrent_writes_use_one_client_id() {
     let fake = Fake::new();
@@ -235,8 +236,8 @@ fn a_first_write_fails_after_the_runtime_has_ended() {
     assert!(!error.may_have_applied());
 }
 
-/// If a retry is refused before it is applied, for example with `NoLeader`, the earlier attempt may still have been
-/// applied.
+/// The answer to a write is lost, and its retries are refused, for example with `NoLeader`. The client must not
+/// conclude that the write has failed, because the first attempt may have been applied.
 #[tokio::test(start_paused = true)]
 async fn a_write_with_unknown_outcome_is_retried_until_its_deadline() {
     let fake = Fake::new();

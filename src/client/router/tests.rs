@@ -21,8 +21,8 @@ async fn the_removal_of_one_member_is_a_retryable_error() {
     assert!(matches!(error.reason(), Reason::Unreachable { .. }), "{error}");
 }
 
-/// A member that has missed membership changes may list only former members, so its list must not replace the
-/// endpoints.
+/// A member that has missed membership changes may list only former members. So a list that is not known to be up to
+/// date (`false` below) may add endpoints, but must not remove any.
 #[tokio::test]
 async fn a_member_list_removes_endpoints_only_if_it_is_current() {
     let configured: Vec<String> = (1..=2).map(|port| format!("127.0.0.1:{port}")).collect();

@@ -32,8 +32,8 @@ pub(super) enum Action {
     Revoke { until: Instant },
     /// Delete a key. If `created` is set, delete it only if it was created at that revision.
     ///
-    /// The lease of a live session does not expire, so the task must delete the key itself. The key can be a lock that
-    /// other clients wait for.
+    /// The task retries as long as the session is alive, because the key of a live session never expires, and may be a
+    /// lock that other clients wait for.
     Delete { key: Bytes, created: Option<Revision> },
 }
 
@@ -106,8 +106,8 @@ impl Cleanup {
             Ok(Applied::Txn(_)) => self.search_until.is_none_or(|until| now >= until),
             Ok(_) => true,
             // If the error comes from applying the cleanup, a retry would fail as well: the lease is already revoked or
-            // expired. All other errors are retried, even `Closed`. In a single outcome, `Closed` refers to another
-            // member: if this client's own member had ended, the whole call would have failed.
+            // expired. All other errors are retried, even `Closed`, which here means that some other member has shut
+            // down. If this client's own node has shut down, the whole call fails, and the task does not get here.
             Err(error) => is_result_of_apply(error),
         }
     }

@@ -13,9 +13,10 @@
 //! - Each lease is renewed after about a third of its time to live, in one call with all leases that are due at about
 //!   that time.
 //! - A failed renewal is retried quickly, and does not delay other leases.
-//! - The leader *binds* a remote client's session to the connection of its latest renewal, and ends the session soon
-//!   after that connection closes. So when the connection closes, this task renews all leases at once. If the member at
-//!   the other end still runs, the sessions are lost unless the renewal succeeds in time.
+//! - The leader *binds* a remote client's session to the connection of its latest renewal. When the member at the other
+//!   end reports that this connection has closed, the leader ends the session soon after. So after a close this task
+//!   renews all leases at once, over another connection. If that does not succeed in time, the sessions are lost,
+//!   unless the member has exited and so cannot report the close.
 //! - A cleanup is a revocation or deletion that a destructor has asked for. It is repeated until it has succeeded, or
 //!   until it is not needed any more because the lease has expired and its keys are gone. The number of cleanups is
 //!   limited.
@@ -53,8 +54,8 @@ const URGENT_ATTEMPT: Duration = Duration::from_millis(300);
 const URGENT_PAUSE: Duration = Duration::from_millis(20);
 /// After a connection has closed, the client probes the member's port for this long, to see if its process has ended.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(250);
-/// A lease may be renewed early, to share a call with a lease that is due. It is early by at most a twelfth of the
-/// shorter of their two times to live, and by at most [`EARLY_MAX`].
+/// When one lease is due, others that are due soon are renewed early in the same call. A renewal is early by at most
+/// [`EARLY_MAX`], and by at most a twelfth of the time to live of its own lease or the due one, whichever is shorter.
 const EARLY_PART: u32 = 12;
 const EARLY_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of pending cleanups of a client. A session that asks for a deletion beyond this limit is marked
@@ -399,12 +400,12 @@ impl KeepAliveLoop {
         }));
     }
 
-    /// Shortens the deadlines of the sessions that were not renewed since the client has noticed the end of a
-    /// connection.
+    /// After a connection has closed, the group may end its sessions early. So this shortens the deadline of each
+    /// session that has not been renewed since the client `noticed` the close.
     fn shorten_deadlines(&self, was_open: Instant, noticed: Instant) {
         for kept in self.leases.values().filter(|kept| kept.renewed < noticed) {
-            // `open` is the latest time at which the connection is known to have been open. If the session is bound to
-            // this connection, the connection was still open when the last successful renewal was sent.
+            // Count the new deadline from the last time at which the connection is known to have been open. The last
+            // successful renewal is such a time too: if the session is bound to this connection, that renewal used it.
             let open = kept.renewed.max(was_open);
             kept.session.renew_again(noticed, open + PING_EVERY + RENEW_WITHIN);
         }
@@ -462,8 +463,8 @@ impl KeepAliveLoop {
             (leases, None) => Request::KeepAlive { leases, forwarded: false },
         };
         let sender = self.sender.clone();
-        // The time is taken before the request is sent, so that the session ends for this client before it can end for
-        // the group.
+        // Read the clock before sending. The client counts the time to live from `sent`, and the group from the later
+        // arrival of the request, so the client treats the session as lost before the group can let the lease expire.
         let sent = Instant::now();
         self.calls.push(Box::pin(async move {
             let answer = sender.call(request, timeout).await;
@@ -509,8 +510,9 @@ impl KeepAliveLoop {
                 // A renewal sent before the latest connection change may have used the old connection: repeat it now.
                 let is_enough = self.changed.is_none_or(|changed| sent >= changed);
                 let at = if is_enough { sent + renewal_pause(ttl) } else { sent };
-                // Dropping `binding` lets `Client::session` return. Keep it if this answer has brought a new term: only
-                // the next renewal, which names that term, binds the session to the connection.
+                // Drop `binding`, which lets `Client::session` return, unless another renewal is needed to bind the
+                // session. That is so after a connection change, or if this answer has told the client a new Raft term:
+                // the leader binds a session only if the renewal carries the leader's term.
                 let has_changes = || self.renewals.as_ref().is_some_and(|it| it.has_changes());
                 kept.binding.take_if(|_| is_enough && !has_changes());
                 kept.due = Some(at);

@@ -82,8 +82,8 @@ impl SessionState {
         self.deadline().is_some()
     }
 
-    /// The time between the usual deadline and the earliest expiry of the lease. Work that needs the session has this
-    /// long to stop.
+    /// How long before the earliest expiry of the lease the session counts as lost, unless a closed connection has
+    /// shortened the deadline. Work that needs the session has this long to stop.
     pub(super) fn margin(&self) -> Duration {
         margin(self.ttl)
     }
@@ -243,8 +243,9 @@ pub(super) async fn unless_lost<F: Future>(
 ) -> WorkOutcome<F::Output> {
     let (mut lost, mut work) = (pin!(state.lost(sender)), pin!(work));
     poll_fn(|context| {
-        // The session is checked first, so that the work is not polled again after the deadline. The clock is read each
-        // time: after a pause of the process, the work may be woken before the timer.
+        // Check the session first, so that the work is not polled after the deadline. `is_alive` reads the clock.
+        // Polling `lost` is not enough: after a pause of the process, the work may be woken before `lost`'s timer
+        // fires.
         if !state.is_alive() || lost.as_mut().poll(context).is_ready() {
             return Poll::Ready(WorkOutcome::Stopped(state.loss(sender)));
         }

@@ -171,7 +171,7 @@ impl Layout for AppendEntriesRequest<Types> {
             leader_commit: Option::read(input)?,
             entries: Vec::read(input)?,
         };
-        // openraft assumes, without a check, that the indexes of the entries are consecutive.
+        // Check that the indexes of the entries are consecutive. openraft relies on that, but does not check it.
         let first = request.prev_log_id.map_or(0, |prev| prev.index.saturating_add(1));
         let mut entries = request.entries.iter().zip(first..);
         let is_whole = entries.all(|(entry, index)| entry.log_id.index == index);
@@ -270,8 +270,8 @@ mod tests {
         assert_eq!(Entry::from_bytes(golden.into()).unwrap(), command);
     }
 
-    /// If the memory limit counted only the encoded size of small entries, the decoded entries would take twice that
-    /// limit.
+    /// `memory_bytes` must cover the decoded form of an entry. If it counted only the encoded bytes, small entries
+    /// would take twice as much memory as the log's limit allows.
     #[test]
     fn the_memory_of_a_small_entry_is_not_underestimated() {
         let put = crate::types::Op::put("a-key-of-usual-length", vec![7; 100]);

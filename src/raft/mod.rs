@@ -25,8 +25,9 @@
 //! reach a disk or a socket, and never appear in the public API. So a new version of openraft is not a breaking change.
 //!
 //! Invariants
-//! - A leader that restarts never resumes its term ([`consensus::config`]). Otherwise it would give new entries the log
-//!   ids of entries that had not reached its disk. Followers compare only ids, and would not notice the difference.
+//! - A leader that restarts never resumes its term ([`consensus::config`]). It may have replicated entries that had not
+//!   reached its own disk, and in the same term it would reuse their log ids for different entries. Followers compare
+//!   only ids, and would not notice the difference.
 //! - The state never becomes durable ahead of the log ([`consensus::state_machine`]).
 //! - No function here returns `Err` to openraft unless this node must stop.
 
@@ -98,8 +99,8 @@ pub(crate) enum Cause {
     Storage(Fault),
     /// Another member was unreachable, or has refused the request.
     Network(Error),
-    /// An error that openraft has created. openraft uses it both for a log that does not fit the state and for an
-    /// internal task that has ended. So this error alone does not prove damage.
+    /// An error that openraft has created itself. It does not prove that data is damaged: the log may not fit the
+    /// state, or an internal task of openraft may merely have ended.
     Openraft(String),
 }
 

@@ -98,8 +98,8 @@ impl ProcessExits {
         }
     }
 
-    /// Records a renewal of `leases`. A lease id shows which member's session owns the lease, so the renewal is a sign
-    /// of life of that member, even if its port refuses connections.
+    /// Treats a renewal of `leases` as a sign of life of the members whose processes own them, even if their ports
+    /// refuse connections. The id of a session's lease encodes the member in whose process the session runs.
     pub(crate) fn renewed(&self, group: u128, leases: &[LeaseId]) {
         let ended: Vec<u64> = self.0.ended.borrow().keys().copied().collect();
         for member in ended {
@@ -138,8 +138,8 @@ impl ProcessExits {
         self.links().open.get(&member).is_some_and(|open| *open > 0)
     }
 
-    /// Whether the port of a member has refused connections from `since` until now, without a sign of life, and the
-    /// member has no open connection to this one.
+    /// Whether the process of `member` still counts as ended: its port was found closed, it has given no sign of life
+    /// after the time `since` that `ended` reported, and it has no open connection to this member.
     pub(crate) fn has_ended(&self, member: u64, since: Instant) -> bool {
         let is_connected = self.is_connected(member) && !bug(Bug::ExitWithoutProof);
         !is_connected && self.0.ended.borrow().get(&member) == Some(&since)

@@ -6,8 +6,8 @@
 //! read ─┘                    └─ another member leads: one request to it ───┘
 //! ```
 //!
-//! Invariant: a round serves only reads that were queued before it began. An earlier round might have reached its
-//! quorum before the write that the read must see was committed.
+//! Invariant: a round serves only reads that were queued before it began. If a read joined a running round, the round's
+//! index could miss a write that was committed before the read began.
 
 use super::config::Timing;
 use super::leadership::LeaderTracker;
@@ -31,8 +31,8 @@ type ReadIndexReply = oneshot::Sender<Result<LogPosition, Error>>;
 /// Queues reads for the next round.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadIndexQueue {
-    /// Unbounded. A bounded queue could give its last permit to a future that is never polled again, and block all
-    /// other reads.
+    /// The queue is unbounded. A bounded channel reserves a freed slot for a waiting sender. If that sender's future
+    /// were never polled again, the slot would stay reserved, which could block all other reads.
     waiting: mpsc::UnboundedSender<ReadIndexReply>,
 }
 

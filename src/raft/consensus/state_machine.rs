@@ -5,16 +5,16 @@
 //!                        ◀─ queued
 //! ```
 //!
-//! openraft's `apply` returns as soon as the entries are *queued*. So an entry that openraft counts as applied may
-//! still wait for the state's thread. Other code, reads above all, must ask the state what is applied, never openraft.
-//! In return, `apply` does not wait for a disk: a committed entry is on the disks of a majority, and this member's own
-//! disk may lag.
+//! `apply` returns to openraft as soon as the entries are *queued* for the state's thread. So an entry that openraft
+//! counts as applied may still be in the queue. Other code, reads above all, must ask the state what is applied, never
+//! openraft. `apply` does not wait for this member's disk, which may lag: a committed entry is already on the disks of
+//! a majority. The state applies entries in memory, and a later *flush* writes the changes into its tables.
 //!
 //! Invariants
 //! - The state never becomes durable at an index before the log is durable up to that index, truncations included.
 //!   Otherwise a loss of power could leave a state that its log contradicts. So a flush waits for the log
-//!   ([`State::when_durable`]). The entries of an installed snapshot were never in the log, so the installation flushes
-//!   the log first, and then replaces the state.
+//!   ([`State::when_durable`]). The entries of an installed snapshot were never in the log, so the installation has no
+//!   entry to wait for. It syncs all pending changes of the log instead, and then replaces the state.
 //! - Snapshots are created and installed in order with the queued entries.
 //! - The data and its applied position are read from one *view*, a read-only version of the state at one log index.
 //!   This also holds for a snapshot.
@@ -200,7 +200,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
-        // openraft tries again after the next `snapshot_every` entries.
+        // Skip this snapshot, because a purge would follow it. openraft tries again after `snapshot_every` entries.
         if !force && self.postpones_purge() {
             return None;
         }
@@ -208,9 +208,9 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        // Request the view here, so that the request is queued in order with the entries. The builder awaits and reads
-        // the view while later entries are applied. openraft purges the log up to the view's index, so the view must
-        // show only what is on the disk.
+        // Request the view here and not in the builder, which runs while later entries are applied. This keeps the
+        // request in order with the queued entries. The view must be durable, because openraft purges the log up to the
+        // view's index.
         let view = self.state.durable_view().boxed();
         Builder { state: Arc::clone(&self.state), view: Mutex::new(Some(view)) }
     }
@@ -225,8 +225,8 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf>> {
         point(Point::SnapshotAsked);
-        // openraft may purge the log up to the reported position, so the state must be on the disk up to there. Do not
-        // flush to get the newest position, because no further entry is applied until this call returns.
+        // Return only durable data, because openraft may purge the log up to the snapshot's position. Leave out the
+        // entries that are not flushed yet: a flush would take time, and no entry is applied until this call returns.
         let view = self.state.durable_now().await.map_err(|fault| self.stop(fault))?;
         if view.applied().is_none() {
             return Ok(None);

@@ -13,11 +13,11 @@
 //! checksum: because of a bug in applying entries, a lost write, or faulty memory.
 //!
 //! If a checksum finds damage in the LMDB tables, the member marks its folder in the same way, provided that the group
-//! has another voter to fetch the state from. A damaged log is not repaired, because no other member has this member's
-//! log.
+//! has another voter to fetch the state from. A damaged log is not repaired: it records this member's own vote and the
+//! entries that it has acknowledged, which no other member can supply.
 //!
-//! A member judges only itself. It uses the connections of Raft messages, on which both ends are identified, so the
-//! answers come from its own group.
+//! A member never marks or stops another member. It asks over the same kind of connection as Raft messages use. Both
+//! ends of such a connection are identified, so the answers come from the member's own group.
 //!
 //! Invariants
 //! - A member that differs marks its folder before it fails, so that no later start opens the state. If the disk does
@@ -130,8 +130,8 @@ pub(crate) async fn mark_damaged(context: &MemberContext) -> bool {
 
 /// Marks the state as untrusted, and returns whether the mark is on the disk.
 async fn mark(context: &MemberContext, why: DistrustReason, membership: &Membership) -> bool {
-    // `Differs` overwrites an existing mark, and `IsDamaged` does not: a damaged state may be trusted again, but a
-    // state that differs must never be.
+    // `Differs` overwrites an existing mark, and `IsDamaged` does not. A state marked as damaged can be opened again if
+    // a later check finds all rows correct. A state that differs must never be opened again.
     let replaces = why == DistrustReason::Differs;
     let marked = context.state.distrust(why.encode(Some(membership)), replaces);
     match timeout(context.timing.patience(), marked).await {
@@ -182,8 +182,8 @@ impl Peers {
         let patience = context.timing.election_max();
         let asked = self.0.iter_mut().map(|(node, (peer, client))| async move {
             let answer = client.call(method::HASH_CHECKPOINTS, Bytes::new(), patience).await;
-            // A removed learner finds out about its removal only when the other members refuse this call, because a
-            // learner never asks for votes.
+            // Record a refusal, because it may say that this member was removed. A voter finds that out when it asks
+            // for votes, but a learner never asks for votes.
             context.refusals.note(*node, &answer);
             context.connection_log.called(*node, peer, &answer);
             Some((*node, answer.and_then(read_answer::<HashReport>).ok()?))

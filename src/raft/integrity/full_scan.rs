@@ -17,8 +17,8 @@
 //! - The scan reads from one view (an LMDB read transaction), which keeps LMDB from reusing pages. If the file grows
 //!   too much, the scan ends, and begins again later.
 //! - However many reports arrive, scans begin at least [`REST_MIN`] apart.
-//! - A damaged page can crash the process inside LMDB only once: the next start checks all pages before LMDB reads
-//!   them.
+//! - If a damaged page crashes the process inside LMDB, the crash does not repeat. The interrupted scan leaves a marker
+//!   file, which makes the next start check all pages before LMDB reads them.
 
 use crate::error::{Fault, Reason};
 use crate::lmdb::ScanMarker;
@@ -32,8 +32,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The longest time between two scans; each pause is shortened at random by up to half. The first scan begins within an
-/// hour after the start, because the disk may have changed while the node was stopped.
+/// The longest time between two scans; each pause is shortened at random by up to half. The first scan begins sooner,
+/// at most `FIRST` after the start, because the data may have been damaged while the node was stopped.
 const EVERY: Duration = Duration::from_secs(24 * 3600);
 const FIRST: Duration = Duration::from_secs(3600);
 /// The shortest pause between two scans, however many reports of damage arrive.
@@ -43,8 +43,8 @@ const PIECE_BYTES: usize = 256 << 10;
 /// The rate of a scan. Eight gigabytes, the largest quota by default, take four minutes. If the values are large, they
 /// take eight minutes, because large values are read twice.
 const BYTES_PER_SECOND: NonZeroU64 = NonZeroU64::new(32 << 20).expect("it is more than nothing");
-/// By how many bytes the file may grow during a scan. If a quarter of the file's size is more, that is the limit
-/// instead. The growth may never exceed a quarter of the free space.
+/// A scan is cancelled if the file grows by more than this many bytes or a quarter of its size, whichever is larger.
+/// That limit is capped at a quarter of the free space.
 const GROWTH: u64 = 1 << 30;
 
 /// The timing and the limits of scans.
@@ -129,8 +129,8 @@ pub(crate) async fn scan_periodically(context: Arc<MemberContext>) {
     }
 }
 
-/// A scan in progress. The scan can be the last reader of a file that a snapshot or a defragmentation has replaced.
-/// Closing a large file takes time, so the scan is dropped on a background thread.
+/// A scan in progress, which is dropped on a background thread. If a snapshot or a defragmentation has replaced the
+/// scanned file, dropping the scan may close that file, and closing a large file takes time.
 #[derive(Debug)]
 struct RunningScan(Option<(ScanMarker, FullScan<View>)>);
 

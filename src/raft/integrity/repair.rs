@@ -12,9 +12,9 @@
 //!     the node starts ◀── remove UNTRUSTED ◀── CURRENT names the new state
 //! ```
 //!
-//! Only the state is replaced. The log and the vote have checksums of their own, so this member has kept every promise
-//! that it made to the group. Even so, the member cannot vote before the repair, because openraft needs the state's log
-//! index in order to start.
+//! Only the state is replaced. The log and the vote are stored apart from it, with checksums of their own, so this
+//! member still has its vote and every entry that it has acknowledged. Even so, the member cannot vote before the
+//! repair, because openraft needs the state's log index in order to start.
 //!
 //! The node finds the members to ask in the marker file `UNTRUSTED`, in the log, and in the record of the founding
 //! members. All three sources can be outdated: the log may be purged beyond the entries that name members, and a
@@ -31,15 +31,16 @@
 //! has a different entry      truncated with all later ones, as the leader's next message would do
 //! ```
 //!
-//! A state after the end of the log can be of a later term than this member's vote. Normally a member that gets entries
-//! or a snapshot from a leader also stores that leader's vote. openraft relies on this: it panics if this member
-//! becomes the leader and its last entry is of a later term than its vote. So the repair raises the vote to that of the
-//! leader that wrote the last entry of the state. This is safe, because a majority has already voted for that leader.
-//! The vote is written before the new state becomes current. If the power fails between the two, this member has a
-//! higher vote and its old log, like a member that has just heard of a new leader.
+//! The repair also raises this member's vote to that of the leader that wrote the last entry of the fetched state. If
+//! the state is ahead of the log, that entry can have a later term than this member's vote, and openraft would panic if
+//! this member became the leader. Replication never causes this, because a member stores the leader's vote when it gets
+//! entries or a snapshot. Raising the vote is safe, because a majority has already voted for that leader.
 //!
-//! The fetched state is verified like a snapshot: its rows must add up to its hash. Whether this is the hash of the
-//! group is found by the regular comparison ([`compare`](super::compare)).
+//! The vote is written before the new state becomes current. If the power fails between the two steps, this member has
+//! a higher vote and its old log, like a member that has just heard of a new leader.
+//!
+//! The fetched state is verified like a snapshot: the hash computed from its rows must equal its stored hash. Later,
+//! the periodic comparison ([`compare`](super::compare)) checks that the rest of the group has the same hash.
 //!
 //! Invariants
 //! - At every moment either `UNTRUSTED` exists or the new state is current. While `UNTRUSTED` exists, a start repairs
@@ -78,8 +79,8 @@ use tokio::time::Instant;
 pub(crate) enum DistrustReason {
     /// A majority has a different state. This member's state is never opened again.
     Differs,
-    /// Bytes have changed, or could not be read. If no other member hands out its state, and all rows turn out to be
-    /// correct, the state is opened again: the file was restored, or the disk had a temporary error.
+    /// Bytes have changed, or could not be read. The state is opened again if no other member hands out its state and a
+    /// new check finds all rows correct. That can happen after a temporary disk error, or if the file was restored.
     IsDamaged,
 }
 
@@ -264,8 +265,8 @@ impl StateRepair {
     }
 
     /// Replaces the state with that of another member. `founders` are asked in addition to the members in the log. If
-    /// no member hands out its state within `patience`, a damaged state is trusted again if all of its rows are
-    /// correct.
+    /// no member hands out its state within `patience`, and this member's state was marked as damaged, checks its rows
+    /// once more, and removes the mark if all are correct.
     ///
     /// # Errors
     /// If no member hands out its state and this member's state cannot be trusted again, or if the disk fails. The
@@ -364,8 +365,8 @@ impl StateRepair {
         from: (u64, &Peer),
     ) -> Result<LogId, Refused> {
         let RepairClient { identity, timing, ref security, .. } = *requester;
-        // Without a state this member does not know the group's level (the formats in use), so it accepts every level
-        // that it supports.
+        // Accept every format level (version of the log and message formats) that this member supports. The group's
+        // actual level is stored in the state, which is not open.
         let own = (identity, move || Endpoint::new(identity.group, identity.node));
         let mut client = client(PeerKind::Snapshot, own, timing, security.clone(), from);
         let transfer = new_transfer_id().map_err(Refused::Now)?;
@@ -416,8 +417,8 @@ impl RepairClient {
         let mut members: Vec<(u64, Peer)> = members
             .into_iter()
             .flatten()
-            // The answer lacks the incarnations (the random numbers that identify the members' data folders). The node
-            // id is enough, because ids are never reused.
+            // Use 0 for the incarnation (the random id of a member's data folder), which the answer lacks. The node id
+            // is enough to identify the member, because ids are never reused.
             .map(|member| (member.id.get(), Peer { address: member.address, incarnation: 0 }))
             .collect();
         members.retain(|(id, _)| *id != own && known.iter().all(|(node, _)| node != id));
@@ -470,9 +471,9 @@ fn cut_for(log: &LogStore, at: LogId) -> Result<Option<Cut>, Refused> {
         return Ok(None);
     }
     let kept = before(log, at.index)?;
-    // A leader has all entries that were committed before its term. So if `at` is committed, no log has an entry of a
-    // later term at or before that index. If this log has such an entry, the other member has applied an entry that was
-    // never committed.
+    // Refuse the state if this log has an entry of a later term at or before the index of `at`. If `at` were committed,
+    // every later leader would have all entries up to `at`, and would write only after them. So such an entry proves
+    // that the other member has applied an entry that was never committed.
     if [own, kept].into_iter().flatten().any(|id| id.leader_id > at.leader_id) {
         return Err(unfit("the own log has entries of later terms than the state of that member"));
     }

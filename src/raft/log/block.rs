@@ -14,8 +14,8 @@
 //! batch 7   ┌ 7 first ┬ 7 ┬ 7 last ┐      batch 8   ┌ 8 both ┐
 //! ```
 //!
-//! Files are reused. So blocks of an older segment can stand after the last written block. They carry the number of
-//! that older segment, and are treated as unwritten.
+//! The file of an old segment can be reused for a new one, so old blocks can remain after the last written block. They
+//! carry the number of the old segment, and are treated as unwritten.
 
 /// The size of a block: the unit that a disk writes atomically.
 pub(super) const BLOCK_BYTES: usize = 512;

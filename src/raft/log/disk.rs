@@ -1,8 +1,8 @@
 //! The log's files: replayed at the start, and appended to from then on.
 //!
 //! Each file is a *segment*, and consists of blocks of 512 bytes. A *batch* is the data of one write and one sync. A
-//! batch is *torn* if only a part of it has reached the disk. The group's *level* says which formats the members may
-//! use.
+//! batch is *torn* if only a part of it has reached the disk. The group's *level* is the version of the data formats
+//! that its members may use. A `RaiseLevel` entry in the log raises it.
 //!
 //! ```text
 //! log-00000003   begin: next entry 20 ++ vote, identity, … ++ 20 21 22 ++ truncate 22 ++ 22 23 …
@@ -152,8 +152,8 @@ impl Disk {
         if let Some(End { newest, last, .. }) = &end
             && !bug(Bug::TailNotRewritten)
         {
-            // The sync of the last batch may have failed, which leaves the batch in the page cache only. After a failed
-            // sync the kernel does not write those pages again, so the batch must be rewritten before it is synced.
+            // Write the last batch again and sync it. If the previous process failed to sync it, the batch may be in
+            // the page cache only. A sync alone would not write it, because a failed sync marks the pages as clean.
             newest.segment.rewrite(*last..newest.block)?;
         }
         let newest = match end {

@@ -42,8 +42,8 @@ impl EntryPosition {
     }
 }
 
-/// An entry's position, with its segment kept open. So the entry can be read even if the log is truncated or purged
-/// meanwhile.
+/// An entry's position, with a handle that keeps its segment open, so that the entry can still be read after the log is
+/// truncated or purged.
 #[derive(Debug)]
 pub(super) struct LocatedEntry {
     pub(super) index: u64,

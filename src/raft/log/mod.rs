@@ -19,8 +19,8 @@
 //! - A job is reported as durable only after the fsync that covers it, and all jobs before it, has returned.
 //! - A failed write is never retried, and every job after it fails too: the node must stop.
 //! - `tail` is always a suffix of the log, and holds every entry that is not on the disk yet.
-//! - [`LogStore::when_flushed`] waits for the entry that is at an index *now*, even if the disk still has an older
-//!   entry at that index.
+//! - If an entry was truncated and replaced, [`LogStore::when_flushed`] waits for the replacement, even if the disk
+//!   still has the old entry at that index.
 
 mod block;
 mod disk;
@@ -80,8 +80,8 @@ struct Inner {
     writer: Worker<LogJob>,
     flushed: watch::Receiver<Flushed>,
     ended: Arc<Mutex<mpsc::Receiver<Infallible>>>,
-    /// The highest level to which an entry had raised the group when the log was opened. The level says which formats
-    /// the members may use.
+    /// The highest format level found in the log when it was opened. The level is the version of the data formats that
+    /// the members may use, and is raised by a log entry.
     level: Level,
 }
 
@@ -183,8 +183,8 @@ impl LogStore {
         ended.recv_timeout(limit) == Err(mpsc::RecvTimeoutError::Disconnected)
     }
 
-    /// The highest level to which an entry had raised the group when the log was opened. The level says which formats
-    /// the members may use.
+    /// The highest format level found in the log when it was opened. The level is the version of the data formats that
+    /// the members may use, and is raised by a log entry.
     pub(crate) fn level(&self) -> Level {
         self.inner.level
     }
@@ -345,9 +345,9 @@ impl LogStore {
             let skipped = usize::try_from(memory - shared.tail_start().min(memory));
             let in_memory = shared.tail.iter().skip(skipped.unwrap_or(usize::MAX));
             let in_memory = in_memory.take_while(|entry| entry.log_id.index < end).cloned();
-            // Entries before the tail are read from the disk. They are located under the same lock that copies the
-            // tail, and each location keeps its file open. So a concurrent truncation or purge cannot leave a gap
-            // between the two parts.
+            // Look up the positions of the entries before the tail, which are read from the disk. The lock is held
+            // until the tail is copied too, and each position keeps its file open. So a concurrent truncation or purge
+            // cannot leave a gap between the entries from the disk and those from memory.
             let on_disk = shared.index.find(start, memory, bytes_max)?;
             // If `bytes_max` has cut the entries from the disk short, leave the tail out, or the result would have a
             // gap.
@@ -438,8 +438,8 @@ impl SharedLog {
             self.tail_bytes -= self.tail.pop_back().as_ref().map_or(0, memory_bytes);
         }
         for append in &mut self.pending {
-            // New entries will be appended from `end` on, and must stay in memory until they are on the disk. `settle`
-            // may drop entries below the `start` of the first pending append, so `start` must not stay above `end`.
+            // Clamp `start` too, because `settle` treats all entries below the first pending `start` as durable. With a
+            // `start` above `end`, it could drop newly appended entries from memory before they are on the disk.
             append.indexes.start = append.indexes.start.min(end);
             append.indexes.end = append.indexes.end.min(end);
         }

@@ -34,9 +34,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 4] = b"QLOG";
-/// The format number of a log while the group is at its first level. The level says which formats the members may use.
-/// Each further level adds 1 to the number, so that a version of quorate that does not support the level refuses the
-/// log. The layout of the header is the same in all formats.
+/// The format number in a segment's header at the first *level*. The level is the version of the data formats that the
+/// group's members may use. Each further level adds 1 to the number, so that a version of quorate that does not support
+/// the level refuses the log. The layout of the header is the same in all formats.
 const FIRST_FORMAT: u16 = 2;
 const HEAD_BYTES: usize = 4 + 2 + 4 + 4;
 
@@ -94,8 +94,8 @@ impl Segment {
         Ok(Self { number, path, file })
     }
 
-    /// Renames the file to the draft, for reuse by a later segment. Returns when the rename is on the disk: otherwise a
-    /// crash could leave the later content under the old name.
+    /// Renames the file to `draft`, for reuse by a later segment. Returns when the rename is on the disk: otherwise a
+    /// crash could leave the later segment's content under this segment's name.
     pub(super) fn recycle(&self, folder: &Path) -> Result<(), Fault> {
         let tried = lmdb::cannot("rename", &self.path);
         fs::rename(&self.path, folder.join(DRAFT)).map_err(tried)?;
@@ -204,9 +204,8 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Returns the content at `range`, which counts only the contents of the blocks, without their headers. If the
-    /// buffer does not hold the range, reads its blocks, and reads ahead at most to the content offset that `ahead`
-    /// returns.
+    /// Returns the bytes at `range`. Offsets count only the contents of the blocks, without their headers. If the range
+    /// is not in the buffer, fills the buffer from the file, and reads ahead at most to the offset `ahead()`.
     pub(super) fn read(
         &mut self,
         segment: &Segment,

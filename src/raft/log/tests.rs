@@ -451,8 +451,8 @@ async fn a_torn_last_batch_is_ignored_and_never_overwritten() {
     }
 }
 
-/// The test erases a block that later writes follow. Those writes prove that the block was on the disk, so its absence
-/// is damage and not an interrupted write.
+/// The test erases a block in the middle of the log. The later blocks were written only after that block was synced, so
+/// its absence is damage and not an interrupted write.
 #[tokio::test]
 async fn opening_fails_if_a_written_block_is_missing() {
     let folder = tempfile::tempdir().unwrap();
@@ -485,7 +485,7 @@ async fn files_of_purged_entries_are_reused() {
             log.purge(at(1, index - 5)).await.unwrap();
         }
         if index % 250 == 249 {
-            // Flush, because the writer thread defers a purge until the next job for which a caller waits.
+            // Force the purge to the disk. The writer thread would defer it until a caller waits for another job.
             log.flush().await.unwrap();
             log = reopen(log, &folder);
             let kept: Vec<_> = (index - 4..=index).map(|index| (1, index)).collect();

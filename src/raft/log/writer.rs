@@ -5,8 +5,8 @@
 //!         └────── one batch, one sync ───────┘   then all their callers are answered, in order
 //! ```
 //!
-//! No caller waits until a commit index, a purge or a truncation is written, so these jobs do not cause a sync. They
-//! are written, in order, together with the next job that has a waiting caller.
+//! Jobs that save the commit index, purge or truncate do not cause a sync, because their callers do not wait for the
+//! disk. They are written, in order, together with the next job whose caller does wait.
 
 use super::disk::{Disk, Writing};
 use super::record::Meta;

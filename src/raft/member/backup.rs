@@ -10,8 +10,8 @@
 //! A restore runs offline, in the folder of each founding member of the new group: see `DESIGN.md`. `inspect` and
 //! `restore` need no runtime. They block for the disk, and the caller passes a callback that can cancel them.
 //!
-//! Invariant: a cancelled restore leaves a folder that is empty, or one that a node refuses to open and that can be
-//! restored into again.
+//! Invariant: a cancelled restore leaves the folder empty or recognizably incomplete. A node refuses to open an
+//! incomplete folder, but the restore can be repeated in it.
 
 use crate::error::{Error, Fault, Reason};
 use crate::lmdb::FolderLock;

@@ -1,16 +1,18 @@
-//! Finds the latest time at which an earlier leader may have renewed a lease.
+//! Finds the latest time at which an earlier leader may have renewed a lease. A *session* is a lease that a client
+//! keeps renewing. A new leader counts the time to live of sessions from that latest time, and not from its election.
 //!
-//! A leader acknowledges a renewal only after a quorum has confirmed its leadership. The new leader asks a quorum when
-//! each member last heard from an earlier leader. The two quorums share a member, and a member that has voted in the
-//! new term no longer confirms an earlier leader. So the most recent of these times is a bound for the last renewal:
+//! A leader acknowledges a renewal only after a quorum has confirmed its leadership. The new leader asks each member of
+//! a quorum when it last heard from an earlier leader. At least one of them was also in the quorum for the last
+//! renewal, and a member that has voted in the new term no longer confirms an earlier leader. So the last renewal is no
+//! later than the most recent time that they report:
 //!
 //! ```text
 //! host of the old leader cut off         this member leads              a session of 5 s ends
 //!  ├── the last member to hear from it ──── asks a quorum: 1.1 s ago ──── 3.9 s later ─┤
 //! ```
 //!
-//! If a host is cut off together with the leader, its sessions therefore end after their time to live. Without the
-//! bound, the new leader would restart their time to live, and they could last twice as long.
+//! So if a client is cut off together with the old leader, its sessions end after their time to live. If the new leader
+//! restarted their time to live instead, they could last twice as long.
 
 use crate::api::level::Level;
 use crate::api::member_leases::MemberLeases;

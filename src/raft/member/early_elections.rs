@@ -6,9 +6,10 @@
 //! the leader's process ends ─▶ disable its Raft lease ┘   with lower ids        pre-vote while no member leads
 //! ```
 //!
-//! A pre-vote changes nothing while a leader works, because voters refuse it as long as they respect the leader's Raft
-//! lease. So an election needs a majority whose members have each noticed the exit, or have heard from no leader since
-//! their start. An election is safe at any time: at worst it replaces a running leader, and no data is at risk.
+//! A voter refuses votes and pre-votes for some time after it has heard from the leader: this is the leader's *Raft
+//! lease*. So a pre-vote does not disturb a working leader. It succeeds early only if each voter of a majority has
+//! noticed the leader's exit, or has heard from no leader since its own start. An election is safe at any time: at
+//! worst it replaces a running leader, and no data is at risk.
 
 use crate::fault::{Point, point};
 use crate::logging::{Library, quietly};
@@ -50,8 +51,8 @@ pub(super) async fn elect_early(context: Arc<MemberContext>) {
             (pin!(next_exit(&context, last)), pin!(campaign.then(|_| pending())));
         let (exit, _) = select(next, campaign).await.factor_first();
         let (node, member) = (context.identity.node, exit.vote.leader_id.node_id);
-        // Disables the Raft lease of the old leader on this member only, so that this member can grant votes. A
-        // leadership transfer whose target is not this member has no other effect.
+        // Tell the local openraft that the old leader transfers the leadership to itself. The only effect is that this
+        // member stops respecting that leader's Raft lease, and so can grant votes.
         let nowhere = TransferLeaderRequest::new(exit.vote, member, None);
         let disabled = quietly(Library::Openraft, context.raft.handle_transfer_leader(nowhere));
         let _ = timeout(context.timing.patience(), disabled).await;
@@ -92,13 +93,14 @@ async fn campaign(context: &MemberContext, ended: Option<u64>) -> Option<()> {
     let mut vote = current_vote(context).await?;
     let mut pause = heartbeat / FIRST_PAUSE_PART;
     sleep(turn).await;
-    // The loop goes on after an election. A voter whose pre-vote was granted just before the election may still raise
-    // the term. That deposes the new leader, even if the voter's log is too short to win.
+    // Keep checking after a leader is elected, because a second election may be needed. A voter whose pre-vote was
+    // granted just before the first election may still raise the term. That deposes the new leader, even if the voter's
+    // log is too short to win.
     while Instant::now() < until {
         let before = std::mem::replace(&mut vote, current_vote(context).await?);
         if vote != before && !vote.committed {
-            // This member or another one has become a candidate. A pre-vote could restart that election, so the voters
-            // first get time to write their votes to disk.
+            // This member or another one has become a candidate. Wait, so that the voters can write their votes to
+            // disk: another pre-vote could restart the election.
             sleep(heartbeat + turn).await;
             continue;
         }
@@ -112,8 +114,8 @@ async fn campaign(context: &MemberContext, ended: Option<u64>) -> Option<()> {
     Some(())
 }
 
-/// How long this member gives way to voters with lower ids, not counting the voter that has `ended`. `None` if this
-/// member is not a voter, or is the only voter, which openraft elects at once.
+/// How long this member waits before it asks for votes, so that voters with lower ids, except `ended`, can ask first.
+/// `None` if this member is not a voter, or is the only voter, which openraft elects at once.
 fn turn(context: &MemberContext, ended: Option<u64>) -> Option<Duration> {
     let own = context.identity.node;
     let voters: BTreeSet<u64> = context.membership().voter_ids().collect();

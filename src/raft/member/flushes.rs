@@ -1,10 +1,11 @@
 //! Decides when applied entries are flushed from memory to the tables. The entries are already durable in the log.
 //!
-//! A flush writes each page that it changes as a whole. So small writes that follow each other closely are collected,
-//! and share pages. The member flushes them sooner in two cases:
+//! A flush rewrites a whole page even for a small change. So the member collects a stream of small writes for up to
+//! `COLLECT_TIME`, and writes each changed page only once. It flushes sooner in two cases:
 //!
-//! - The writes pause, or space is short. Only a flush updates the size that is compared with the quota.
-//! - They have become large. A large flush delays the syncs of the log, for which all writes wait.
+//! - The writes pause, or space is short. The used space is measured only at a flush, so waiting would leave the quota
+//!   check with an outdated size.
+//! - The collected entries have become large. A large flush delays the syncs of the log, for which all writes wait.
 
 use crate::raft::consensus::context::MemberContext;
 use std::sync::Arc;
@@ -15,8 +16,8 @@ use tokio::time::{Instant, sleep};
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The longest time for which entries are collected.
 const COLLECT_TIME: Duration = Duration::from_secs(2);
-/// Entries are flushed before they take this much memory. Reads are served from a cache of recent flushes, which has
-/// this size and cannot keep a larger flush.
+/// Entries are flushed before they take this much memory. A larger flush would not fit into the cache that keeps
+/// recently flushed data for reads.
 const COLLECT_BYTES: u64 = 8 << 20;
 
 /// The entries that are applied but not flushed.
@@ -28,7 +29,7 @@ struct Unflushed {
     new_bytes: u64,
     /// Whether entries were applied since the previous check.
     is_growing: bool,
-    /// Whether the space alarm is raised, or these entries may raise it. The used space is measured at each flush.
+    /// Whether the group refuses writes for lack of space, or these entries bring the used space close to the quota.
     is_space_short: bool,
 }
 

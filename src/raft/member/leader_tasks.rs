@@ -1,4 +1,5 @@
-//! Tasks of the leader: they expire leases, compact history by age, and forget inactive clients.
+//! Tasks of the leader: they expire leases, compact history (the old revisions of keys) by age, and forget inactive
+//! clients. To forget a client is to drop the record that deduplicates its retried writes.
 //!
 //! ```text
 //! leadership confirmed ─┬─▶ all leases get new deadlines ─▶ expire the leases that are due
@@ -126,8 +127,8 @@ pub(crate) async fn forget(context: Arc<MemberContext>, history: History) {
     }
 }
 
-/// Proposes a `HistoryTick` each time a tenth of `time`, the retention period of history, has passed. Each tick
-/// compacts the history of the oldest of these intervals.
+/// Keeps history for the period `time`. Proposes a `HistoryTick` ten times per period, and each tick compacts the
+/// revisions that have become older than the period.
 async fn compact_by_age(context: &MemberContext, time: Duration) {
     while let Some(deciding_term) =
         wait_interval(context, time / HISTORY_TICKS as u32, StateVersion::history_ticks).await
@@ -139,12 +140,12 @@ async fn compact_by_age(context: &MemberContext, time: Duration) {
     }
 }
 
-/// Waits until this member has led for `time` since the last tick, and returns its current term. `mark` reads the
-/// number of ticks from the state. Returns `None` after the shutdown.
+/// Waits until this member has led for `time` since the last tick, and returns its current term. `mark` reads a value
+/// from the state that changes when a tick takes effect. Returns `None` after the shutdown.
 ///
-/// The time is measured in pieces, which add up even if other members have led in between. A piece counts if this
-/// member has led throughout, and had applied all earlier entries when the piece began: an entry that is not applied
-/// yet may be a tick.
+/// `time` is divided into equal pieces, so that this member keeps the completed pieces if another member leads for a
+/// while. Any tick resets the count. A piece counts only if this member has led throughout it, and had applied all
+/// earlier entries when it began. Otherwise this member could overlook a tick among those entries.
 async fn wait_interval<M: PartialEq>(
     context: &MemberContext,
     time: Duration,

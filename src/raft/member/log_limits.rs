@@ -1,8 +1,8 @@
 //! Limits the size of the log, and reports a slow disk.
 //!
-//! A follower answers after a flush of its log, and the leader counts towards the quorum only after a flush of its own
-//! log. So a disk that takes as long as an election timeout slows down all writes, or costs the leader its leadership.
-//! Without the warning of `watch_disk`, an operator would not see that the disk is the cause.
+//! A follower answers only after it has synced its log, and the leader counts towards the quorum only after it has
+//! synced its own. So a sync that takes as long as an election timeout slows down all writes, or costs the leader its
+//! leadership. Without the warning of `watch_disk`, an operator would not see that the disk is the cause.
 
 use crate::logging::{Due, Library, LoggedCondition, quietly};
 use crate::raft::Types;
@@ -23,19 +23,19 @@ const LOG_CHECK_EVERY: Duration = Duration::from_millis(500);
 const PURGE_LIMIT: Duration = Duration::from_secs(5);
 /// How long creating a snapshot may take. This is one flush of the state.
 const SNAPSHOT_LIMIT: Duration = Duration::from_secs(30);
-/// The disk counts as fast again after this time without a slow flush.
+/// The disk counts as fast again after this time without a slow sync.
 const RECOVERED_AFTER: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
 /// Purges the log when it has too many bytes. openraft limits only the number of entries, and thirty thousand large
 /// ones can take many gigabytes.
 ///
-/// The log may take an eighth of a small disk, so that it does not fill the disk. While the disk is nearly full, the
-/// log may take only a sixteenth of its usual limit: client writes are refused, so no new entries would trigger a
-/// purge.
+/// The limit is `retention.bytes`, or an eighth of the disk if that is less. While the disk is nearly full, the limit
+/// drops to a sixteenth of that, which forces a purge and frees space. The log would not grow to its usual limit then,
+/// because client writes are refused.
 ///
-/// openraft does not purge entries that a slow follower still needs, so such a follower could block the purge for ever.
-/// The [`network`](crate::raft::consensus::network) therefore reports the follower to openraft as unreachable, and the
-/// follower gets a snapshot.
+/// openraft does not purge entries that a reachable follower still needs, so a slow follower could block the purge for
+/// ever. This task therefore stores the index of the purge in `log_cut`. If a follower is behind that index, the
+/// [`network`](crate::raft::consensus::network) reports it to openraft as unreachable, and it gets a snapshot.
 pub(crate) async fn bound_log(context: Arc<MemberContext>, log: LogStore, retention: Retention) {
     let state = &context.state;
     // The log can free only whole files, so a small or full disk does not lower the limit below two files.
@@ -59,12 +59,12 @@ pub(crate) async fn bound_log(context: Arc<MemberContext>, log: LogStore, retent
                 }
                 Some(())
             };
-            // openraft may delay the purge until a running call to a follower has ended. A call that the follower does
-            // not answer ends after half of `patience()`.
+            // Wait at least `patience()`, because openraft may delay the purge until a running call to a follower has
+            // ended. An unanswered call times out after half of that time.
             let patience = PURGE_LIMIT.max(context.timing.patience());
             let _ = timeout(patience, is_purged).await;
-            // The log defers writing a purge, and removing its files, until the next write for which a caller waits. On
-            // a full disk client writes are refused, so that write may never come. Flush to force the purge.
+            // Force the log to write the purge and remove the purged files. It would otherwise defer both until a later
+            // write, which may never come: on a full disk client writes are refused.
             let _ = log.flush().await;
         }
         tokio::time::sleep(LOG_CHECK_EVERY).await;
@@ -92,8 +92,8 @@ pub(crate) async fn cut_log(context: &MemberContext) -> Option<u64> {
     // The wait can time out, because the state machine postpones new snapshots while a follower receives one. The
     // caller tries again later.
     let (snapshot, purged) = timeout(SNAPSHOT_LIMIT, created).await.ok()??;
-    // After a snapshot openraft purges the log itself, except for the last `kept` entries. It ignores a request that
-    // would purge fewer entries.
+    // Purge at least as far as openraft does by itself after a snapshot, which leaves only the last `kept` entries.
+    // openraft would ignore a request for a lower index.
     let kept = context.raft.config().max_in_snapshot_log_to_keep;
     let upto = (applied - applied.saturating_sub(purged) / 4).max(snapshot.saturating_sub(kept));
     // This fails only if openraft has ended.
@@ -101,7 +101,7 @@ pub(crate) async fn cut_log(context: &MemberContext) -> Option<u64> {
     Some(upto)
 }
 
-/// Logs when flushes of the log take too long, and when they are fast again.
+/// Warns when syncs of the log take too long, and when they are fast again.
 pub(crate) async fn watch_disk(context: Arc<MemberContext>, log: LogStore) {
     let limit = context.timing.election_max() / 2;
     let node = context.identity.node;

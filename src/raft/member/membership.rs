@@ -19,8 +19,8 @@
 //! - An id is assigned once, together with the entry that adds the member ([`id_after`]). A removed member learns of
 //!   its removal from any member that it calls, and stops.
 //!
-//! A learner that never catches up remains a learner and does not affect any quorum. The leader logs that it does not
-//! answer, and `Client::members` shows it, until a client removes it.
+//! A learner that never catches up stays a learner until a client removes it, and does not affect any quorum. If it
+//! does not answer, the leader logs that, and `Client::members` shows it.
 
 use super::log_limits::cut_log;
 use super::reachable;
@@ -50,8 +50,8 @@ use tokio::time::{Instant, sleep, timeout};
 /// A learner can become a voter only if it lacks at most this many entries. About as many are in transit at any time.
 const LAG_MAX: u64 = 1000;
 
-/// How long a new leader waits for the first answer of a member. This must be shorter than a joining node's time limit
-/// for an answer.
+/// How long `check_address` waits for a member that has never answered this leader. This must be shorter than the
+/// timeout of the joining node's request, which waits for the check.
 const FIRST_ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
 /// The steps that a requested change needs.
@@ -152,10 +152,10 @@ fn known(members: &Membership, join: &Join) -> Result<Option<u64>, Error> {
     Err(Reason::BadMembers { detail }.into())
 }
 
-/// Refuses an address at which another member answers. Calls to the new member would reach the other member, and the
-/// new member would wait for ever. A member at this address that does not answer is no obstacle, because it may be
-/// about to be replaced. Only answers from now on count, as in [`check_quorum`], so that a node can take over the
-/// address of a member that has just ended.
+/// Refuses a joining node if an existing member answers at the same address. Calls to the node would reach that member,
+/// and the node would wait for ever. If that member is silent, the node may join, because it may be the replacement. As
+/// in [`check_quorum`], only answers after the start of this check count, so that a node can take over the address of a
+/// member that has just stopped.
 async fn check_address(
     context: &MemberContext,
     members: &Membership,
@@ -341,9 +341,9 @@ fn check_caught_up(context: &MemberContext, node: u64) -> Result<(), Error> {
     Err(Reason::NotCaughtUp { node: node.into(), behind }.into())
 }
 
-/// Refuses a set of voters without a majority that answers and follows the log. The voters have [`Timing::patience`] to
-/// answer. Earlier answers do not count: a member that has ended since could be needed for the majority, and the group
-/// would wait for it for ever.
+/// Refuses the new `voters` unless a majority of them has caught up with the log and answers within
+/// [`Timing::patience`]. Answers from before this check do not count, because the member may have stopped since. If the
+/// new majority depended on that member, the group would wait for it for ever.
 async fn check_quorum(context: &MemberContext, voters: &BTreeSet<u64>) -> Result<(), Error> {
     let (own, started) = (context.identity.node, Instant::now());
     loop {
@@ -475,8 +475,8 @@ pub(crate) async fn reconcile(context: Arc<MemberContext>) {
     }
 }
 
-/// If the group began with a restored backup, purges the log once. The first log entries are valid only on top of the
-/// restored state, and the purge forces a joining member to begin with a snapshot.
+/// If the group began with a restored backup, purges the log once, so that a joining member has to begin with a
+/// snapshot. The backup's data is in no log entry, so a member that only replayed the log would lack it.
 async fn purge_restored_log(context: &MemberContext) {
     if context.bootstrap.began_restored() && metrics(&context.raft).purged.is_none() {
         cut_log(context).await;
@@ -506,8 +506,8 @@ async fn check_removal(context: &MemberContext) {
         );
         let call = Call { request: Request::Status, timeout: context.timing.patience() };
         let answer = other.call(call).await;
-        // Record only errors. A recorded success would clear an earlier refusal, but a member that answers this status
-        // request can still refuse the Raft messages of this member.
+        // Record only errors. A success would erase the record that the other member refuses this member's Raft
+        // messages, although an answer to a status request does not prove that it accepts them again.
         if answer.is_err() {
             context.refusals.note(id, &answer);
         }
@@ -629,8 +629,8 @@ mod tests {
         assert_eq!(remove(2000), Err(Reason::MemberNotFound { node: 2000.into() }));
     }
 
-    /// Whether member 1030 follows a leader whose log is purged up to `purged` and has `length` entries, if the member
-    /// has the entries up to `matched`.
+    /// Calls `follows` for a member that has the entries up to `matched`. The leader's log ends before the index
+    /// `length`, and is purged up to `purged`.
     fn follows_with(matched: Option<u64>, purged: Option<u64>, length: u64) -> bool {
         let id = |index| log_id(LogPosition { term: 1, node: 1, index });
         let mut metrics = RaftMetrics::new_initial(1);
@@ -642,8 +642,8 @@ mod tests {
         follows(1, &metrics, 1030)
     }
 
-    /// A member without entries answers heartbeats, and lags behind a short log only a little. But it may be waiting
-    /// for a snapshot.
+    /// A member without entries can seem to have caught up: it answers heartbeats, and its lag is small if the leader's
+    /// log is short. But it may still be waiting for a snapshot.
     #[test]
     fn a_member_without_log_entries_does_not_follow() {
         assert!(!follows_with(None, None, 1));

@@ -6,8 +6,8 @@
 //!                                                    └─▶ the application: Node::status
 //! ```
 //!
-//! All tasks run in the node's private runtime, and the [`RaftMember`] owns them. If an application blocks its own
-//! executor, the group must not lose its leader.
+//! The [`RaftMember`] owns all tasks. They run in the node's private runtime, so that the group does not lose its
+//! leader if the application blocks its own executor.
 
 pub(crate) mod backup;
 mod earlier_renewals;
@@ -128,8 +128,8 @@ impl RaftMember {
         let network = Network::new(identity, timing, security.clone(), observers, source);
         let machine = StateMachine::new(Arc::clone(&state), Some(log.clone()));
         let config = Arc::new(config(timing, retention));
-        // Box this large future. Otherwise each enclosing future would reserve twice its size, and the future that the
-        // application awaits contains them all.
+        // Box this large future, to keep the future that the application awaits small. Without the box, each enclosing
+        // future would reserve twice its size.
         let raft = Box::pin(Raft::new(identity.node, config, network, log.clone(), machine));
         let raft = quietly(Library::Openraft, panic.noted(raft)).await;
         let raft = raft.map_err(|fatal| {
@@ -288,13 +288,13 @@ impl RaftMember {
     }
 
     /// Ends openraft and all tasks. The data files close when their last reader is dropped. Waits at most `grace` for
-    /// each of three steps: the shutdown of openraft, the flush of the log, and the flush of the state.
+    /// each of three steps: the shutdown of openraft, the sync of the log, and the flush of the state.
     pub(crate) async fn stop(mut self, grace: Duration) -> (LogStore, Arc<State>) {
         // The shutdown fails only if openraft has panicked, in which case openraft has ended already.
         let _ = timeout(grace, quietly(Library::Openraft, self.context.raft.shutdown())).await;
         self.tasks.shutdown().await;
-        // Flush the log and the state, so that the next start need not apply the latest entries again. Ignore errors: a
-        // fault of the disk was already reported.
+        // Sync the log and flush the state, so that the next start need not apply the latest entries again. Ignore
+        // errors: a fault of the disk was already reported.
         let _ = timeout(grace, self.log.flush()).await;
         let _ = timeout(grace, self.context.state.flush()).await;
         (self.log.clone(), Arc::clone(&self.context.state))
@@ -303,8 +303,9 @@ impl RaftMember {
 
 /// Stops openraft's clock while its core waits for a disk that does not answer.
 ///
-/// The clock sends ticks to a bounded queue that only the core reads, and the core also sends to this queue itself. If
-/// the ticks filled it, which takes most of an hour, the core would wait for itself, even after the disk works again.
+/// This prevents a deadlock. The clock sends ticks to a bounded queue that only the core (openraft's main task) reads.
+/// If the core stalls for most of an hour, the ticks fill the queue. The core also sends to this queue, so it would
+/// then block for ever on its own send, even after the disk works again.
 async fn stop_clock_while_core_waits(context: Arc<MemberContext>) {
     let patience = context.timing.heartbeat * WAITS_HEARTBEATS;
     let clock = context.raft.runtime_config();
@@ -349,8 +350,8 @@ async fn watch_health(context: Arc<MemberContext>, failed: watch::Sender<Option<
             context.state.fail(cause);
             continue;
         }
-        // openraft records the cause before it closes the channel, unless it panics. So check once more after the
-        // channel has closed.
+        // If a channel has closed, run the loop once more to find the cause. Unless openraft panics, it records why it
+        // has ended before it closes the metrics channel.
         let (metrics, faults) = (pin!(metrics.changed()), pin!(faults.changed()));
         ended = match select(metrics, faults).await {
             Either::Left((changed, _)) => changed.is_err(),

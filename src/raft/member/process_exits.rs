@@ -5,10 +5,12 @@
 //!                               └─ this member leads ─▶ two heartbeats without a sign of life ─▶ its sessions end
 //! ```
 //!
-//! The leader ends the sessions of a process that has ended, which releases their locks. Sessions of a running process
-//! must not end early, so the leader first waits two heartbeats for a sign of life. A running process gives that sign
-//! even if a firewall or a proxy refuses connections to its port, because the process connects to all members when the
-//! leader is silent or changes.
+//! A *session* is a lease that a process keeps renewing, and under which it holds locks. When the process ends, the
+//! leader releases the locks by ending its sessions, without waiting for their leases to expire.
+//!
+//! Sessions of a running process must not end early, so the leader first waits two heartbeats for a sign of life. Even
+//! if a firewall or a proxy refuses connections to its port, a running process gives such a sign: it connects to all
+//! members when the leader is silent or changes.
 //!
 //! Invariant: a new leader counts the two heartbeats from the start of its own term at the earliest.
 
@@ -67,9 +69,9 @@ pub(crate) async fn watch_exits(context: Arc<MemberContext>) {
 
 /// Probes the port of `member` to see whether its process has ended. Returns `member`.
 ///
-/// A process may close its port some time after its connections, so one probe can miss its end. Each Raft call that
-/// fails causes another probe, but only followers receive such calls. So if `member` is the leader, this function
-/// repeats the probe until `member` connects, or no longer counts as the leader.
+/// If `member` is the leader, repeats the probe until `member` connects or no longer counts as the leader. One probe
+/// can miss an exit, because a process may close its port some time after its connections. A follower needs no such
+/// loop: the leader keeps calling it, and each failed call causes another probe.
 async fn check(context: &MemberContext, member: u64) -> u64 {
     while context.membership().get_node(&member).is_some() {
         let began = Instant::now();
@@ -77,8 +79,8 @@ async fn check(context: &MemberContext, member: u64) -> u64 {
             context.exits.note_ended(member);
             break;
         }
-        // Limits the rate of probes. The time counts from the start of the probe, because an exit is noticed at once
-        // during a probe, but not during this pause.
+        // Pause to limit the rate of probes. Count the probe's duration towards the pause, to keep the pause short: a
+        // running probe notices an exit at once, whereas an exit during the pause is noticed only afterwards.
         sleep_until(began + context.timing.heartbeat / 4).await;
         if context.leader.current().leader != Some(member) || context.exits.is_connected(member) {
             break;

@@ -17,8 +17,8 @@
 //! Invariants
 //! - Only the space of the leader counts, and the alarm is an entry in the log. If each member decided for itself, they
 //!   would disagree about which writes are refused.
-//! - History is compacted early only if that frees space. The leader must have applied all entries, and the tables must
-//!   have removed the history that was compacted before.
+//! - History (the old revisions of keys) is compacted early only if that frees space. So the leader decides only after
+//!   it has applied all entries, and after the rows of earlier compactions have been deleted from the tables.
 //! - Commands that can end the alarm, deletes and compactions, are never refused.
 
 use super::leader_tasks::{has_caught_up, propose};
@@ -33,9 +33,9 @@ use std::time::Duration;
 /// How often the free space is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// The reserve of free space, in bytes. Running writes, the log, and all commands that are allowed during an alarm need
-/// it. The actual reserve is a sixteenth of the disk, clamped between `RESERVE_MIN` (a few files of the log) and
-/// `RESERVE`, and never more than a quarter of the disk.
+/// The upper bound of the reserve, in bytes. The reserve leaves room for running writes, the log, and the commands that
+/// are allowed during an alarm. It is a sixteenth of the disk, clamped between `RESERVE_MIN` (a few files of the log)
+/// and `RESERVE`, and never more than a quarter of the disk.
 const RESERVE: u64 = 256 << 20;
 pub(crate) const RESERVE_MIN: u64 = 96 << 20;
 
@@ -51,8 +51,8 @@ struct Shortage {
 }
 
 impl Shortage {
-    /// Measures the space of this member. If `was_short`, the shortage ends only with a margin of free space beyond the
-    /// threshold at which it began, so that the alarm does not flap.
+    /// Measures the space of this member. If there was a shortage before (`was_short`), requires an extra margin of
+    /// free space to end it, so that the alarm does not flap.
     fn of(context: &MemberContext, was_short: bool) -> Self {
         let rows = context.quota.is_short(context.state.used(), was_short);
         // The entries that are applied but not flushed will need space too.
@@ -115,12 +115,12 @@ pub(crate) async fn compact_for_space(context: Arc<MemberContext>, history: Hist
         if !version.is_short_of_room() || !before.is_me || !has_caught_up(&context).await {
             continue;
         }
-        // The rows of compacted history are deleted only after the compaction was flushed.
+        // Flush, because the rows of compacted history are deleted only after the compaction was flushed.
         if context.state.flush().await.is_err() {
             return;
         }
-        // Check for undeleted history before measuring the space. In the other order, rows deleted between the two
-        // steps would still count as used.
+        // Check that the rows of earlier compactions are deleted, and only then measure the space. In the other order,
+        // rows deleted between the two steps would count as used, and more history would be compacted than needed.
         let is_removed = !context.state.has_history_to_remove();
         let Ok(version) = context.state.version() else { return };
         let Shortage { rows, tables, log } = Shortage::of(&context, true);

@@ -20,7 +20,7 @@ pub(crate) async fn raise_level(context: Arc<MemberContext>) {
         tokio::time::sleep(CHECK_EVERY).await;
         let can_rise =
             context.leader.current().is_me && context.level.current() < context.level.highest();
-        // An entry of an earlier leader that this member has not applied yet may have raised the level already.
+        // Apply all committed entries first, because an entry of an earlier leader may have raised the level already.
         if !can_rise || !has_caught_up(&context).await {
             continue;
         }

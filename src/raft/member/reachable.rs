@@ -5,10 +5,12 @@
 //!        ◀── Starting, incarnation ── equal to the incarnation in the request: it is the node
 //! ```
 //!
-//! A joining node opens its port before it sends its request to join. Both the port and the request give the node's
-//! *incarnation*: the random number that identifies its data folder. If the leader could not connect to the node, the
-//! group would add a learner that never receives anything, and the node would wait for ever. So the leader writes the
-//! membership entry only after this check.
+//! The leader adds a node only after this check. Otherwise the group could add a learner that never receives anything,
+//! and the node would wait for ever.
+//!
+//! A joining node opens its port before it asks to join. The leader recognizes it by its *incarnation*, the random
+//! number that identifies its data folder. The node sends that number both in its request and in the handshake on its
+//! port. The check reports a wrong address in two ways:
 //!
 //! - [`Reason::BadAddress`] can be temporary: a host name may not resolve yet, or the network may be slow. The node
 //!   repeats its request until its own time limit. A node of an older version does not repeat it, so the leader also

@@ -1,7 +1,9 @@
-//! Ends the sessions of remote clients whose processes have ended.
+//! Ends the sessions of remote clients whose processes have ended, without waiting for their time to live. A *session*
+//! is a lease that a client keeps renewing, and under which it holds locks.
 //!
-//! Two clients must not hold the same lock. A client may still be running after its connection has closed. So this
-//! member waits until such a client has either renewed its sessions over another connection, or treats them as lost:
+//! A closed connection suggests that the client's process has ended. But the client may still be running, and releasing
+//! its locks at once could let two clients hold the same lock. So this member first waits long enough for a running
+//! client to either renew its sessions over another connection, or treat them as lost:
 //!
 //! ```text
 //! closed here          the client notices it       its sessions are lost      EndSessions
@@ -36,8 +38,8 @@ pub(crate) async fn end_client_sessions(context: Arc<MemberContext>) {
         let connections = context.client_exits.closed_for(grace, BATCH_MAX).await;
         point(Point::SessionsEnd);
         let request = Request::EndSessions { connections, forwarded: false };
-        // The call fails if there is no leader. The next leader does not know which sessions were renewed over these
-        // connections, so a retry is useless, and the sessions last until their time to live has passed.
+        // Do not retry if the call fails for lack of a leader: the next leader does not know which sessions were
+        // renewed over these connections. The sessions then last until their time to live has passed.
         let _ = gateway.call(Call { request, timeout: context.timing.patience() }).await;
         sleep(PAUSE).await;
     }

@@ -54,8 +54,8 @@ pub(crate) struct Gateway {
     watch_streams: Arc<WatchStreams>,
     /// Limits how many long reads (of ranges or of many keys) of this caller run at a time.
     pub(super) own_reads: Arc<Semaphore>,
-    /// The connection, if the caller is remote. Its requests run on the node's runtime, and not on that of the
-    /// application.
+    /// The connection, if the caller is remote. A remote caller's requests run on the node's runtime, whereas those of
+    /// a caller in this process run on the application's runtime.
     pub(super) connection: Option<Arc<ClientConnection>>,
 }
 
@@ -246,8 +246,8 @@ impl Gateway {
     fn refuse_without_space(&self, payloads: &[Payload]) -> Vec<Option<Result<Applied, Error>>> {
         let is_short = self.context.is_short_of_room();
         let refused = |it: &Payload| {
-            // Let a retried proposal through. It may have been applied before the space ran out, and the state still
-            // has the response to the first attempt.
+            // Let a retried proposal through, because its first attempt may have been applied before the space ran out.
+            // The state then recognizes the duplicate and returns the stored response.
             let may_be_applied = it.proposal.origin.is_some_and(|origin| origin.again);
             is_short && !may_be_applied && it.proposal.command.needs_space()
         };
@@ -358,8 +358,8 @@ impl Gateway {
     /// Waits until the leader changes, or for a short pause. Returns whether there is time left.
     pub(super) async fn wait_for_change(&self, before: &LeadershipTerm, deadline: Instant) -> bool {
         let mut changes = self.context.leader.changes();
-        // A new leader refuses requests until a quorum has answered it, which takes one round trip. So the pauses are
-        // short after a change, and grow with the time since.
+        // Pause only briefly after a change of the leader, and longer the older the change is. A new leader refuses
+        // requests only until a quorum has answered it, which takes one round trip.
         let pause = self.context.leader.unchanged_for().clamp(RETRY_MIN, RETRY_MAX);
         let retry_at = (Instant::now() + pause).min(deadline);
         let changed = changes.wait_for(|now| now != before && now.leader.is_some());

@@ -204,8 +204,8 @@ async fn send(kit: &mut Kit, snapshot: SnapshotOf) -> Result<Vote, Error> {
     tokio::time::timeout(LONG, kit.connection.send(vote, snapshot)).await.expect("it ends in time")
 }
 
-/// With a constant timeout, a large message would time out and be sent again for ever. The timeout of a heartbeat stays
-/// short.
+/// The receiver answers slowly. The timeout of a large message must grow, or the message would time out and be sent
+/// again for ever. The timeout of a small message, such as a heartbeat, stays short.
 #[tokio::test]
 async fn the_timeout_of_large_messages_grows_after_a_timeout() {
     let mut kit = kit(&[], 1 << 40).await;
@@ -259,8 +259,8 @@ async fn a_refused_chunk_is_not_sent_again() {
     let mut kit = kit(&[], 1 << 40).await;
     kit.receiver.lock().unwrap().then.insert(1, Then::BreaksAfter);
     let peer = Arc::clone(&kit.receiver);
-    // Break the connection at the second chunk, and give the receiver an extra byte, as if of another snapshot. The
-    // offset that the receiver reports then fits no chunk.
+    // Break the connection at the second chunk, and add a byte to the data that the receiver holds. When the sender
+    // tries to resume, the receiver reports an offset at which no chunk begins.
     peer.lock().unwrap().then.insert(2, Then::BreaksBefore);
     let sending = send(&mut kit, snapshot);
     let meddling = async {
@@ -274,8 +274,8 @@ async fn a_refused_chunk_is_not_sent_again() {
     assert_eq!(peer.lock().unwrap().chunks, 2);
 }
 
-/// The sender verifies only the checksum of each row. So if the receiver finds damage, rows may be missing in the
-/// sender's tables.
+/// While sending, the sender verifies only the checksum of each row, which cannot reveal a missing row. So if the
+/// receiver reports damage, the sender must scan its own tables for missing rows.
 #[tokio::test]
 async fn a_snapshot_refused_as_damaged_starts_a_full_scan_of_the_sender() {
     let wants_scan =
@@ -317,8 +317,8 @@ async fn a_snapshot_is_sent_at_the_configured_rate() {
     assert!(begun.elapsed() >= least, "{:?} for {} bytes", begun.elapsed(), expected.len());
 }
 
-/// The refusal of a learner does not count, unless it reports the removal of this member, because the group has
-/// committed the removal.
+/// Other members refuse the calls of this member. Refusals by learners are ignored, except one that says that this
+/// member was removed: any member reports a removal only after the group has committed it.
 #[tokio::test]
 async fn only_refusals_of_voters_count() {
     let refusals = Refusals::default();
@@ -347,14 +347,14 @@ async fn only_refusals_of_voters_count() {
     refusals.removed().now_or_never().expect("the removal was committed");
 }
 
-/// The sender's database file grows while a snapshot is sent. A receiver that takes ten seconds for each chunk would
-/// keep the file growing for days.
+/// The sender's database cannot reuse pages during a transfer, so its file grows. Without the abort, a receiver that
+/// takes ten seconds for each chunk would keep the file growing for days.
 #[tokio::test]
 async fn a_snapshot_that_is_too_slow_is_aborted() {
     let folder = tempfile::tempdir().unwrap();
     let (snapshot, _) = snapshot(folder.path());
     let mut kit = kit(&[], 1 << 40).await;
-    // Enforce the minimum rate from the start of the transfer. No receiver comes near the rate of this test.
+    // Enforce the minimum rate from the start. The configured rate is so high that any real transfer is too slow.
     kit.connection.source.rate_limiter = kit.connection.source.rate_limiter.clone().impatient();
     let error = send(&mut kit, snapshot).await.unwrap_err();
     let Reason::TransferTooSlow { bytes, .. } = *error.reason() else { panic!("{error:?}") };
@@ -422,8 +422,8 @@ async fn damaged_rows_are_not_sent_and_stop_the_sender() {
         let members = crate::raft::Membership::new(vec![(1..=voters).collect()], nodes).unwrap();
         damage(&folder, &[3; 1000]);
         let mut kit = kit(&[], 1 << 40).await;
-        // A member that finds its state damaged while it sends a snapshot fails only if the other voters are a
-        // majority without it. It counts them in its current membership, and not in that of the snapshot.
+        // Apply a membership that the snapshot does not contain. A sender with damaged rows stops only if the other
+        // voters are a majority without it, and must decide that from its current membership.
         let position = LogPosition { term: 1, node: 1, index: 9 };
         let body = EntryBody::Membership(members.to_bytes());
         kit.connection.source.state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);

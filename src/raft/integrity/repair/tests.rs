@@ -68,8 +68,8 @@ async fn only_entries_that_contradict_the_state_are_truncated() {
     }
 }
 
-/// A leader has all committed entries of earlier terms, so a state that contradicts a log entry of a later term has
-/// applied uncommitted entries.
+/// The log has an entry of a later term than the fetched state, at or before the state's index. The leader of that term
+/// had all committed entries, so the state's last entry cannot have been committed, and the state is refused.
 #[tokio::test]
 async fn a_log_with_entries_of_later_terms_is_not_truncated() {
     let folder = tempfile::tempdir().unwrap();

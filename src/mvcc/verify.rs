@@ -10,12 +10,13 @@
 //! at the end       ─▶ the hash of the state, computed from all rows
 //! ```
 //!
-//! A checksum detects a changed row, but not a missing one. A lookup of a missing row looks like a key that does not
-//! exist. The comparison between members does not detect it either, because each member updates its hash without
-//! reading the rows.
+//! The row counts and the hash are needed to detect a missing row. A checksum detects only a changed row, and to a
+//! lookup a missing row looks like a key that does not exist. Comparing the members' stored hashes does not detect it
+//! either, because each member updates its hash as it applies writes, and does not recompute it from the rows.
 //!
-//! [`View::verify`] also checks the references between the tables, which `tables.rs` describes. It runs for small
-//! states at each start, and after each step of the tests:
+//! [`View::verify`] also checks the references between the tables. It runs for small states at each start, and after
+//! each step of the tests. `latest` has the current keys, `gone` the deleted keys, `ev` the history of changes, `kidx`
+//! an index of the history by key, and `val` the large values (see `tables.rs`):
 //!
 //! ```text
 //! latest ◀──▶ lease_keys ──▶ lease          latest ──▶ val      a key has the state of its last change, and each
@@ -28,8 +29,9 @@
 //! Invariant: all rows come from one view of the flushed state. Otherwise the computed hash and the row counts would
 //! not match the stored ones.
 //!
-//! The cost is that LMDB cannot reuse pages during a scan. If the state stored one hash per range of rows, a scan could
-//! use a short-lived view for each range, but every flush would have to track which rows of which range it changes.
+//! Keeping one view open has a cost: LMDB cannot reuse pages until the scan ends. The alternative is to store one hash
+//! per range of rows, and to scan each range in a short-lived view. But then every flush would have to track which rows
+//! of which range it changes.
 
 use super::dedup::ClientRow;
 use super::hash;
@@ -227,8 +229,8 @@ impl View {
     }
 }
 
-/// Checks the rows of `lease_keys` and `kidx`, which are empty and have no checksums, against the rows that they refer
-/// to.
+/// Checks the index tables `lease_keys` and `kidx` against the tables that they index. Their rows have only a key, and
+/// no checksum that would reveal damage.
 pub(super) fn check_links(view: &View) -> Result<(), Fault> {
     let state = view.reader();
     check_leases(&state)?;
@@ -293,8 +295,8 @@ fn check_events(state: &Reader<'_>) -> Result<(), Fault> {
                 at.sub == 0 && at.revision <= state.compact_revision
             }
             Some(_) if change.is_restore() => false,
-            // The deletion of compacted rows can have stopped at any change below the compact revision, also inside a
-            // revision.
+            // The first row may be any compacted change, even one in the middle of a revision, because compacted rows
+            // are deleted a few at a time.
             None => at.revision <= first_kept(state),
             Some(last) if at.revision == last.revision => {
                 at.sub == last.sub + 1 && restored != Some(at.revision)
@@ -386,8 +388,8 @@ fn first_there(state: &Reader<'_>) -> Result<Option<Position>, Fault> {
     first.map(parse).transpose()
 }
 
-/// Checks that a key or a change refers to each value in the table `val`. Comparing counts is enough, because earlier
-/// checks have shown that each reference finds its value and that no value is referred to twice.
+/// Checks that the table `val` has no unreferenced value. It is enough to compare the numbers of references and values,
+/// because earlier checks have shown that each reference finds its value and that no value is referred to twice.
 fn check_values(state: &Reader<'_>) -> Result<(), Fault> {
     let mut needed = 0;
     let mut need = |image: Option<&Image>| {

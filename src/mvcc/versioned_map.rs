@@ -11,7 +11,7 @@
 //! b in version 4: entry 3    b in version 3: entry 3 does not exist yet, so entry 2    b in version 0: none
 //! ```
 //!
-//! An entry has two links: to the previous entry of its key, and to an older entry of that key. With these links a
+//! An entry has two links: one to the previous entry of its key, and one that can skip many entries of that key. So a
 //! reader finds an old entry in a logarithmic number of steps (Myers, An applicative random-access stack, 1983).
 //!
 //! The storage grows in chunks that never move, so references to entries stay valid.
@@ -28,8 +28,9 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering as Memory};
 use std::sync::{Arc, OnceLock};
 
-/// The first chunk holds at least this many entries, and the second chunk exactly this many. Each further chunk is
-/// twice as large as the previous chunk. This is also the minimum number of slots in a hash table.
+/// The base size of the chunks of `ChunkedList`. The first chunk holds at least this many entries, the second exactly
+/// this many, and each further chunk twice as many as the previous one. Also the minimum number of slots in a hash
+/// table.
 const FIRST_CHUNK: u64 = 64;
 /// Enough chunks for all entry numbers.
 const CHUNKS: usize = 26;

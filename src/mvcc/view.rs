@@ -1,8 +1,8 @@
 //! Views: reads of one version of the state.
 //!
-//! A [`View`] consists of a [`StateVersion`] and a read transaction of LMDB. It sees one complete state, whatever is
-//! applied meanwhile, and can be sent to another thread. A snapshot and its log position come from the same view, so
-//! they always match.
+//! A [`View`] consists of a [`StateVersion`], whose memtables hold the unflushed changes, and a read transaction of
+//! LMDB for the flushed data. It sees one complete state, whatever is applied meanwhile, and can be sent to another
+//! thread. A snapshot and its log position come from the same view, so they always match.
 //!
 //! ```text
 //! apply ──▶ 41 ──▶ 42 ──▶ 43 ──▶ …
@@ -51,8 +51,8 @@ impl View {
         mut newest: impl FnMut() -> Result<Arc<StateVersion>, Fault>,
     ) -> Result<Self, Fault> {
         loop {
-            // Get the version before beginning the read transaction. Each change that is no longer in the memtables of
-            // the version was flushed earlier, so the transaction sees it.
+            // Get the version before beginning the read transaction. In the opposite order, a change that is flushed
+            // between the two steps could be missing from both the transaction and the version's memtables.
             let mut version = newest()?;
             let store = version.store.clone();
             let permit = store.permit()?;
@@ -147,8 +147,8 @@ impl View {
         Ok(self.reader().lease(id)?.is_some())
     }
 
-    /// The keys of a lease, or `None` if they take more than `bytes_max` bytes. Each key counts
-    /// [`LISTED_KEY_BYTES`](super::LISTED_KEY_BYTES) more than its length.
+    /// The keys of a lease, or `None` if their total size exceeds `bytes_max`. The size of a key is its length plus
+    /// [`LISTED_KEY_BYTES`](super::LISTED_KEY_BYTES).
     pub(crate) fn lease_keys_within(
         &self,
         id: LeaseId,
@@ -250,8 +250,8 @@ impl StateVersion {
         self.head.is_short_of_room
     }
 
-    /// Whether compaction by age still has work to do. While this is true, the leader keeps proposing `HistoryTick`
-    /// commands, which measure the age of the history.
+    /// Whether there is history that must be compacted once it is old enough. Its age is counted in `HistoryTick`
+    /// commands, which the leader proposes at regular intervals while this is true.
     pub(crate) fn has_aging_history(&self) -> bool {
         let Head { revision, compact_revision, history_ticks, .. } = &self.head;
         let is_compacted = compact_revision == revision && history_ticks.are_all(*revision);

@@ -27,8 +27,8 @@ use tokio::time::sleep;
 
 /// How much of a backup is in memory at the same time.
 const CHUNK_BYTES: usize = 512 << 10;
-/// How long the destination of a backup may take to accept one chunk. The time is limited because the state's file
-/// cannot reuse its old pages during a backup, and grows.
+/// How long the destination of a backup may take to accept one chunk. The time is limited because a backup keeps a read
+/// transaction open. Meanwhile LMDB cannot reuse old pages, so the state's file grows.
 const WRITE_PATIENCE: Duration = Duration::from_secs(60);
 
 impl Node {
@@ -58,8 +58,8 @@ impl Node {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future leaves an incomplete backup, which cannot be restored. It may be complete if the call was
-    /// about to return.
+    /// Dropping the future leaves an incomplete backup, which cannot be restored. Only if the call was about to return
+    /// can the backup be complete.
     ///
     /// ```
     /// # #[tokio::main]
@@ -304,8 +304,8 @@ impl Backup {
     }
 }
 
-/// Runs blocking work on a thread of its own. The closure that `work` gets returns `false` when the caller has dropped
-/// the future.
+/// Runs blocking work on a thread of its own. `work` can call its argument to ask whether it should continue: the
+/// answer is `false` once the caller has dropped the future.
 async fn on_a_thread<T: Send + 'static>(
     work: impl FnOnce(&dyn Fn() -> bool) -> Result<T> + Send + 'static,
 ) -> Result<T> {

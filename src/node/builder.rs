@@ -159,9 +159,9 @@ impl NodeBuilder {
     /// The interval at which the leader sends heartbeats: 200 ms by default, from 20 ms to 10 s. It has to be the same
     /// on all members.
     ///
-    /// If a leader is silent, and its process has not ended, a new one is elected nine to ten intervals after its last
-    /// heartbeat. The shortest lease lasts for fifteen intervals. With slow disks choose a longer interval, because a
-    /// member flushes its log before it answers.
+    /// If a leader falls silent without its process ending, a new leader is elected nine to ten intervals after the
+    /// last heartbeat. The shortest lease lasts for fifteen intervals. With slow disks choose a longer interval,
+    /// because a member syncs its log before it answers a heartbeat.
     pub fn heartbeat(mut self, every: Duration) -> Self {
         self.timing.heartbeat = every;
         self
@@ -170,10 +170,9 @@ impl NodeBuilder {
     /// The address space that is reserved for the state, in bytes. The file of the state can never become larger. The
     /// default is 128 GiB, and the minimum 16 MiB.
     ///
-    /// On a 32-bit system the default is 512 MiB, and more than 1 GiB is never reserved, because a second state is
-    /// mapped during a defragmentation or while a snapshot arrives. If the process has less address space, the node
-    /// reserves half as much, and then half again. The limit for the [`quota`](Self::quota) follows from what was
-    /// reserved.
+    /// On a 32-bit system the default is 512 MiB and the maximum 1 GiB, because a second state is mapped during a
+    /// defragmentation or while a snapshot arrives. If the process lacks the address space, the node tries half of the
+    /// size, and then half again. The size that was actually reserved limits the [`quota`](Self::quota).
     pub fn map_size(mut self, bytes: u64) -> Self {
         self.map_bytes = bytes;
         self
@@ -191,13 +190,13 @@ impl NodeBuilder {
     /// at least 1 MiB. The limit also applies when this node sends its state to repair a member whose own state
     /// [differs](Reason::StateDiffers) or is [damaged](Reason::Corrupt).
     ///
-    /// A snapshot must not delay the writes of the group, with which it shares disk and network. But during a transfer
-    /// the sender keeps its log only up to a gibibyte, or an eighth of a small disk. If the group writes more
-    /// meanwhile, the receiver needs another snapshot. So choose a higher rate if the group writes much. At the default
-    /// rate a state of a gibibyte takes a minute.
+    /// The limit keeps a snapshot from delaying the group's writes, which use the same disk and network. But choose a
+    /// higher rate if the group writes a lot: after the snapshot, the receiver needs the log entries that were written
+    /// during the transfer. The sender keeps at most a gibibyte of log, or an eighth of a small disk. If the group
+    /// writes more, the receiver needs another snapshot. At the default rate a state of a gibibyte takes a minute.
     ///
-    /// A transfer that is much too slow is given up with a warning and [`Reason::TransferTooSlow`], and starts again,
-    /// because the sender's file grows meanwhile:
+    /// The file of the sender's state grows while a transfer runs. So in two cases the sender aborts the transfer with
+    /// a warning and [`Reason::TransferTooSlow`], and starts it again:
     ///
     /// - If the transfer has reached less than an eighth of its share of the rate after ten minutes, the connection is
     ///   too slow for the rate: lower the rate.
@@ -231,11 +230,13 @@ impl NodeBuilder {
     /// - The log, free pages in the file, and the copy that a defragmentation makes do not count.
     /// - Writes that were accepted before the quota was reached are still applied. That can be about 64 MiB.
     ///
-    /// The group also refuses such writes while the leader's disk is nearly full: while less than a reserve of 256 MiB
-    /// is free. On a disk below 4 GiB the reserve is a sixteenth of the disk or 96 MiB, whichever is more, but at most
-    /// a quarter of the disk. Free pages in the state's file count as free space, for up to half of the reserve. The
-    /// leader checks this four times a second. If the disk fills up faster than that, the member fails, without losing
-    /// acknowledged writes. Each member also compacts its log earlier while its disk is nearly full, so that a member
+    /// The group also refuses writes that need space while the leader's disk is nearly full, which means that its free
+    /// space is below a reserve of 256 MiB. On a disk below 4 GiB the reserve is a sixteenth of the disk or 96 MiB,
+    /// whichever is more, but at most a quarter of the disk. Free pages in the state's file count as free space, for up
+    /// to half of the reserve.
+    ///
+    /// The leader checks its disk four times a second. If the disk fills up between two checks, the leader fails,
+    /// without losing acknowledged writes. Any member whose disk is nearly full also compacts its log earlier. A member
     /// that is far behind then needs a snapshot.
     pub fn quota(mut self, bytes: u64) -> Self {
         self.quota = Quota(bytes);
@@ -286,9 +287,11 @@ impl NodeBuilder {
     /// without a sign of life, so that other clients can take its locks and leaderships.
     ///
     /// Turn this off on all members if a firewall, a sidecar proxy or the like between them can refuse connections to a
-    /// running process. If such a process also cannot reach the leader for two heartbeats, its sessions end, and two
-    /// processes can hold the same lock. A member that has it turned off also does not report the closed connections of
-    /// remote clients, so their sessions last for their time to live.
+    /// running process, which then appears to have ended. If that process also cannot reach the leader for two
+    /// heartbeats, the group ends its sessions, and two processes can hold the same lock.
+    ///
+    /// The option also covers remote clients. If it is off, this member does not tell the leader when a client's
+    /// connection closes, so the sessions of a client that has exited last for their time to live.
     ///
     /// ```
     /// let builder = quorate::Node::builder("data").detect_exits(false);
@@ -361,10 +364,10 @@ impl NodeBuilder {
     /// The addresses may also be in one text, separated by commas or spaces, as in an environment variable. Different
     /// spellings are recognized: `http://A:7401/` is `a:7401`, and `localhost` is 127.0.0.1.
     ///
-    /// A founder with an empty folder asks the other founders whether the group exists. If it is the only founder, or
-    /// the others have lost their folders too, it founds a new group. To avoid that, start the node with
-    /// [`join`](Self::join) and the addresses of other members once the group has other members. If the node loses its
-    /// data, it then joins as a new member.
+    /// A founder with an empty folder asks the other founders whether the group exists. So a founder that has lost its
+    /// data founds a second group if it is the only founder, or if the others have lost their folders too. To avoid
+    /// that, switch from `form` to [`join`](Self::join) once the group has other members, and pass their addresses. If
+    /// the node then loses its data, it joins as a new member.
     ///
     /// # Errors
     ///
@@ -424,8 +427,8 @@ impl NodeBuilder {
     /// it with an empty folder in this way, and let it replace the old member.
     ///
     /// `seeds` are the addresses of members, written as for [`form`](Self::form). The address of this node may be among
-    /// them. If the folder already belongs to a member, founder or not, the node asks the seeds only if its state needs
-    /// repair and all members that it knows have been replaced.
+    /// them. A node whose folder already belongs to a member, founder or not, normally ignores the seeds. It uses them
+    /// only to get a copy of the state for a repair, if all members that it knows have been replaced.
     ///
     /// The node needs the same [`heartbeat`](Self::heartbeat) as the group. If the node has a
     /// [`group_name`](Self::group_name), the group must have that name. Before the leader accepts the node, the leader

@@ -99,8 +99,8 @@ impl Handler for NodeHandler {
                     }
                     status => status,
                 };
-                // Require the group's current formats only of other members, which have to read all entries and
-                // messages. A client may run an older version.
+                // Only another member must support the data formats that the group currently uses, because a member has
+                // to read all log entries and messages. A client may run an older version.
                 let callee = match preamble.kind {
                     ConnectionKind::Rpc => Endpoint::new(own.group, own.node),
                     ConnectionKind::Peer(_) => shared.level.endpoint(own),

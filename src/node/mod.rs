@@ -180,8 +180,8 @@ impl Node {
     /// # Errors
     ///
     /// - The cause, if the node fails meanwhile.
-    /// - The reason of the other members, if so many of them refuse this node that it cannot take part. For example,
-    ///   its folder belongs to another group, or its [`heartbeat`](NodeBuilder::heartbeat) is different.
+    /// - The error with which other members refuse this node, if so many refuse it that it cannot take part. For
+    ///   example, its folder belongs to another group, or its [`heartbeat`](NodeBuilder::heartbeat) is different.
     ///
     /// The call has no time limit. If the group has lost its majority, the call waits until a majority is back.
     ///
@@ -203,8 +203,8 @@ impl Node {
         let shared = Arc::clone(self.shared());
         let failed = self.running().member.failed();
         let ready = async move {
-            // A majority may refuse this node although it knows a leader, and the node would never catch up. So the
-            // refusals are checked each time this limit has passed.
+            // Interrupt the wait at this interval to check whether a majority refuses this node. A refused node never
+            // catches up, even if it knows a leader, so the wait would never end.
             let limit = shared.timing.patience();
             loop {
                 let mut caught_up = pin!(async {
@@ -254,11 +254,10 @@ impl Node {
     /// Shuts the node down: finishes the writes that are under way, transfers the leadership to another member, and
     /// closes all sockets and files.
     ///
-    /// The shutdown first releases the sessions, locks and registrations that the node's clients have dropped. If the
-    /// group confirms no release for ten heartbeats, the rest stay in the group until the other members notice that
-    /// this node has ended. Sessions, locks and registrations that the application still holds also stay until then,
-    /// although the application loses them at once. So drop them, or [`close`](crate::Session::close) their session,
-    /// before the shutdown.
+    /// Before the shutdown, drop the sessions, locks and registrations of this node's clients, or
+    /// [`close`](crate::Session::close) the sessions. The shutdown first waits for the group to release the dropped
+    /// ones, and gives up if no release completes for ten heartbeats. The application loses at once those that it still
+    /// holds. But the group keeps all unreleased ones until the other members notice that this node has ended.
     ///
     /// # Errors
     ///
@@ -337,8 +336,8 @@ impl fmt::Debug for Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if self.client_runtime.is_forked() {
-            // Leak the node. To drop it would wait for threads that do not exist in this process, and change files and
-            // sockets that are shared with the parent.
+            // This is a forked child process, so leak the node. Dropping it would wait for threads that exist only in
+            // the parent, and change files and sockets that are shared with the parent.
             let request_ids = Arc::clone(&self.request_ids);
             let _leaked =
                 ManuallyDrop::new((self.running.take(), self.runtime.own.take(), request_ids));
@@ -349,8 +348,8 @@ impl Drop for Node {
     }
 }
 
-/// A guard that closes the state when the guard is dropped. Clients may outlive a node, and must not keep its folder
-/// open. No effect if the state was closed before.
+/// A guard that closes the state when the guard is dropped, unless the state is closed already. Clients share the state
+/// and may outlive the node, so they would otherwise keep the data folder open.
 struct ReleaseState(Arc<State>);
 
 impl Drop for ReleaseState {
@@ -371,8 +370,8 @@ impl RunningNode {
         };
         let _ = unless_failed(member.failed(), cleanups_done).await;
         member.hand_over().await;
-        // The group ends the sessions of a process whose port is closed, so tell the application that its sessions are
-        // lost before the port closes.
+        // Tell the application that its sessions are lost before closing the port. The other members take a closed port
+        // to mean that this process has ended, and end its sessions, so that other clients can take its locks.
         client_runtime.end_sessions();
         drop(session_tasks);
         handler.close();

@@ -1,7 +1,8 @@
 //! Ties the sessions of a node's clients to the process.
 //!
-//! When a process has ended, the group ends its sessions, and does not wait for their time to live. So a running
-//! process gives a sign of life whenever the leader could suspect that it has ended. A starting process ends the
+//! A session is a lease that its client keeps renewing. When the process of a member has ended, the group ends the
+//! sessions of that process without waiting for their time to live. To keep its sessions, a running process therefore
+//! gives a sign of life whenever the leader could suspect that the process has ended. A starting process ends the
 //! sessions that earlier processes on the same data folder have left.
 //!
 //! ```text
@@ -55,8 +56,8 @@ async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle)
         let now = leadership.borrow_and_update().clone();
         one_has_left |= left.has_changed().unwrap_or(false);
         let has_leader_left = one_has_left && now.leader == Some(*left.borrow_and_update());
-        // The leader's connection may have been reset on the leader's side only. This member then sees no closed
-        // connection, only a silent leader.
+        // Also give a sign of life if the leader is silent. The connection may have been reset on the leader's side
+        // only: the leader then suspects an exit, while this member sees no closed connection.
         let left_to_wait = limit.checked_sub(context.leader.silent_for());
         let left_to_wait = left_to_wait.filter(|left| !left.is_zero() && !now.is_me);
         let is_silent = now.leader.is_none() || (left_to_wait.is_none() && !now.is_me);

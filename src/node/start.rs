@@ -27,7 +27,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// How long a start waits until an earlier node, whose threads are just ending, has unlocked the folder.
+/// How long a start waits for the lock of the folder. The threads of a node that has just ended may still hold it.
 const LOCK_PATIENCE: Duration = Duration::from_secs(3);
 
 impl NodeBuilder {
@@ -163,8 +163,8 @@ impl NodeBuilder {
     fn open_state(&self, map_bytes: usize, log: &LogStore) -> Result<Arc<State>, Fault> {
         let state = State::open(&self.folder, map_bytes)?;
         if log.is_pristine() && state.progress_changes().borrow().applied.is_some() {
-            // With an empty log, this node would found another group with the same data, or return as a member that has
-            // forgotten its votes.
+            // Refuse to start. With an empty log, this node would create a second group with the same data, or return
+            // to its group as a member that has forgotten its votes.
             let folder = self.folder.display();
             let lost = format!("{folder} has a state, and has lost the log that led to it");
             return Err(Fault::corrupt(lost));

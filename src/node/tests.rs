@@ -35,8 +35,8 @@ fn is_the_disk(error: &Error) -> bool {
     matches!(error.reason(), Reason::DiskFailed { .. })
 }
 
-/// An application awaits a start inside its own futures, which are often on the stack of the main thread. A large
-/// future could overflow that stack.
+/// The future that starts a node becomes part of the application's own future, which is often on the stack of the main
+/// thread. A large future could overflow that stack.
 #[test]
 fn the_future_that_starts_a_node_is_small() {
     let builder = || Node::builder("never-started");
@@ -88,7 +88,7 @@ async fn all_clients_of_a_node_share_one_client_id() {
     let folder = tempfile::tempdir().unwrap();
     let node = solo(folder.path()).await.unwrap();
     node.client().put("k", "v").await.unwrap();
-    // The entry that raises the format level must not be among those that are counted below.
+    // A new group raises its format level with one log entry. Wait for that entry, so that it is not counted below.
     let level = &node.shared().level;
     free_space::until("the level rises", || level.current() == level.highest()).await;
     let applied = node.status().applied_index.unwrap();
@@ -99,8 +99,8 @@ async fn all_clients_of_a_node_share_one_client_id() {
     node.shutdown().await.unwrap();
 }
 
-/// openraft records why it has ended, but not after a panic such as a failed assertion. The node must keep the panic's
-/// message itself.
+/// openraft records why it has stopped, unless the cause is a panic such as a failed assertion. So the node itself must
+/// record the panic's message.
 #[tokio::test]
 async fn a_panic_in_openraft_is_reported_as_the_cause_of_the_failure() {
     let folder = tempfile::tempdir().unwrap();
@@ -159,8 +159,8 @@ async fn ready_fails_when_the_disk_fails_instead_of_waiting() {
     write.await.unwrap();
 }
 
-/// An applied compaction is only in memory until the next flush. A watch reads history from the file, and must respect
-/// the compaction anyway.
+/// An applied compaction is only in memory until the next flush, so the file can still contain the compacted history. A
+/// watch that starts in this history must fail anyway.
 #[tokio::test]
 async fn a_read_after_an_acknowledged_compaction_sees_it() {
     let folder = tempfile::tempdir().unwrap();
@@ -169,7 +169,7 @@ async fn a_read_after_an_acknowledged_compaction_sees_it() {
     for round in 0..20 {
         let first = client.put("k", format!("{round}")).await.unwrap();
         let last = client.put("k", "last").await.unwrap();
-        // Wait until these writes are flushed, so that only the compaction is still in memory.
+        // Before the compaction, a watch can start at `first`.
         let mut watch = client.watch(KeyRange::key("k")).from(first).await.unwrap();
         watch.recv().await.unwrap();
         client.compact(last).await.unwrap();
@@ -182,8 +182,8 @@ async fn a_read_after_an_acknowledged_compaction_sees_it() {
     }
 }
 
-/// The shutdown revokes the leases in several calls, and gives up if no call completes within `patience`. The test
-/// slows the disk so that all calls together take longer than `patience`.
+/// The shutdown revokes the leases in several calls. It must keep waiting as long as each call completes within
+/// `patience`. The test slows the disk so that one call takes less than `patience`, but all together take longer.
 #[tokio::test]
 async fn a_shutdown_revokes_the_leases_of_dropped_sessions() {
     let folder = tempfile::tempdir().unwrap();
@@ -375,8 +375,8 @@ async fn expired_leases_with_many_keys_end_in_several_entries() {
     node.shutdown().await.unwrap();
 }
 
-/// Running writes and reads take part of the member's limited capacity. If the application stops polling them, other
-/// requests must still get capacity.
+/// A member handles only a limited amount of writes and reads at once. The test starts many requests and then stops
+/// polling them. They must not hold on to the member's capacity, or later requests would wait for ever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_are_never_polled_again_do_not_block_others() {
     let folder = tempfile::tempdir().unwrap();
@@ -490,8 +490,8 @@ async fn a_lock_with_twenty_thousand_waiters_accepts_another() {
     node.shutdown().await.unwrap();
 }
 
-/// While openraft's core waits for the disk, its timer goes on to send ticks. They must not fill the channel that the
-/// core also sends to.
+/// While openraft's core task waits for the disk, a timer keeps sending ticks to the core's bounded notification
+/// channel. The ticks must not fill it: the core also sends to this channel, and would then block for ever.
 #[tokio::test]
 async fn a_member_recovers_after_its_disk_stalled_for_long() {
     let folder = tempfile::tempdir().unwrap();

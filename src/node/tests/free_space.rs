@@ -33,7 +33,7 @@ async fn until_it_is(client: &Client, refused: bool) {
 }
 
 /// The group refuses writes before the disk is full, and accepts them when there is space again. Meanwhile it compacts
-/// the log or the history only if the compaction frees the space that is lacking.
+/// only what helps: the log if the log lacks space, and the history if only the state's tables lack space.
 #[tokio::test]
 async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
     let folder = tempfile::tempdir().unwrap();
@@ -288,8 +288,8 @@ async fn history_is_compacted_automatically_although_the_application_compacts_to
     node.shutdown().await.unwrap();
 }
 
-/// History ages by the time for which members have led. A member keeps its measured time when it loses the leadership,
-/// so short terms add up.
+/// Only the leader measures the time by which history ages. A member that loses the leadership keeps the time that it
+/// has measured, and continues from there when it leads again. So short terms add up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_compacted_although_the_leader_changes_often() {
     let folder = tempfile::tempdir().unwrap();
@@ -299,8 +299,8 @@ async fn history_is_compacted_although_the_leader_changes_often() {
     client.put("k", "new").await.unwrap();
     let is_gone = async {
         for next in nodes.iter().cycle() {
-            // The leader ages history in intervals of 200 ms, a tenth of the retention time. Let each member lead for
-            // less than one interval, but more than half of one.
+            // The leader advances the age of the history after each 200 ms in which it has led, a tenth of the
+            // retention time. Change the leader every 150 ms, so that 200 ms take several terms.
             tokio::time::sleep(Duration::from_millis(150)).await;
             if let Some(leader) = nodes.iter().find(|it| is_leader(it)) {
                 let _ = leader.shared().raft.trigger().transfer_leader(next.id().get()).await;

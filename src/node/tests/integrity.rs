@@ -192,8 +192,9 @@ async fn without_a_majority_for_one_state_all_members_go_on_and_report_it() {
     group.shutdown().await;
 }
 
-/// The group forgets an idle client, and refuses the client's next write. A follower must pass this refusal on to the
-/// client, and must not mistake it for a failure to forward and send the write again.
+/// The group expires the id of an idle client, and refuses the next write with that id. A follower that has forwarded
+/// the write must return this refusal, so that the client registers again. The follower must not treat the refusal as a
+/// failure to forward, and resend the write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forgotten_client_gets_that_answer_from_every_member() {
     let group = Group::start(3).await;
@@ -202,7 +203,7 @@ async fn a_forgotten_client_gets_that_answer_from_every_member() {
     client.put("k", "1").await.unwrap();
     let leader = (0..3).find(|it| group.node(*it).shared().leader.current().is_me).unwrap();
     let shared = group.node(leader).shared();
-    // The entry that raises the format level must not be among those that are counted below.
+    // A new group raises its format level with one log entry. Wait for that entry, so that it is not counted below.
     super::free_space::until("the level rises", || {
         shared.level.current() == shared.level.highest()
     })
@@ -446,8 +447,8 @@ async fn a_state_is_not_marked_for_repair_if_the_log_is_damaged_or_there_is_no_o
     }
 }
 
-/// No member sends its state to a removed member. If the others did not report the removal, the start would wait for a
-/// repair until its time limit.
+/// A member with a damaged state asks the others for a copy when it starts. They send none to a removed member, so they
+/// must report the removal. Otherwise the start would wait until its time limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_member_with_a_damaged_state_is_told_that_it_was_removed() {
     let mut group = Group::start(3).await;

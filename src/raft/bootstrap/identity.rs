@@ -4,11 +4,13 @@
 //! folder is made. A wiped folder gets another incarnation, so it cannot pass for the member whose votes and
 //! acknowledgements it no longer remembers.
 //!
-//! A founder's id follows from the position of its address in the sorted list, and is at most 1023. The id of a member
-//! that [joined](Joined) later is 1024 plus the index of the last membership entry before it joined ([`id_after`]).
-//! Only one committed entry can change that membership, so no id is ever used twice. No counter has to be kept in the
-//! state or in snapshots. These ids also distinguish a removed member from one that this member does not know yet
-//! ([`is_removed`]).
+//! A founder's id follows from the position of its address in the sorted list of founders, and is at most 1023. The id
+//! of a member that [joined](Joined) later is 1024 plus the log index of the last membership entry before it joined
+//! ([`id_after`]). Adding the member commits a new membership entry with a higher index, so no id is ever used twice,
+//! and no counter has to be kept in the state or in snapshots.
+//!
+//! An id thus also tells when its member joined. If a membership from after that time lacks the id, the member was
+//! removed. If an earlier membership lacks it, the member had not joined yet ([`is_removed`]).
 
 use crate::api::address;
 use crate::codec;
@@ -82,8 +84,9 @@ pub(crate) struct Founder {
 }
 
 impl BootstrapRecord {
-    /// Creates the record of a new group, with the founders sorted by address. Their ids follow from the order in the
-    /// record, and never from a later sort: an older version sorted the addresses by their spelling.
+    /// Creates the record of a new group, with the founders sorted by address. Their ids follow from this order. Never
+    /// sort an existing record again: an older version of quorate sorts addresses differently, by their spelling, so
+    /// the ids in a record from that version could change.
     pub(crate) fn new(name: &str, mut founders: Vec<Founder>, base: Option<Base>) -> Self {
         address::sort(&mut founders, |founder| &founder.address);
         Self { group: random_u128(), name: name.to_owned(), founders, base }

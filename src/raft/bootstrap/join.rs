@@ -82,8 +82,8 @@ pub(crate) async fn ask(
     }
 }
 
-/// Whether the group has refused this node for good, so that another request is useless. If the seed's own disk has
-/// failed, or the seed itself was removed, another seed may still accept the request.
+/// Whether the group has refused this node for good, so that another request is useless. An error that concerns only
+/// the seed, such as its failed disk or its own removal, does not count: another seed may still accept the request.
 fn is_refusal(error: &Error) -> bool {
     let is_own = matches!(error.reason(), Reason::MemberRemoved { .. });
     let is_final = matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::WrongGroup);

@@ -19,9 +19,9 @@
 //! - If two founders have different lists of founders, both fail, whichever asks first. Both also fail if they begin
 //!   with different states, for example if only one has restored a backup. The log of the new group does not contain
 //!   the restored state, so the members' states would differ for ever.
-//! - If the record has another incarnation for a founder's address, its data folder was replaced, and the founder is
-//!   refused. It can neither found a second group nor vote under its old id. While all other founders are down it must
-//!   wait, because it cannot know that it was replaced.
+//! - If the record has another incarnation for a founder's address, that founder's data folder was replaced, and the
+//!   founder is refused. It can neither found a second group nor vote under its old id. While all other founders are
+//!   down it must wait, because only their record can tell it that the group already exists.
 //! - If a founder does not answer within the time limit, the error names it.
 
 pub(crate) mod identity;
@@ -155,7 +155,7 @@ impl Founders {
         if name == self.name && address::is_same_list(addresses, &self.addresses) {
             return Ok(());
         }
-        // Both founders get this text, so it must not say "this node".
+        // Name both founders by address. Each of them reports this error, so "this node" would be ambiguous.
         let detail = format!(
             "{sender} would found {name:?} with {}, and {} {:?} with {}",
             addresses.join(", "),
@@ -190,8 +190,9 @@ impl Founders {
 pub(crate) struct BootstrapState {
     founders: Founders,
     records: Arc<Mutex<Records>>,
-    /// The error, if another founder has sent a request with a different name, list or base. That founder ends at once,
-    /// so this founder could not learn of the conflict by asking it.
+    /// The error, if another founder has sent a request with a different name, list or base. The handler stores it so
+    /// that the asking task fails too. That task could not find the conflict itself, because the other founder stops as
+    /// soon as its request is refused.
     conflict: Arc<OnceLock<Error>>,
     /// Whether a request of another founder has reached this one.
     is_reached: Arc<AtomicBool>,
@@ -222,8 +223,8 @@ impl BootstrapState {
         founding.map(|founding| founding.members().collect::<Vec<_>>()).into_iter().flatten()
     }
 
-    /// Whether this member must initialize Raft. Call this only after the bootstrap is complete for this member: the
-    /// first founder then knows that all others hold the record.
+    /// Whether this member is the first founder, and so must initialize Raft. Call this only after this member's
+    /// bootstrap is complete, because Raft must not be initialized before all founders hold the record.
     pub(crate) fn initializes(&self) -> bool {
         let records = self.records();
         self.is_first(&records) && records.joined.is_none()
@@ -394,8 +395,8 @@ impl BootstrapState {
                         return Err(Reason::BadMembers { detail }.into());
                     }
                 }
-                // A refusal is final, except for a certificate that is not trusted: a trusted certificate may still be
-                // installed before the time limit.
+                // Give up if another founder refuses the request. But keep asking if the cause is an untrusted
+                // certificate, because a trusted one may still be installed before the time limit.
                 Err(error)
                     if !error.is_retryable() && error.kind() != ErrorKind::Unauthenticated =>
                 {

@@ -1,5 +1,5 @@
-//! Tracks the closed connections of remote clients. A connection counts only if its client has renewed sessions over
-//! it.
+//! Tracks the closed connections of remote clients, so that the sessions of a client that has exited can end before
+//! their leases expire. A connection is tracked only if its client has renewed sessions over it.
 //!
 //! When the process of a client ends, the operating system closes its connections. After a grace period, in which a
 //! running client can renew its sessions over a new connection, the member asks the leader to end the sessions.

@@ -15,8 +15,8 @@ pub(crate) struct Timing {
 
 impl Default for Timing {
     fn default() -> Self {
-        // A follower answers a heartbeat after it has flushed the accepted entries, so the interval must allow for a
-        // slow disk.
+        // The interval must allow for a slow disk, because a follower syncs the entries that it has accepted before it
+        // answers a heartbeat.
         Self { heartbeat: Duration::from_millis(200) }
     }
 }
@@ -39,15 +39,15 @@ impl Timing {
         Err(Reason::BadOption { detail }.into())
     }
 
-    /// The lower bound of the election timeout. A follower that has not heard from its leader for
-    /// [`Self::election_max`] waits for a random time between the two bounds, and then starts an election. Until
-    /// `election_max` has passed, it rejects votes for other candidates.
+    /// The lower bound of the election timeout. After the last message of its leader, a follower first waits for
+    /// [`Self::election_max`], and meanwhile refuses to vote for other candidates. It then waits for a random time
+    /// between `election_min` and `election_max`, and starts an election.
     pub(crate) fn election_min(self) -> Duration {
         self.heartbeat * 4
     }
 
-    /// The upper bound of the election timeout, see [`Self::election_min`]. It is also how long a leader relies on the
-    /// last confirmation by a quorum, because the followers' disks may take that long to flush.
+    /// The upper bound of the election timeout, see [`Self::election_min`]. It is also how long a leader assumes that
+    /// it still leads after a quorum has last answered, because the followers may need that long to sync their logs.
     pub(crate) fn election_max(self) -> Duration {
         self.heartbeat * 5
     }
@@ -168,11 +168,12 @@ pub(crate) fn config(timing: Timing, retention: Retention) -> Config {
         // Without pre-vote, a member that returns after a network partition has a higher term, and forces a healthy
         // leader to step down.
         enable_pre_vote: Some(true),
-        // Must stay off. A restarted leader would continue its term, and could reuse the ids of entries that had not
-        // reached its disk for other entries. Followers compare only ids, so the members' logs would differ undetected.
+        // Must stay off, or a restarted leader would continue its term. If it had replicated entries that had not
+        // reached its own disk, it could give their log ids to new entries. Followers compare only ids, so the members'
+        // logs would differ undetected.
         enable_leader_restore: Some(bug(Bug::LeaderRestore)),
-        // A leader that has lost its quorum can still reach some followers. Its heartbeats would keep these followers
-        // from voting for another candidate, and could block elections for ever. So the leader pauses its heartbeats.
+        // Make a leader that has lost its quorum pause its heartbeats. It may still reach some followers, and its
+        // heartbeats would keep them from voting for another candidate, which could block elections for ever.
         quorum_loss_probe_interval: Some(2 * millis(timing.election_max())),
         // This limits only the number of entries in a message. The log limits their bytes when it reads them for
         // replication.

@@ -114,8 +114,8 @@ impl MemberContext {
         }
     }
 
-    /// Whether writes that need space are refused. They are if the group's space alarm is raised, or if this member
-    /// leads and is about to raise the alarm because its quota or disk is exhausted.
+    /// Whether writes that need space are refused. They are while the *space alarm*, a flag in the replicated state, is
+    /// raised. A leader whose quota or disk is exhausted refuses them even before it has raised the alarm.
     pub(crate) fn is_short_of_room(&self) -> bool {
         let Ok(version) = self.state.version() else { return false };
         // Only the space of the leader counts. Otherwise a follower without space could go on refusing writes that the

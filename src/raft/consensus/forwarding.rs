@@ -1,7 +1,7 @@
 //! Forwards proposals from a follower to the leader. On both members, the *gateway* is the handler of client requests.
 //!
-//! The overhead of a call between members is, on both sides, about as large as the cost of one write. So [`RpcClient`]
-//! sends the small proposals of many callers in one call.
+//! [`RpcClient`] sends the small proposals of many callers in one call, because the overhead of a call costs the
+//! follower and the leader each about as much as one write.
 //!
 //! [`Admission`] limits how many bytes of writes a member handles at once, whether it leads or forwards them.
 //!
@@ -94,8 +94,8 @@ const ADMISSION_UNITS: u32 = 64 << 10;
 ///        └─ less ─▶ waits for free capacity, and runs, in a task of its own
 /// ```
 ///
-/// Invariant: a caller that stops polling its future keeps the capacity of its write. Such writes can hold at most
-/// about half of the limit, because above that each write runs in its own task.
+/// Invariant: callers that stop polling their futures can block at most about half of the capacity. A write that runs
+/// in such a future never releases its share, but a write in its own task completes without the caller.
 #[derive(Debug)]
 pub(crate) struct Admission(Semaphore);
 
@@ -110,8 +110,9 @@ impl Admission {
         is_quiet.then(|| self.0.try_acquire_many(units(payloads)).ok()).flatten()
     }
 
-    /// Waits for free capacity, and admits a write. On an error, the write had no effect. Call this only
-    /// [in a task](run_in_task): a waiter that is no longer polled would keep its capacity from other writes.
+    /// Waits for free capacity, and admits a write. On an error, the write had no effect. Call this only [in a
+    /// task](run_in_task): the semaphore assigns capacity even to a waiting future that is no longer polled, and other
+    /// writes could not use that capacity.
     pub(crate) async fn wait(
         &self,
         payloads: &[Payload],

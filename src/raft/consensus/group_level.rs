@@ -48,8 +48,8 @@ impl LevelOption {
 pub(crate) struct GroupLevel {
     state: Arc<State>,
     own: LevelOption,
-    /// For each member that has answered its latest call: the level agreed on the connection, and the time of the
-    /// answer.
+    /// By member id: the level agreed on the connection to that member, and when that member last answered. A failed
+    /// call removes the entry.
     members: Arc<Mutex<BTreeMap<u64, (Level, Instant)>>>,
 }
 

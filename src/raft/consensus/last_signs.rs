@@ -1,8 +1,8 @@
-//! Records the last *sign* of the leader of each term: the last time at which this member may have counted towards the
-//! quorum of that leader.
+//! Records, for each term, the last *sign* of its leader: the last time at which this member may have confirmed that
+//! leader, for example by answering a heartbeat.
 //!
-//! A leader renews a lease only after a quorum has confirmed its leadership. So these times tell a new leader how long
-//! ago this member can last have helped an earlier leader to renew a lease.
+//! A new leader uses these times to set the deadlines of leases. A leader renews a lease only after a quorum has
+//! confirmed its leadership. So the latest sign among a quorum bounds when an earlier leader last renewed a lease.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -33,8 +33,8 @@ impl LastSigns {
         if terms.len() > TERMS_MAX
             && let (Some((lowest, one)), Some((_, other))) = (terms.pop_first(), terms.pop_first())
         {
-            // Keep the later time under the lower term. The merge can then only shorten the result of `silence_before`,
-            // which is safe.
+            // Keep the later time under the lower term. The merge can then only shorten the result of `silence_before`.
+            // That is safe: a new leader assumes a more recent renewal, so no lease expires early.
             terms.insert(lowest, one.max(other));
         }
     }

@@ -4,9 +4,9 @@
 //! leader then loses power, restarts at once and resumes its term. It issues the same log id again, for another entry.
 //! Followers compare only ids, so they accept it, and the members disagree about an acknowledged write for ever.
 //!
-//! The tests run this scenario with our log, whose disk can be suspended. With openraft's default setting the members
-//! end with different values, and with our configuration they do not. The first case proves that the scenario can find
-//! the error.
+//! The tests run this scenario with our log, on a disk that they can stall. With our configuration the members must end
+//! with the same values. With openraft's default setting they must end with different values, which proves that the
+//! scenario triggers the error.
 
 use super::config::{Retention, Timing, config};
 use super::state_machine::{SnapshotData, StateMachine};

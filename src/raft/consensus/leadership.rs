@@ -11,9 +11,9 @@
 //! has just started     none yet                                   known only after a message, or its own election
 //! ```
 //!
-//! The second election timeout begins when the task `follow_leadership` has noticed the end of the first one. So after
-//! a pause of the whole process, this member has time to read the waiting messages before it reports that there is no
-//! leader.
+//! The two election timeouts are measured separately: the second begins only when the task `follow_leadership` notices
+//! that the first has passed. So a pause of the whole process cannot use up both, and this member has time to read the
+//! messages that arrived during the pause before it reports that there is no leader.
 
 use super::config::Timing;
 use super::last_signs::LastSigns;
@@ -165,18 +165,18 @@ impl LeaderTracker {
         }
     }
 
-    /// Records a message on a snapshot connection. The sender's term is not known, so the message is recorded under
-    /// term 0, which counts as earlier than the term of every new leader.
+    /// Records a message on a snapshot connection as a sign of a leader. The sender's term is not known, so this uses
+    /// term 0, which makes `earlier_silent_for` count the message whatever the term of the new leader is.
     pub(crate) fn note_snapshot(&self) {
         self.signs.note(0);
     }
 
-    /// How long ago this member may last have counted towards the quorum of a leader of a term before `term`. Call this
+    /// The time since this member may last have confirmed an earlier leader, one whose term is below `term`. Call this
     /// only after this member has voted in `term` or later: until that vote it can still confirm an earlier leader.
     pub(crate) fn earlier_silent_for(&self, term: u64) -> Duration {
         let now = self.current();
-        // `follow_leadership` records the end of this member's leadership in `signs` before it publishes the change. So
-        // either `now` or `signs` shows an earlier leadership of this member.
+        // The earlier leader may be this member itself. Then either `now` still shows it as the leader, or `signs` has
+        // the end of its leadership, because `follow_leadership` updates `signs` before it publishes the change.
         if now.is_me && now.term < term { Duration::ZERO } else { self.signs.silence_before(term) }
     }
 
@@ -308,10 +308,10 @@ impl LeaderLog {
     }
 }
 
-/// Converts an error of the leader for the client of member `own`, which has forwarded the request. If the leader has
-/// failed, was shut down or was removed, member `own` still works, and the group will soon have another leader. So the
-/// client gets an error that it can retry. The same holds if this member and the leader do not trust each other, which
-/// can happen while certificates are replaced.
+/// Member `own` has forwarded a client's request, and the leader has returned `error`. Returns the error for the
+/// client. If the leader has failed, was shut down or was removed, the client gets an error that it can retry, because
+/// `own` still works and the group will soon have another leader. The client can also retry if `own` and the leader do
+/// not trust each other, which can happen while certificates are replaced.
 fn convert_leader_error(own: u64, error: Error) -> Error {
     let is_its_end = match error.reason() {
         Reason::MemberRemoved { node } => node.get() != own,

@@ -83,7 +83,7 @@ pub(crate) mod method {
 
 /// The default limit for sending snapshots, in bytes per second. At this rate a gigabyte takes a minute. The rate is an
 /// eighth of the bandwidth of a 1 Gbit/s connection or of an ordinary disk. The remaining bandwidth is enough for
-/// normal writes, and a flush waits behind at most one chunk.
+/// normal writes, and a sync waits for the disk to write at most one chunk of the snapshot.
 pub(crate) const SNAPSHOT_RATE: NonZeroU64 = NonZeroU64::new(16 << 20).expect("it is not zero");
 /// The prefix of the receiver's error text for a damaged snapshot.
 pub(crate) const DAMAGED: &str = "rows of a snapshot: ";
@@ -128,8 +128,8 @@ impl Refusals {
             Err(error) if is_removed(error) == Some(member) => {}
             Err(error) if error.kind() == ErrorKind::WrongGroup => {
                 refusals.insert(member, error.clone());
-                // Signal only a removal, which the group has committed. Any other refusal can be the mistake of a
-                // single member.
+                // Wake the caller of `removed` only if this member was removed. One member's report is enough for that,
+                // because the group has committed the removal. Any other refusal can be a single member's mistake.
                 if is_removed(error).is_some() {
                     self.removed.notify_one();
                 }
@@ -286,8 +286,8 @@ impl PeerConnection {
         option: &RPCOption,
     ) -> Result<A, RPCError<Types>> {
         let body = request.to_bytes();
-        // openraft's timeout is meant for heartbeats, and large messages take longer on a slow disk. On a slow
-        // connection, a message with too short a timeout would be sent again for ever.
+        // Extend openraft's timeout, which is meant for heartbeats. A large message takes longer on a slow disk or
+        // connection, and would otherwise time out and be sent again for ever.
         let least = option.hard_ttl().max(self.timing.election_max());
         let transmission = Duration::from_secs_f64(body.len() as f64 / SLOWEST);
         let timeout = (least * self.timeout_factor).min(least + transmission);
@@ -310,9 +310,9 @@ impl PeerConnection {
         answer.and_then(read_answer).map_err(|error| rpc_error(&error))
     }
 
-    /// Fails if this message contains entries that this member wants to purge from its log. openraft keeps the entries
-    /// that a follower needs as long as the calls to that follower succeed. After this error openraft purges the
-    /// entries, and the follower gets a snapshot.
+    /// Fails if this message contains entries that this member wants to purge from its log. The failure is what allows
+    /// the purge: as long as the calls to a follower succeed, openraft keeps the entries that the follower needs. After
+    /// the purge the follower gets a snapshot.
     fn check_not_purged(&self, rpc: &AppendEntriesRequest<Types>) -> Result<(), RPCError<Types>> {
         let before = rpc.prev_log_id.as_ref().map_or(0, |id| id.index);
         let cut = self.source.state.log_cut.load(Ordering::Relaxed);
@@ -341,8 +341,8 @@ impl PeerConnection {
         let begin = [transfer.to_bytes(), self.source.state.bytes_of_rows().to_bytes()].concat();
         let begun = self.client.call(method::SNAPSHOT_BEGIN, begin.into(), CHUNK_TIMEOUT).await;
         if let Err(error) = begun {
-            // The receiver has too little disk space. Pause here, because each attempt costs a flush, and openraft
-            // would retry at once.
+            // `TooManyRequests` means that the receiver has too little disk space. Pause before returning the error:
+            // openraft would retry at once, and each new snapshot costs this member a flush.
             if *error.reason() == Reason::TooManyRequests {
                 // Release the view during the pause, so that pages and log entries are not kept for nothing.
                 drop((sending, view));
@@ -405,8 +405,9 @@ impl PeerConnection {
         }
     }
 
-    /// If the receiver reports a damaged snapshot, requests an integrity scan of all tables of this member. The sender
-    /// has verified only the checksum of each row, which does not reveal missing or duplicated rows.
+    /// Returns the receiver's error unchanged. If it reports a damaged snapshot, also requests an integrity scan of
+    /// this member's own tables. They may be the cause: while sending, this member has verified only the checksum of
+    /// each row, which does not reveal missing or duplicated rows.
     fn refused(&self, error: Error) -> Error {
         if matches!(error.reason(), Reason::Malformed { what } if what.starts_with(DAMAGED)) {
             self.source.state.request_scan();

@@ -7,9 +7,10 @@
 //!   dependency can be replaced.
 //!
 //! Decoding a [`layout`] type never panics and allocates memory only in proportion to the length of the input. bincode
-//! trusts the length of a list or string up to a limit of bytes ([`COLD_BYTES_MAX`]). It does not limit the depth of
-//! recursive types. No internal struct is recursive. For values of applications a [`Stack`] limits the depth, because
-//! an overflow of the stack would end the process.
+//! is less safe in two ways. First, it allocates memory for whatever length the input claims for a list or string, up
+//! to a limit ([`COLD_BYTES_MAX`] for internal structs). Second, it does not limit the depth of recursive types, so it
+//! could overflow the stack and end the process. No internal struct is recursive, and for values of applications a
+//! [`Stack`] limits the depth.
 
 pub(crate) mod layout;
 
@@ -68,8 +69,8 @@ pub(crate) fn encode_value<T: Serialize>(value: &T, stack: usize) -> Result<Vec<
 /// stack, or far more memory than the input has bytes.
 pub(crate) fn decode_value<T: DeserializeOwned>(bytes: &[u8], stack: usize) -> Result<T, Unfit> {
     let config = bincode::config::standard();
-    // A decoded element can take dozens of times as much memory as its encoded bytes. bincode needs its limit at
-    // compile time, so there is one limit for each range of input lengths.
+    // Limit the memory for decoding to a generous multiple of the input length: a decoded element can be dozens of
+    // times as large as its encoding. bincode needs the limit at compile time, so choose among three constants.
     let decoded = if bytes.len() < 0x1000 {
         decode_with(config.with_limit::<0x4_0000>(), bytes, stack)
     } else if bytes.len() < 0x1_0000 {

@@ -93,7 +93,7 @@ pub enum ErrorKind {
     WrongGroup,
     /// One side does not trust the certificate of the other. Replace the certificate, or add its authority.
     Unauthenticated,
-    /// A stored value does not decode as the requested type, or the client refused to write a value that would not.
+    /// A stored value does not decode as the requested type, or a value to be written could not be read back.
     Codec,
     /// The disk failed, the data folder is in use, or it holds data that this version cannot read.
     Storage,
@@ -198,8 +198,8 @@ pub enum Reason {
         /// The address.
         address: String,
     },
-    /// One side of a connection does not trust the other. A certificate is missing or has expired, or another authority
-    /// has issued it, or it is that of a client where a member is needed.
+    /// One side of a connection does not trust the other. A certificate is missing, has expired or comes from an
+    /// untrusted authority, or a client certificate was presented where a member certificate is required.
     Untrusted {
         /// The address, and what is wrong.
         detail: String,
@@ -261,16 +261,16 @@ pub enum Reason {
     },
     /// The node is starting, and does not answer requests yet.
     Starting,
-    /// The group can no longer deduplicate this client's writes, because the client has not written for an hour, or the
-    /// group was restored from a backup. The client registers again with its next write. Its earlier writes without an
-    /// answer may have been applied.
+    /// The group has dropped this client's registration, which it needs to recognize retried writes. Either the client
+    /// has not written for an hour, or the group was restored from a backup. The client registers again with its next
+    /// write. Earlier writes that got no answer may have been applied.
     ClientForgotten,
-    /// A write reached the group after the client had reported that it no longer waits for the answer. The group does
-    /// not apply this copy of the write. The client handles this error itself.
+    /// A delayed copy of a write reached the group after the client had reported that it no longer waits for that
+    /// write. The group does not apply the copy. The client handles this error itself.
     AlreadyAnswered,
-    /// The write was applied, but its result is lost: the answer did not arrive, and the group had not kept a copy,
-    /// because the answer was larger than 16 KiB or the group already kept too many answers. Read the keys to see what
-    /// the write did.
+    /// The write was applied, but its answer was lost on the way to the client. The group normally stores an answer so
+    /// that a retry can get it, but this one was larger than 16 KiB, or too many answers were stored already. Read the
+    /// keys to see what the write did.
     AnswerNotKept {
         /// The revision of the write.
         revision: Revision,
@@ -281,8 +281,8 @@ pub enum Reason {
         /// The most writes that one client may have in flight.
         limit: u64,
     },
-    /// The group has reached its limit of clients whose writes it deduplicates. Further clients send each write only
-    /// once, because the group could not recognize their retries.
+    /// The group registers each client in order to recognize its retried writes, and has reached its limit of
+    /// registered clients. Further clients can still write, but do not send a write again if its answer is lost.
     TooManyClients {
         /// The most clients that the group remembers.
         limit: u64,
@@ -303,8 +303,8 @@ pub enum Reason {
         /// The member that was expected.
         expected: NodeId,
     },
-    /// The data folder is not the one with which the member of this id has joined: its data was lost or replaced. The
-    /// node has to join as a new member.
+    /// The node has the id of a member, but not the data folder with which that member joined: the data was lost or
+    /// replaced. The node has to join as a new member.
     IncarnationRefused {
         /// The id of the member.
         node: NodeId,
@@ -351,7 +351,7 @@ pub enum Reason {
         /// The expected message or record.
         what: String,
     },
-    /// A stored value does not decode as the requested type, or the client refused to write a value that would not.
+    /// A stored value does not decode as the requested type, or a value to be written could not be read back.
     WrongType {
         /// The key, and what is wrong.
         detail: String,
@@ -412,12 +412,14 @@ pub enum Reason {
         /// The hash of the majority.
         others: u128,
     },
-    /// The transfer of a snapshot, or of a state that repairs a damaged member, was too slow. It was aborted, because
-    /// the sender's state file and log grow as long as a transfer lasts. The transfer starts again.
+    /// The transfer of a snapshot, or of a state that repairs a damaged member, was aborted because it took too long.
+    /// The sender's state file and log keep growing during a transfer, and could fill its disk. The transfer starts
+    /// again.
     ///
-    /// A transfer has to reach an eighth of the sender's [`snapshot_rate`](crate::NodeBuilder::snapshot_rate). If the
-    /// connection is slower than that, lower the rate. If the transfer was given up because the sender's state file
-    /// grew by a quarter of the free space meanwhile, raise the rate, or give the file more space.
+    /// There are two causes. Either the transfer ran at less than an eighth of the sender's
+    /// [`snapshot_rate`](crate::NodeBuilder::snapshot_rate): lower that rate if the connection cannot carry more. Or
+    /// the sender's state file grew by a quarter of the free space during the transfer: raise the rate, or give the
+    /// file more space.
     TransferTooSlow {
         /// How many bytes had arrived.
         bytes: u64,

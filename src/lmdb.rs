@@ -19,8 +19,8 @@
 //! - The pages of a file are checked before LMDB maps it ([`audit`]), because LMDB trusts every page number and offset
 //!   in the file.
 //! - A failed write is not retried: after a failed sync the content of the disk is unknown.
-//! - LMDB never writes through its map to a page without disk space ([`readers`]). On a full disk such a write would
-//!   kill the process with a signal.
+//! - LMDB writes its reader table through a memory map, so the disk space for that file is allocated in advance
+//!   ([`readers`]). On a full disk, a write to an unallocated page would kill the process with a signal.
 
 mod audit;
 mod errors;
@@ -116,8 +116,8 @@ pub(crate) fn open(folder: &Path, options: Options) -> Result<Env, Fault> {
         )));
     }
     make_folder(folder)?;
-    // The caller has locked the data folder. If the environment is still open, a node in this process has just shut
-    // down.
+    // A node of this process that has just shut down may still have the environment open, so wait for it to close. No
+    // running node can have it open, because the caller has locked the data folder.
     if !wait_until_closed(folder) {
         return Err(Fault::already_open(folder));
     }
@@ -170,7 +170,7 @@ fn open_mapped(folder: &Path, options: Options) -> Result<Env, Fault> {
     let mut map_bytes = files::map_within(&file, in_file, options.map_bytes)?;
     loop {
         match open_once(folder, Options { map_bytes, ..options }) {
-            // The address space may be limited (containers, 32-bit systems). Half the map is still large.
+            // Retry with half the map, which is still large. Containers and 32-bit systems may limit the address space.
             Err(heed::Error::Io(error))
                 if error.kind() == io::ErrorKind::OutOfMemory && map_bytes > 64 << 20 =>
             {

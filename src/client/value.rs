@@ -59,13 +59,14 @@ const READ_AS_ANOTHER_VALUE: &str = "it would come back as another value: bincod
 
 /// The maximum number of stack bytes that decoding a value may use. Threads have 2 MiB by default.
 const READ_STACK_MAX: usize = 1536 * 1024;
-/// The most stack that writing a bincode value, and reading it back as a check, may use. It is below `READ_STACK_MAX`,
-/// because another build of the program may need more stack to read the value. JSON limits the depth of values itself.
+/// The maximum number of stack bytes for writing a bincode value and for reading it back as a check. It is below
+/// `READ_STACK_MAX`, so that a stored value is also readable by another build of the program that needs more stack.
+/// JSON needs no such margin, because its nesting is limited to 127 levels.
 const WRITE_STACK_MAX: usize = 512 * 1024;
 
 impl Codec {
-    /// Encodes a value without reading it back, because its type may not implement `Deserialize`. So the only losses
-    /// that this detects are NaN and infinite numbers in JSON.
+    /// Encodes a value whose type may not implement `Deserialize`, so the value cannot be read back to check that
+    /// nothing is lost. The only loss that this function detects is a NaN or infinity, which JSON writes as `null`.
     pub(crate) fn encode<T: Serialize>(self, value: &T) -> Result<Bytes> {
         let (bytes, scan) = self.write(value)?;
         match scan.findings.iter().find(|finding| finding.loss.is_certain()) {
@@ -119,8 +120,8 @@ impl Codec {
     }
 
     fn write<T: Serialize>(self, value: &T) -> Result<(Bytes, Scan)> {
-        // Encoding and the scan for lossy parts both serialize the value. Encoding comes first, so that a value that
-        // can be serialized only once, for example an iterator, is stored correctly.
+        // Encode first, and then scan for parts that the format would lose. Both steps serialize the value, and some
+        // values, such as an iterator, yield their content only the first time.
         let written = self.written(value);
         // If both fail, the error of the scan is returned, because it contains the path of the part that failed.
         let scan = self.scan(value)?;
@@ -213,8 +214,8 @@ impl Codec {
 /// Decodes a value again after a failure, with all numbers converted to `u64`, `i64` or `f64`. With its feature
 /// `arbitrary_precision` serde_json keeps numbers as text, which not every type can read.
 fn from_plain_numbers<T: DeserializeOwned>(json: &[u8], error: &serde_json::Error) -> Option<T> {
-    // Converting the numbers cannot fix a syntax error or a duplicate field. It would even hide a duplicate field,
-    // because a `Value` keeps only the last occurrence.
+    // Do not try again after a syntax error or a duplicate field, which converting the numbers cannot fix. The second
+    // attempt would even accept a duplicate field, because a `Value` keeps only the last occurrence.
     if !error.is_data() || error.to_string().starts_with("duplicate field") {
         return None;
     }

@@ -11,9 +11,9 @@
 //! - A watch yields changes in the order of revisions, yields each of them once, and leaves out no change that matches.
 //!   All changes of one revision come together.
 //! - A watch that begins at the `position()` of another one continues where that one stopped, on any member.
-//! - A watch ends only if history was compacted beyond its position, if the client or its node was shut down, or if the
-//!   member that it uses refuses it permanently: the member has failed or was removed from the group. It survives an
-//!   outage of the group.
+//! - A watch survives an outage of the group. It ends only if history was compacted beyond its position, if the client
+//!   or its node was shut down, or if the serving member refuses the watch permanently, because that member has failed
+//!   or was removed from the group.
 //!
 //! One background task receives the changes for all watches of a client (`watch/multiplexer.rs`). A slow watch delays
 //! neither that task nor other watches.
@@ -138,8 +138,8 @@ impl<'a> WatchBuilder<'a> {
         self
     }
 
-    /// Sets how long opening may take. Only a watch without [`from`](Self::from) waits: for the current revision, or
-    /// for the existing entries.
+    /// Sets how long opening the watch may take. Opening reads the current revision or the existing entries. With
+    /// [`from`](Self::from) it reads nothing, so the timeout has no effect.
     pub fn timeout(mut self, wait: Duration) -> Self {
         self.timeout = Some(wait);
         self
@@ -148,7 +148,7 @@ impl<'a> WatchBuilder<'a> {
     async fn open(self) -> Result<Watch> {
         let Self { client, start, plan, timeout } = self;
         api::check_range(&plan.range)?;
-        // The namespace prefix is added here. It is removed again when changes are delivered.
+        // Add the key prefix of the client's namespace. `poll_recv` removes it from the keys of the changes.
         let plan = WatchPlan { range: client.sender().namespace().range(plan.range), ..plan };
         // Check the range again with the prefix. The client registers many watches in one call, and one invalid range
         // would make the member refuse all of them.
@@ -196,8 +196,9 @@ fn by_revision(entries: Vec<KeyValue>) -> VecDeque<Changes> {
 
 /// Yields all changes of a range, one revision at a time. Returned by [`Client::watch`].
 ///
-/// A watch is also a [`Stream`], which ends after its first error. If the application does not receive for a while, the
-/// watch buffers a limited number of changes and loses none. It fails only if history is compacted beyond its position.
+/// A watch is also a [`Stream`], which ends after its first error. A slow application loses no changes: the watch
+/// buffers a limited amount, and fetches the rest from the history later. Falling behind causes an error only if
+/// history is compacted beyond the position of the watch.
 ///
 /// ```
 /// # #[tokio::main]
@@ -242,10 +243,10 @@ impl Watch {
     /// - [`Compacted`](crate::ErrorKind::Compacted) if history was compacted beyond the position of the watch. Read the
     ///   range again, and watch from the revision after that read.
     /// - [`Closed`](crate::ErrorKind::Closed) if the node or client was shut down.
-    /// - The cause, if the member that the client uses has failed or was removed from the group
-    ///   ([`MemberRemoved`](crate::Reason::MemberRemoved)), or if the only endpoint of the client refuses it, for
-    ///   example because of an expired certificate. Open a watch from [`position`](Self::position) through another
-    ///   member, or after the problem is solved.
+    /// - The member's own error, if the member that the client uses has failed or was removed from the group
+    ///   ([`MemberRemoved`](crate::Reason::MemberRemoved)). The watch also fails if the client has only one endpoint
+    ///   and is refused there, for example because of an expired certificate. To continue, open a watch from
+    ///   [`position`](Self::position), either through another member or after the problem is solved.
     ///
     /// # Cancel safety
     ///

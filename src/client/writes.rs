@@ -409,9 +409,9 @@ impl DeleteIf<'_> {
 
 /// A transaction. Returned by [`Client::txn`].
 ///
-/// Without conditions the operations of [`then`](Self::then) are carried out. A transaction that cannot write is
-/// answered as a read, without an entry in the log. All changes of a transaction get the same revision, and watches
-/// receive them together.
+/// If there are no conditions, the operations of [`then`](Self::then) are carried out. A transaction that contains no
+/// put or delete is served as a read, without an entry in the log. All changes of a transaction get the same revision,
+/// and watches receive them together.
 ///
 /// ```
 /// # #[tokio::main]

@@ -18,8 +18,8 @@
 use bytes::{Buf, Bytes};
 use std::time::Duration;
 
-/// The maximum depth of nested values. The deepest are transactions: they nest up to `limits::TXN_DEPTH_MAX` levels,
-/// and each level consists of three nested values.
+/// The maximum nesting depth of lists and enums. It must suffice for transactions, which are the deepest values: they
+/// nest up to `limits::TXN_DEPTH_MAX` times, and each nested transaction adds one list and one enum.
 const DEPTH_MAX: u32 = 64;
 
 /// The error for bytes that cannot be decoded.
@@ -222,9 +222,9 @@ impl<T: Layout> Layout for Vec<T> {
     }
     fn read(input: &mut Input) -> Result<Self, Malformed> {
         let count = u32::read(input)? as usize;
-        // Each item has at least one byte, so a count above the number of remaining bytes is wrong. A decoded item can
-        // be larger than its encoding, so reserve memory as items are decoded, not for the whole count. This also
-        // bounds the memory for nested lists that each claim a wrong count.
+        // Do not trust the count. Each item has at least one byte, so refuse a count above the number of remaining
+        // bytes. Even for a lower count, reserve memory only as items are decoded: a decoded item can be larger than
+        // its encoding, and each of several nested lists could claim all remaining bytes.
         if count > input.remaining() {
             return Err(Malformed);
         }

@@ -11,8 +11,8 @@ fn the_text_has_the_reason_and_whether_the_write_may_have_applied() {
     assert!(unknown.is_retryable() && unknown.may_have_applied());
 }
 
-/// A member with damaged tables replaces its state by that of another member, so no other fault may be reported as
-/// damage of the tables.
+/// Only `Fault::damaged` may count as damage of the state machine's tables, because a member reacts to such damage by
+/// replacing its state with that of another member.
 #[test]
 fn only_damaged_tables_are_reported_as_damage_of_tables() {
     let damaged = Fault::damaged("a row");

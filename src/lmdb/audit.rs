@@ -16,13 +16,13 @@
 //! ```
 //!
 //! The checked invariants
-//! - Every reachable page lies within the file and carries its own number. It is reached once, or it is free, but not
-//!   both.
+//! - Every reachable page lies within the file and carries its own number. No page is referenced twice, and no page is
+//!   both in use and listed as free.
 //! - The nodes of a page lie within it and do not overlap. Their keys ascend, and lie between the keys of the branches
 //!   above.
 //! - A tree has the depth, the page counts and the entry count that LMDB has recorded for it.
-//! - The number of the last transaction is on the meta page where LMDB looks for it, and leaves room for more
-//!   transactions. No page was freed by a later transaction.
+//! - The number of the last transaction is on the right meta page (0 if even, 1 if odd), and is far from overflowing.
+//!   No list of free pages carries a higher transaction number.
 //!
 //! The layout is that of LMDB 0.9 on 64-bit systems, in the byte order of the host. On other systems nothing is
 //! checked.
@@ -46,8 +46,8 @@ const PAGE_HEAD: usize = 16;
 const NODE_HEAD: usize = 8;
 const TREE_BYTES: usize = 48;
 const DEPTH_MAX: u16 = 32;
-/// The largest number of unwritten pages at the end of a file. LMDB does not write pages that were allocated and freed
-/// again within one transaction.
+/// By how many pages the file may be shorter than its meta page says. An intact file can be shorter, because LMDB does
+/// not write pages that were allocated and freed again within one transaction.
 const UNWRITTEN_MAX: u64 = 1 << 16;
 /// The largest transaction number that the check accepts; a larger number can only come from damage. LMDB increments
 /// the number for each transaction, and the number must not wrap around to 0.

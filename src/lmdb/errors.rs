@@ -2,9 +2,9 @@
 //! disk.
 //!
 //! The system reports a full disk by one of three errors: no space is left, a quota is used up, or the file has reached
-//! the largest size that the process may write. LMDB hides all three if a part of the write fits: it then reports EIO.
-//! So after an EIO of LMDB [`cause`] writes a small file beside LMDB's own. If that write fails with one of the three
-//! errors, the disk is full. If it succeeds, the EIO is reported as it is.
+//! the largest size that the process may write. But if only a part of a write fits on the disk, LMDB reports EIO
+//! instead. So after an EIO from LMDB, [`cause`] writes a small test file into LMDB's folder. If that write fails with
+//! one of the three errors, the disk is full. Otherwise the EIO is reported as it is.
 
 use crate::error::Fault;
 use std::fs::{self, File};
@@ -39,7 +39,7 @@ pub(crate) fn disk_fault(context: String, path: &Path, error: io::Error) -> Faul
 
 /// Describes the free space on the file system of `path`, as text to append to an error message.
 fn free_space(path: &Path) -> String {
-    // A simulation must send the same bytes in every run, but the host's free space differs between runs.
+    // Leave the free space out in a simulation: it differs between runs, and every run must send the same bytes.
     #[cfg(feature = "sim")]
     if crate::sim::world().is_some() {
         return String::new();

@@ -41,9 +41,9 @@ pub(crate) fn make_folder(folder: &Path) -> Result<(), Fault> {
     let is_closed = |above: &&Path| {
         File::open(above).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
     };
-    // An earlier process may have created the folder and ended before it synced the name, so the name of an existing
-    // folder is synced as well. If this process may not open the parent, it cannot have created the folder, and there
-    // is nothing to sync.
+    // Sync the parent even if the folder existed already: an earlier process may have created the folder and ended
+    // before that sync. The exception is a parent that this process has no permission to open. Then this program cannot
+    // have created the folder, and there is nothing to sync.
     let closed = above().next().filter(is_closed);
     if was_there && closed.is_some() {
         return Ok(());

@@ -1,8 +1,8 @@
 //! The lock of a data folder. It keeps out other processes, and other nodes of this process.
 //!
-//! It is a file lock of the system on the file `LOCK`. Such a lock belongs to the open file and not to the process: a
-//! forked child that has not called `exec` shares the open file, and the lock stays when only the parent closes it. So
-//! the parent unlocks the file explicitly. The child must not unlock it, because the parent may still use the folder.
+//! It is an operating system lock on the file `LOCK`. Such a lock belongs to the open file, which a forked child shares
+//! until it calls `exec`. If the parent only closed the file, the child would keep the folder locked, so the parent
+//! unlocks the file explicitly. The child must not unlock it, because the parent may still use the folder.
 
 use super::errors::{cannot, disk_fault};
 use super::files::{check_log, make_folder};

@@ -2,8 +2,8 @@
 //!
 //! LMDB maps this file writable, and creates it sparse: it sets the length and writes nothing. The first reader that
 //! uses a new page of the table then needs disk space. If the disk is full, the kernel kills the process with SIGBUS.
-//! So [`reserve`] writes the whole file first. LMDB keeps a file that is long enough, and allows as many readers as fit
-//! into it.
+//! So [`reserve`] writes the whole file first. If the existing file is long enough, LMDB uses it without resizing it,
+//! and allows as many readers as fit into it.
 //!
 //! ```text
 //! lock.mdb    head: locks, number of readers ++ one slot of 64 bytes for each reader
@@ -38,8 +38,8 @@ pub(super) fn table_bytes(readers: u32) -> usize {
 
 /// Makes sure that no reader of the environment in `folder` needs new disk space.
 ///
-/// This process must not have the environment open: closing the file here would release the locks that LMDB holds on
-/// it.
+/// This process must not have the environment open. This function opens and closes `lock.mdb`, and closing any
+/// descriptor of a file releases all POSIX locks that the process holds on that file, including those of LMDB.
 pub(super) fn reserve(folder: &Path, readers: u32) -> Result<(), Fault> {
     let (path, needed) = (folder.join(TABLE), table_bytes(readers));
     let write = || -> io::Result<()> {

@@ -1,14 +1,15 @@
-//! The marker file `WALK`: it makes a start check every page of LMDB's file if an earlier process may have crashed on a
-//! damaged page.
+//! The marker file `WALK` tells a starting node to check every page of LMDB's file, because the previous process may
+//! have crashed on a damaged page.
 //!
 //! LMDB trusts the pages of its file, so reading a damaged page can kill the process. A starting node therefore checks
 //! the pages first. For a large file the check takes long, so it runs only if the marker asks for it. A full scan, in
 //! which the running node reads every page through LMDB, sets the marker before it begins and removes the marker when
 //! it ends. If the process dies in between, the next start finds the marker.
 //!
-//! Sending a snapshot and writing a backup read all pages too, but they do not set the marker. Both take long. If a
-//! leader was killed during one of them, its next start would check the whole file, just when another member needs its
-//! snapshot. The daily full scan finds a damaged page anyway.
+//! Sending a snapshot and writing a backup read all pages too, but they do not set the marker. Both take long, so a
+//! leader may be killed during one of them for an unrelated reason. The marker would then delay its restart with a
+//! check of the whole file, just when another member needs its snapshot. The daily full scan finds a damaged page
+//! anyway.
 
 use super::audit;
 use super::errors::cannot;

@@ -9,15 +9,15 @@ use std::thread;
 
 /// A thread that handles messages in order. It takes all queued messages at once, as one batch.
 ///
-/// The queue is unbounded. The senders themselves limit how many bytes of log entries they queue. Every other message
-/// is small, and its sender waits for the answer.
+/// The queue has no size limit of its own, but cannot grow without bound. Senders of log entries limit how many bytes
+/// they queue. Every other message is small, and its sender waits for the answer.
 ///
 /// If the handler panics, the thread ends, and every later [`Worker::send`] fails with the cause. A dropped worker
 /// still handles the queued messages, in the background; [`Worker::join`] waits for that.
 pub(crate) struct Worker<M> {
     messages: mpsc::Sender<M>,
-    /// Runs the thread within a simulation. Must be declared after `messages`, because fields drop in order: dropping
-    /// the pump runs the thread until it ends, and the thread ends only when its queue is closed.
+    /// In a simulation, gives the thread its turns to run. Dropping it waits for the thread to end, and the thread ends
+    /// only after `messages` is dropped. Fields drop in order, so declaring this field before `messages` would hang.
     #[cfg(feature = "sim")]
     pump: Option<sim::Pump>,
     thread: thread::JoinHandle<()>,

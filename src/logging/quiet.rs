@@ -12,8 +12,8 @@
 //! subscriber and its levels are not changed.
 //!
 //! Invariants
-//! - If the application has no subscriber, this module sets no subscriber either: tracing stops writing to the `log`
-//!   crate once a program sets any subscriber.
+//! - If the application has no subscriber, this module sets none either. Such an application may get its records
+//!   through the `log` crate, and tracing stops forwarding to `log` once any subscriber is set.
 //! - Each poll decides anew whether to discard records, so a subscriber that is installed or reloaded later takes
 //!   effect.
 //! - This module queries the application's filter only after it has registered [`SILENCE`], the discarding subscriber.
@@ -39,11 +39,11 @@ pub(crate) enum Library {
 impl Library {
     /// Whether the application's subscriber enables DEBUG for the library.
     fn is_wanted(self) -> bool {
-        // Register `SILENCE` first, or `event_enabled!` could make the application lose a record. A layer with its own
-        // filter (`tracing_subscriber::Layer::with_filter`) remembers a "no" to `event_enabled!`, and drops the next
-        // record unless tracing evaluates the filter again. tracing does so for each record only if the registered
-        // subscribers disagree about the record's callsite. `SILENCE` refuses all callsites, so it disagrees with the
-        // application about every callsite that the application enables.
+        // Register `SILENCE` first, or the query below could make the application lose its next record. A layer with
+        // its own filter (`tracing_subscriber::Layer::with_filter`) remembers that it answered "no" to the query, and
+        // applies that answer to the next record unless the filter runs again. tracing skips the filter for a callsite
+        // that all registered subscribers always enable. `SILENCE` enables no callsite, so once it is registered, the
+        // filter runs for each record of the application.
         LazyLock::force(&SILENCE);
         match self {
             Self::Openraft => tracing::event_enabled!(target: "openraft", Level::DEBUG),
@@ -56,9 +56,8 @@ impl Library {
 struct Silence;
 
 impl Subscriber for Silence {
-    /// Answers `never`, because tracing disables a callsite only if all subscribers do. With any other answer, tracing
-    /// would ask the application's subscriber about each record, even at callsites that the application has filtered
-    /// out.
+    /// Returns `never`, so that callsites which the application has filtered out stay cheap. tracing disables a
+    /// callsite only if all subscribers return `never`. Otherwise it asks the current subscriber about each record.
     fn register_callsite(&self, _: &'static Metadata<'static>) -> Interest {
         Interest::never()
     }
@@ -83,10 +82,10 @@ impl Subscriber for Silence {
     fn exit(&self, _: &Id) {}
 }
 
-/// The subscriber that discards everything. `Dispatch::none()` cannot replace it, because tracing does not register
-/// `Dispatch::none()`. With a single registered subscriber, tracing asks only the thread's current subscriber about a
-/// new callsite. A callsite that is first reached under `Dispatch::none()` would then be disabled for the whole
-/// process.
+/// The subscriber that discards everything. Using `Dispatch::none()` instead would lose records of the application.
+/// tracing does not register `Dispatch::none()`, so it would count only one subscriber, the application's. In that case
+/// it asks only the thread's current subscriber whether a new callsite is enabled, and caches the answer. A callsite
+/// that is first reached under `Dispatch::none()` would thus stay disabled for the whole process.
 static SILENCE: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Silence));
 
 thread_local! {

@@ -136,8 +136,9 @@ impl<S: Subscriber> Layer<S> for Counter {
     }
 }
 
-/// The test's subscriber has one layer for INFO and one for DEBUG. A layer remembers its filter's last answer until the
-/// next record, so the filter query that `quiet` makes could cause a layer to drop that record.
+/// The subscriber has one layer for INFO and one for DEBUG. `quiet` asks whether DEBUG is enabled, and the INFO layer
+/// remembers its "no" until the next record. That stale answer must not make the layer drop the INFO record that
+/// follows.
 #[test]
 fn an_application_with_a_level_per_layer_loses_no_record_after_a_call() {
     let (terminal, file) = (Counter::default(), Counter::default());

@@ -8,9 +8,9 @@
 //!           └ a request that was already applied gets its kept answer (dedup.rs)
 //! ```
 //!
-//! Applying does not write to the disk. [`Core::freeze`] hands over the memtable as a [`Flush`], which another thread
-//! writes to the tables in one transaction. After a crash the tables are at the log entry of the last flush, and the
-//! member applies the following entries again.
+//! Applying does not write to the disk: it collects the changes in memory, in the *memtable*. [`Core::freeze`] hands
+//! over the memtable as a [`Flush`], which another thread writes to the LMDB tables in one transaction. After a crash
+//! the tables hold the state as of the last flush, and the member applies the later log entries again.
 //!
 //! The *head* holds the counters and settings of the state. A *kept answer* is the stored result of a request, which
 //! the client gets again if it retries the request.
@@ -223,8 +223,8 @@ impl Core {
         self.active.bytes()
     }
 
-    /// Adds `bytes`, the size of the log entries that are applied next, to the size of the active memtable. Whole
-    /// entries count because keys and values in the memtable are slices of them, and a slice keeps its entry in memory.
+    /// Adds `bytes`, the size of the log entries that are applied next, to the size of the active memtable. The whole
+    /// size is counted, because the memtable holds keys and values as slices, which keep their whole entry in memory.
     pub(crate) fn charge(&self, bytes: usize) {
         self.active.add_bytes(bytes);
     }
@@ -255,8 +255,8 @@ impl Core {
         &self.store
     }
 
-    /// Replaces the tables by a copy. The copy must have the same head as the tables, because the active memtable holds
-    /// only the changes after that head. Panics if a flush has not finished.
+    /// Switches to `copy`, a copy of the tables. It must contain everything up to the last flush and no more, because
+    /// the active memtable holds exactly the changes since then. Panics if a flush has not finished.
     pub(crate) fn move_to(&mut self, copy: Store) -> Result<(), Fault> {
         assert!(self.frozen.is_none(), "a flush to the old tables has not finished");
         let (head, _) = copy.read_head()?;
@@ -267,8 +267,9 @@ impl Core {
         Ok(())
     }
 
-    /// Ends a flush: the frozen memtable is in the tables now. `recent` comes from [`Flush::take_recent`]. Returns the
-    /// memtables that the `Core` no longer needs, so that the caller can leave their slow drop to another thread.
+    /// Ends a flush after the frozen memtable was written to the tables. `recent` is the updated cache of flushed
+    /// changes, from [`Flush::take_recent`]. Returns the memtables that the `Core` no longer needs: dropping them is
+    /// slow, so the caller can do that on another thread.
     pub(crate) fn flushed(&mut self, recent: RecentFlushes) -> impl Send + use<> {
         (self.frozen.take(), std::mem::replace(&mut self.recent, recent))
     }
@@ -345,8 +346,8 @@ impl<'core> Writer<'core> {
     }
 
     fn command(&mut self, command: &Command, term: u64) -> Result<Applied, OpError> {
-        // All members must give the same answer, but the free space on their disks differs. So the check uses the flag
-        // that the last `SpaceAlarm` command has set, and not the disk of this member.
+        // Decide whether space is short from the replicated flag that the leader sets with `SpaceAlarm`, and not from
+        // this member's disk. All members must give the same answer, but their free space differs.
         if self.head.is_short_of_room && command.needs_space() {
             return Err(Reason::NoSpace.into());
         }
@@ -387,8 +388,8 @@ impl<'core> Writer<'core> {
     }
 
     fn transaction(&mut self, txn: &TxnOp) -> Result<TxnOutcome, OpError> {
-        // The member that received the request has checked the transaction. The check is repeated because an entry that
-        // cannot be applied would stop every member, again after each restart.
+        // Validate the transaction again, although the member that received the request has done so. If an invalid one
+        // got into the log, applying it would stop every member, and would do so again after each restart.
         check_txn(txn)?;
         let state = self.reader();
         let scan_limit = ScanLimit::for_write();

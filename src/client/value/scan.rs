@@ -8,9 +8,9 @@
 //! Limits { rate: f64::NAN }  ─ scan ─▶ LossyPart { path: "rate", loss: NotANumber }     JSON writes `null`
 //! ```
 //!
-//! serde passes the parts of the value to the scan in the same way as to the format. Whether a part is really lost
-//! depends on how the type reads it: some types read `null` as NaN. So the value that is read back is scanned as well,
-//! and the findings of both scans are compared.
+//! The scan is a serde serializer, so it sees the same parts as the format does. Whether a finding is really lost
+//! depends on how the type deserializes it: some types read `null` as NaN. So the caller decodes the encoded value and
+//! scans the result too. A finding that is missing from this second scan was lost.
 //!
 //! Invariants
 //! - Paths consist of field names and indexes. They never contain a key or other data of the value, which may be
@@ -27,8 +27,9 @@ const JSON_DEPTH_MAX: usize = 127;
 /// The scan records the path for only this many findings, because an error message names only one finding.
 const PATHS_MAX: usize = 8;
 
-/// Whether the program has enabled the feature `arbitrary_precision` of serde_json. With it serde_json keeps numbers as
-/// text, and a type that inspects the data, such as an untagged enum, sees a map instead of a float.
+/// Whether the program has enabled the feature `arbitrary_precision` of serde_json. With it a `Number` holds a
+/// `String`, which `needs_drop` detects. A type that inspects the data, such as an untagged enum, then sees a map
+/// instead of a float.
 pub(super) const NUMBERS_ARE_TEXT: bool = std::mem::needs_drop::<serde_json::Number>();
 
 /// The result of a scan.
@@ -309,8 +310,8 @@ impl Parts<'_> {
         Ok(shape)
     }
 
-    /// The shapes of the items are added up, so that their order does not matter: a set can be read back in another
-    /// order.
+    /// Scans one item of a list, set or tuple. The shapes of the items are added up, so that their order does not
+    /// matter: a set can be read back in another order.
     fn item<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), ScanError> {
         let shape = self.part(PathSegment::Item(self.count), mix(self.part_id, 3), value)?;
         self.shape = self.shape.wrapping_add(mix(shape, 3));
@@ -524,7 +525,8 @@ impl<'a> ser::Serializer for Scanner<'a> {
     }
 
     fn serialize_struct(self, name: &'static str, _: usize) -> Result<Parts<'a>, ScanError> {
-        // serde_json wraps its own numbers and raw texts in such a struct, which does not appear in the JSON.
+        // Do not count serde_json's private wrappers of numbers and raw text as nesting: they do not appear in the
+        // JSON.
         self.parts(9, usize::from(!name.starts_with("$serde_json::private::")))
     }
 

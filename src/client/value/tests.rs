@@ -199,7 +199,8 @@ fn json_refuses_nan_and_infinity_with_their_path() {
         assert!(text.contains("`api[0][1]`"), "{text}");
         refusal(Codec::Json, &Some(float as f32));
         assert!(round_trip(Codec::Bincode, &float).unwrap().total_cmp(&float).is_eq());
-        // `encode`, which service registrations use, cannot read the value back. So it refuses every such float.
+        // Unlike `encode_readable`, `encode` cannot read the value back, so it refuses every NaN and infinity. Service
+        // registrations use `encode`.
         assert_eq!(Codec::Json.encode(&Some(float)).unwrap_err().kind(), ErrorKind::Codec);
     }
 }

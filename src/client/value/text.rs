@@ -112,8 +112,8 @@ impl ErrorText {
         Self { words, numbers: numbers.collect() }
     }
 
-    /// Whether a value that is stored with bincode may contain a part of the error text. Numbers cannot be recognized
-    /// in bincode, so this is true for every error text that contains a number.
+    /// Whether a word or number of the error text may come from `stored`, a bincode value. Bincode bytes cannot be
+    /// searched for a number, so this returns true for every error text that contains a number.
     pub(super) fn is_in_bytes(&self, stored: &[u8]) -> bool {
         !self.numbers.is_empty() || self.is_in_text(&String::from_utf8_lossy(stored), |_| true)
     }
@@ -125,8 +125,8 @@ impl ErrorText {
         while let Some(start) = rest.find(is_start) {
             let (scalar, after) = rest[start..].split_at(scalar_length(&rest[start..]));
             rest = after;
-            // Most keys are names of fields, which an error text may contain. So in a key only words with digits count
-            // as data.
+            // In a JSON key, only words with digits count as data of the value. Most keys are field names, which are
+            // safe to show in an error text.
             let is_key = rest.trim_start().starts_with(':');
             let is_found = match serde_json::from_str::<String>(scalar) {
                 Ok(text) => {

@@ -9,8 +9,8 @@
 //!
 //! Invariants
 //! - Every change before `next` is in the buffer, was received, or did not match.
-//! - A full buffer is *paused*: it gets no more changes until it is empty. So filling it exceeds [`BUFFER_BYTES_MAX`]
-//!   by at most the changes of one answer of the member.
+//! - A full buffer is *paused*: it gets no more changes until it is empty. The multiplexer adds all changes from one
+//!   answer of the member at once, so it overshoots [`BUFFER_BYTES_MAX`] by at most one answer.
 //! - Positions never decrease.
 //!
 //! A *cursor* is the range and position from which the member sends changes to a watch. The member serves all cursors
@@ -68,8 +68,8 @@ struct BufferState {
     bytes: usize,
     /// Every matching change before this position is in the queue, or was received.
     next: Position,
-    /// The step of the stream in which `next` was written; `None` while the cursor is off the stream. Later steps
-    /// without changes for this watch advance its position without writing `next`.
+    /// The step of the stream at which `next` was up to date; `None` while the cursor is off the stream. A step without
+    /// changes for this watch does not update `next`, so `cursor_position` also looks at the `Progress` of later steps.
     step: Option<u64>,
     /// The buffer was full, and is not empty yet. Its cursor is off the stream.
     paused: bool,
@@ -100,7 +100,8 @@ impl WatchBuffer {
     }
 
     /// Takes the changes of the next revision without waiting for the lock. Returns `None` if the buffer is locked or
-    /// empty, and for the last changes of a paused buffer, which only [`poll_take`](Self::poll_take) may take.
+    /// empty. Also returns `None` instead of emptying a paused buffer, because only [`poll_take`](Self::poll_take) can
+    /// tell its caller that the buffer must be filled again.
     pub(super) fn try_take(&self) -> Option<Changes> {
         let mut state = self.state.try_lock().ok()?;
         if state.paused && state.queue.len() == 1 {
@@ -121,7 +122,7 @@ impl WatchBuffer {
                 return Poll::Ready(Err(error.clone()));
             }
             let old = state.waker.replace(context.waker().clone());
-            // The old waker is dropped after the lock is released: its destructor is code of the executor.
+            // Release the lock before dropping the old waker, whose destructor can run any code of the executor.
             drop(state);
             drop(old);
             return Poll::Pending;
@@ -178,8 +179,8 @@ impl WatchBuffer {
     ) -> bool {
         let mut state = self.lock();
         let before = state.queue.len();
-        // The member sends a large revision in fragments. If no fragment had an event for this watch, skip the
-        // revision.
+        // Skip revisions without events. They occur when the member splits a large revision over several steps, and
+        // none of the parts has an event for this watch.
         for queued in complete.filter(|queued| !queued.changes.events.is_empty()) {
             state.bytes += queued.bytes;
             state.queue.push_back(queued);

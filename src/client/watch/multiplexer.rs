@@ -6,9 +6,9 @@
 //! which the application receives them.
 //!
 //! ```text
-//! Watch ◀── WatchBuffer ◀─┐              ┌─ waiting call: adds and removes no cursors, waits for changes, can be interrupted
+//! Watch ◀── WatchBuffer ◀─┐              ┌─ waiting call: keeps the cursors, waits for changes, can be interrupted
 //! Watch ◀── WatchBuffer ◀─┼─ task ─ call ┤
-//! Watch ◀── WatchBuffer ◀─┘   ▲          └─ updating call: adds or removes cursors, returns at once, is never interrupted
+//! Watch ◀── WatchBuffer ◀─┘   ▲          └─ updating call: adds or removes cursors, returns at once, never interrupted
 //!   └── Open, Resume, Close ──┘
 //!
 //! a cursor:   joining ──updating call──▶ on the stream ──buffer full──▶ paused ──buffer empty──▶ joining
@@ -19,15 +19,15 @@
 //! cursor only if that cursor has not passed the position of the watch. If a buffer is full, its watch leaves the
 //! cursor until the buffer is empty.
 //!
-//! There are two kinds of calls because a new watch must not wait until another one has changes: the waiting call is
-//! interrupted for it. If updating calls could be interrupted as well, a program that opens watches fast enough would
-//! never get an answer. Interrupting a waiting call is safe, because it changes nothing at the member. If its answer is
-//! lost, the next call asks for the same step again.
+//! A waiting call returns only when there are changes or its wait is over. So the task interrupts it when a new watch
+//! needs a cursor, and sends an updating call. This is safe, because a waiting call changes nothing at the member: if
+//! its answer is lost, the next call asks for the same step again. An updating call is never interrupted. Otherwise a
+//! program that opens watches fast enough would interrupt every call, and never get an answer.
 //!
 //! Invariants
 //! - A watch receives each revision once, complete and in order, and misses none. The task drops changes before the
-//!   position of the watch, joins fragments of a revision, and restarts the stream if it does not know what the member
-//!   has done. All cursors then begin at the positions of their watches.
+//!   position of the watch, and joins the fragments of a revision. If a lost answer leaves the state of the stream
+//!   unknown, the task starts a new stream, whose cursors begin at the positions of their watches.
 //! - A slow watch costs a full buffer, and does not delay others: it leaves its cursor until its buffer is empty.
 //! - Positions advance with the stream even if nothing matches. One shared `Progress` records that for all watches.
 //! - The channel to the task is unbounded, so that destructors can send without waiting. Its length is still limited:
@@ -149,8 +149,9 @@ impl WatchMultiplexer {
         buffer: &WatchBuffer,
         context: &Context<'_>,
     ) -> Poll<Result<Changes>> {
-        // Take buffered changes before the check for a fork, because that check is a system call in a process without
-        // a node. So a forked child may receive the changes that were buffered before the fork, and then the error.
+        // A watch fails in a forked child process. Check for a fork only if `try_take` returns nothing, because the
+        // check costs a system call unless this process runs a node. So a child may still receive changes that were
+        // buffered before the fork, and gets the error after them.
         if let Some(changes) = buffer.try_take() {
             return Poll::Ready(Ok(changes));
         }
@@ -221,8 +222,8 @@ struct WatchEntry {
 struct SharedCursor {
     plan: WatchPlan,
     watches: BTreeSet<WatchId>,
-    /// The position after the last changes that the cursor has delivered. If the stream has advanced further, no change
-    /// in between has matched.
+    /// The position after the last changes that the cursor has delivered. Steps without changes for this cursor do not
+    /// update the field, so the current position, which `position` returns, may be further on.
     next: Position,
     /// Whether the member has answered the call that added this cursor to the stream.
     is_on_stream: bool,
@@ -333,8 +334,8 @@ impl MultiplexerLoop {
         let Some(shared) = self.cursors.get_mut(cursor) else { return false };
         let own = entry.buffer.cursor_position(progress);
         let behind = own.revision.get().saturating_sub(shared.position(progress).revision.get());
-        // If the watch has only the beginning of a revision, it needs a cursor that has delivered exactly the same
-        // beginning.
+        // A watch that holds the first fragments of a revision can share the cursor only if the cursor holds the same
+        // fragments, because the member sends only the rest of that revision.
         let is_same = match (&entry.partial, &shared.partial) {
             (None, _) => true,
             (Some(own), Some(shared)) => Arc::ptr_eq(own, shared),
@@ -460,8 +461,8 @@ impl MultiplexerLoop {
                     self.restart_stream();
                     return Err(self.backoff.next());
                 }
-                // The first answer of a stream does not reset the backoff: if the member forgets each new stream at
-                // once, the pauses have to grow.
+                // Reset the backoff only from the second answer of a stream on. Otherwise the pauses between restarts
+                // would never grow if the member forgets each stream right after its first answer.
                 if number > 1 {
                     self.backoff.reset();
                 }
@@ -470,8 +471,8 @@ impl MultiplexerLoop {
                     self.bytes_max = (self.bytes_max * 2).min(ANSWER_BYTES_MAX);
                 }
                 self.apply_step(call, number, progress, updates);
-                // The member should have waited for changes. Without a pause, a member that does not wait would be
-                // called in a busy loop.
+                // Pause after a waiting call that has returned no changes. Otherwise the task would spin if the member
+                // answers such calls at once instead of waiting.
                 if is_empty && call.is_waiting { Err(jitter(EMPTY_ANSWER_PAUSE)) } else { Ok(()) }
             }
             Ok(Response::Watch(WatchResponse::UnknownStream)) => {
@@ -485,13 +486,13 @@ impl MultiplexerLoop {
             Err(error) if error.is_retryable() => {
                 tracing::debug!(%error, "watches wait for the group");
                 if matches!(error.reason(), Reason::DeadlinePassed { .. }) {
-                    // The network may be slow. An answer of the same size would time out each time.
+                    // Ask for a smaller answer: on a slow network, the same size would time out again.
                     self.bytes_max = (self.bytes_max / 2).max(ANSWER_BYTES_MIN);
                 }
                 self.handle_lost_answer(call)
             }
-            // The invalid cursor must be among those that this call adds, because the member has accepted all others in
-            // earlier calls. So only the watches of the added cursors end.
+            // The member has refused a cursor as invalid. End only the watches of the cursors that this call adds,
+            // because the member has accepted all other cursors in earlier calls.
             Err(error) if error.kind() == ErrorKind::InvalidInput && !call.joining.is_empty() => {
                 for cursor in &call.joining {
                     let shared = self.cursors.remove(cursor);
@@ -529,8 +530,9 @@ impl MultiplexerLoop {
         let step = before.step + 1;
         self.after = number;
         if progress < before.revision {
-            // The progress went back, perhaps because a lagging member answers now. Store each watch's position in its
-            // buffer, so that the position does not go back as well.
+            // The stream reports a lower revision than before, perhaps because a lagging member has answered. The
+            // positions of watches are computed from that revision, and must not decrease. So leave and rejoin the
+            // stream, which stores the current position in each buffer.
             for entry in self.watches.values().filter(|entry| entry.cursor.is_some()) {
                 entry.buffer.leave_stream(before);
                 entry.buffer.join_stream(before.step);
@@ -540,7 +542,7 @@ impl MultiplexerLoop {
             let Some(shared) = self.cursors.get_mut(cursor) else { continue };
             shared.is_on_stream = true;
             for entry in shared.watches.iter().filter_map(|id| self.watches.get(id)) {
-                // The buffer joins as of the previous step, because only later steps advance its position.
+                // Join as of the previous step, so that the current step already advances the position.
                 entry.buffer.join_stream(before.step);
             }
         }
@@ -586,8 +588,8 @@ impl MultiplexerLoop {
         if !fragment {
             complete.extend(shared.partial.take());
         }
-        // Later reads must not be older than these changes. `apply_step` notes only the progress of the stream, which
-        // is lower if other cursors have not caught up yet.
+        // Record that the client has seen these changes, so that its later reads return no older state. `apply_step`
+        // records only the revision that the whole stream has reached, which is lower while other cursors catch up.
         if let Some(last) = complete.last() {
             self.sender.observe_revision(last.revision);
         }
@@ -646,8 +648,8 @@ impl MultiplexerLoop {
 
     /// Begins a new stream, on which every watch continues at its position.
     ///
-    /// A member may still know an older stream of this client, for example after the client has used another member in
-    /// between. So the new stream gets a new id, and ids of cursors are never reused.
+    /// The new stream gets a new id, and cursor ids are never reused. Otherwise a member could confuse it with an older
+    /// stream of this client, which the member may still hold if the client switched to another member and back.
     fn restart_stream(&mut self) {
         let progress = *lock(&self.progress);
         self.stream = random();
@@ -666,8 +668,8 @@ impl MultiplexerLoop {
                 joining.push((position, *id));
             }
         }
-        // The watches join in ascending order of position, because a watch can share only a cursor that is not ahead of
-        // it.
+        // Let the watch with the lowest position get its cursor first, so that the others can share that cursor. A
+        // watch cannot share a cursor that is ahead of it.
         joining.sort_unstable();
         self.joining.extend(joining.into_iter().map(|(_, id)| id));
     }

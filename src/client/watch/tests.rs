@@ -93,8 +93,8 @@ async fn existing_entries_come_before_changes() {
     assert!(matches!(seen[3].events[..], [Event::Delete { .. }]));
 }
 
-/// The progress of the stream is that of the slower watch. A read must still be as new as the faster watch's last
-/// event.
+/// The watch `late` is catching up, so the progress of the stream stays below the revision that `live` has just
+/// yielded. A read after that must still ask for a state that includes this revision.
 #[tokio::test(start_paused = true)]
 async fn a_read_after_an_event_is_not_older_while_another_watch_catches_up() {
     let fake = Fake::new();
@@ -225,8 +225,8 @@ async fn fragments_of_a_revision_are_delivered_together() {
     assert!(is_quiet(&mut all).await && is_quiet(&mut some).await);
 }
 
-/// Once the stream has passed a revision, the client knows that no more fragments of it follow. The client must not
-/// hold the revision back until the watched range changes again.
+/// Only the first fragment of a revision has keys in the watched range. The client must deliver the revision as soon as
+/// the stream has passed it, and must not wait for the next change in the range.
 #[tokio::test(start_paused = true)]
 async fn a_revision_is_delivered_at_once_if_the_remaining_fragments_do_not_match() {
     let fake = Fake::new();
@@ -550,7 +550,8 @@ async fn the_cursor_of_a_dropped_watch_is_removed_at_once() {
     assert_eq!(other.recv().await.unwrap().revision, written);
 }
 
-/// When the client returns, the first member still has its old stream, with the same step numbers as its new stream.
+/// The client switches to a second member and back. The first member still holds the client's old stream, whose step
+/// numbers match those of the current stream. The two streams must not be confused.
 #[tokio::test(start_paused = true)]
 async fn a_watch_misses_no_changes_when_it_returns_to_an_earlier_member() {
     let (members, asked) = ([Fake::new(), Fake::new()], Arc::<AtomicUsize>::default());
@@ -607,7 +608,7 @@ fn a_watch_fails_after_its_runtime_has_ended() {
     assert_eq!(other.block_on(open.into_future()).unwrap_err().kind(), ErrorKind::Closed);
 }
 
-/// If an answer takes longer than the timeout, an answer of the same size would time out again.
+/// After a timeout the client must ask for a smaller answer, because the same size would time out again.
 #[tokio::test(start_paused = true)]
 async fn answers_get_smaller_on_a_slow_network() {
     let fake = Fake::new();

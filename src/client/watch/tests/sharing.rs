@@ -156,8 +156,8 @@ async fn watches_with_the_same_fragment_share_a_cursor_again() {
     assert_eq!(cursors, Some(1));
 }
 
-/// The cursor of the first watch has found no matching change so far, so the new watch can skip to the cursor's
-/// position.
+/// A new watch begins at a past revision, and shares the cursor of `_other`. That cursor has reached the newest
+/// revision without finding a change of the key, so the new watch can skip to the cursor's position.
 #[tokio::test(start_paused = true)]
 async fn a_watch_from_the_past_advances_to_the_position_of_its_shared_cursor() {
     let fake = Fake::new();

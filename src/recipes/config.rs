@@ -27,8 +27,7 @@ use tokio::task::JoinSet;
 /// All clones share one copy and one watch, which end when the last clone is dropped.
 ///
 /// The value is stored as [JSON](crate::Codec::Json). An operator may also store it with a byte order mark or as
-/// UTF-16, as editors on Windows do. A value that JSON cannot represent, such as an infinite number, is refused by a
-/// write.
+/// UTF-16, as editors on Windows do. Writing a value that JSON cannot represent, such as an infinite number, fails.
 ///
 /// ```
 /// # #[tokio::main]
@@ -57,8 +56,8 @@ pub struct Config<T> {
     client: Client,
     key: Bytes,
     state: watch::Receiver<State<T>>,
-    /// Encodes a value, after checking that it decodes again. A function pointer, because only [`Client::config`] has
-    /// the bound `T: DeserializeOwned`.
+    /// Encodes a value, and checks that the result can be decoded. The check needs `T: DeserializeOwned`, so
+    /// [`Client::config`], which has that bound, stores this function pointer for `set`, which does not.
     encode: fn(&T) -> Result<Bytes>,
     /// Owns the task that updates the state.
     _task: Arc<ForkSafe<JoinSet<()>>>,
@@ -145,8 +144,8 @@ impl<T> Config<T> {
         self.state.borrow().value.clone()
     }
 
-    /// The current value with the revision at which it was written, for [`set_if`](Self::set_if). Separate calls of
-    /// [`get`](Self::get) and [`revision`](Self::revision) could return different states.
+    /// The current value with the revision at which it was written, for [`set_if`](Self::set_if). With separate calls
+    /// of [`get`](Self::get) and [`revision`](Self::revision), the value could change in between.
     ///
     /// ```
     /// # #[tokio::main]
@@ -266,9 +265,9 @@ impl<T: Serialize> Config<T> {
     ///
     /// # Errors
     ///
-    /// [`WrongType`](crate::Reason::WrongType) if the stored value does not decode. `current` never returns the
-    /// revision of such a value, so replace it with [`set`](Self::set). The error is also `WrongType` if the new value
-    /// would not decode again.
+    /// [`WrongType`](crate::Reason::WrongType) if `value` would not decode again, or if the stored value does not
+    /// decode. In the second case a retry cannot succeed, because `current` never returns the revision of an invalid
+    /// value. Overwrite the stored value with [`set`](Self::set) instead.
     ///
     /// # Cancel safety
     ///

@@ -1,7 +1,7 @@
 //! Leader election: one of many candidates leads, and all processes can see which.
 //!
-//! An election is a queue of candidates. The one at the head leads. The value of each entry is the name of the
-//! candidate.
+//! An election is a queue of candidates. The one at the head leads. Each entry is a key whose value is the candidate's
+//! name. The key is attached to the lease of the candidate's session, and is deleted when that lease ends.
 //!
 //! ```text
 //! quorate/election/scheduler/…a7-0   created 41  "node-1"  ◀ leads, token 41
@@ -13,8 +13,8 @@
 //!   lost by its own clock, before the group lets the next candidate lead.
 //! - [`Election::observe`] reports the candidate whose key has the smallest create revision, not the candidate whose
 //!   key was written last.
-//! - [`Election::lead`] drops the work of one leadership before it campaigns again, so that its work never runs twice
-//!   at once.
+//! - When [`Election::lead`] loses the leadership, it drops the application's `work` future before it campaigns again,
+//!   so that two instances of `work` never run at once.
 //!
 //! These elections are for your application. They have nothing to do with the leader of the Raft group.
 
@@ -137,7 +137,7 @@ impl Election {
     /// - The error of `work`.
     /// - [`SessionLost`](crate::Reason::SessionLost) if the session was closed.
     /// - [`SessionLost`](crate::Reason::SessionLost) if `work` succeeded after the leadership was lost. That happens
-    ///   only if it blocks its thread, so that it cannot be stopped. Another candidate may have led meanwhile.
+    ///   only if `work` blocks its thread, so that it cannot be stopped. Another candidate may have led meanwhile.
     /// - The error of the group if it refuses the candidate permanently.
     ///
     /// # Cancel safety
@@ -274,8 +274,8 @@ impl Election {
         if self.session.is_alive() {
             return Ok(self.clone());
         }
-        // The old entry of this candidate is attached to the old lease. Without a revocation, the new entry would have
-        // to wait behind it until that lease expires.
+        // Revoke the lost session's lease, which deletes this candidate's old entry in the queue. Otherwise the new
+        // entry would have to wait behind the old one until that lease expires.
         self.session.revoke_after_margin();
         Ok(self.session.successor().await?.election(&self.name))
     }
@@ -292,8 +292,8 @@ impl Drop for ResignOnDrop {
     }
 }
 
-/// Whether the campaign can succeed later. The group gets free space again when keys are deleted or history is
-/// compacted.
+/// Whether a failed campaign is worth retrying. That is the case if the group has no free space, because deleting keys
+/// or compacting history can free some.
 fn may_succeed_later(error: &Error) -> bool {
     *error.reason() == Reason::NoSpace
 }

@@ -77,8 +77,8 @@ impl IncomingSnapshots {
         work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Removes the sender's old draft, and the one that has been idle longest if there are too many. Returns them,
-    /// because dropping them can take a while and must not block an async task.
+    /// Makes room for a new draft of `from`: removes that sender's old draft and, if there are still too many, the
+    /// draft that has been idle longest. The caller must drop the result on a background thread, because that is slow.
     pub(super) fn replace(&self, from: u64) -> impl Send + use<> {
         self.with(|snapshots| {
             let old = snapshots.remove(&from);

@@ -1,7 +1,8 @@
 //! Handles the messages of other members: the server side of [`crate::raft::consensus::network`].
 //!
-//! A message is refused if its vote names another member than the one at the other end of the connection. Raft messages
-//! do not name their target, so a wrong address could otherwise count as a vote of another member.
+//! A message is refused if its vote does not name the member at the other end of the connection. Raft messages do not
+//! name their receiver, so the handshake checks the receiver's id. Without these checks, a wrong address could make the
+//! vote of one member count as that of another.
 //!
 //! A leader that has lost contact with this member may send a snapshot although the log here already has later entries.
 //! If that snapshot were installed, openraft would see its write position move backwards, and fail an assertion. So
@@ -47,9 +48,9 @@ const COPY_LIMIT: Duration = CHUNK_TIMEOUT.checked_div(2).expect("by two");
 #[derive(Debug)]
 pub(crate) struct PeerServer {
     context: Arc<MemberContext>,
-    /// Set if the group began with a restored backup and this member joined later. The log does not contain the
-    /// restored state, so this member must not apply the first entry to its empty state. It refuses that entry; the
-    /// leader purges its log, and can then only send a snapshot.
+    /// Whether this member must get its first state from a snapshot, because it has joined a group that began with a
+    /// restored backup. The log does not contain the restored data, so applying the log to an empty state would give a
+    /// wrong result. This member therefore refuses the first entry until the leader has purged it and sends a snapshot.
     needs_snapshot: bool,
     /// The snapshots that are being received, one for each sender.
     snapshots: IncomingSnapshots,
@@ -76,8 +77,8 @@ impl PeerServer {
             (expected.heartbeat_ms, expected.election_min_ms, expected.election_max_ms)
                 == (hello.heartbeat_ms, hello.election_min_ms, hello.election_max_ms);
         // Look up the caller's incarnation (the random id of its data folder) in the committed membership only. A
-        // deposed leader may have left an uncommitted entry that gives the caller's member id to another node. If the
-        // caller is the current leader, refusing it would keep it from ever replacing that entry.
+        // deposed leader may have left an uncommitted entry that gives the caller's member id another incarnation. If
+        // that entry counted, this member could refuse the current leader, which could then never overwrite the entry.
         let members = self.context.committed();
         let known = members.membership().get_node(&hello.from).map(|peer| peer.incarnation);
         // Before the first log entry there is no membership, so use the record of the group's founders.
@@ -204,8 +205,8 @@ impl PeerServer {
         Ok(self.context.report().to_bytes())
     }
 
-    /// Tells a new leader how long ago this member may last have confirmed a leader of an earlier term. Since that
-    /// time, no earlier leader has renewed a lease with this member in its quorum.
+    /// Tells a new leader for how long this member has certainly not counted towards the quorum of an earlier leader. A
+    /// lease renewal needs a quorum, so such answers tell the new leader when leases can last have been renewed.
     async fn last_leader(&self, body: Bytes) -> Result<Bytes, Error> {
         let term: u64 = read(body)?;
         let mut metrics = self.context.raft.server_metrics();
@@ -215,7 +216,7 @@ impl PeerServer {
             }
             Some(())
         };
-        // Before it has voted in the new term, this member can still confirm an earlier leader.
+        // Answer zero if this member has not voted in the new term yet: it can still confirm an earlier leader.
         let silence = match timeout(self.context.timing.heartbeat, has_voted).await {
             Ok(Some(())) => self.context.leader.earlier_silent_for(term),
             Ok(None) | Err(_) => Duration::ZERO,
@@ -226,8 +227,8 @@ impl PeerServer {
     async fn begin_repair_source(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {
         let transfer: u64 = read(body)?;
         point(Point::SeedBegin);
-        // The members' state hashes differ and no hash has a majority, so this member's state may be the wrong one. If
-        // the caller copied it for its repair, the two members could form a majority for the wrong state.
+        // The caller wants to repair its state by copying this member's. Refuse if the members' state hashes differ and
+        // no hash has a majority: this member's state may be wrong, and a second copy could give it a majority.
         if matches!(*self.context.compared.borrow(), Verdict::Undecided { .. }) {
             return Err(malformed("repair: no majority has the state of this member"));
         }
@@ -249,8 +250,8 @@ impl PeerServer {
             run_blocking(move || state.repair_sources.next(from, transfer, offset, &rate_limiter))
                 .await?;
         let next = match next {
-            // This member stops because of damaged rows only if the remaining voters are a majority. Leave out the
-            // caller too, because it does not vote before its repair is complete.
+            // If rows are damaged, `report_damage` stops this member only if the voters outside `without` are a
+            // majority. The caller is in `without` too, because it cannot vote before its repair is complete.
             Err(LoadError::Fault(fault)) => {
                 let without = [self.context.identity.node, from];
                 Err(self.context.state.report_damage(fault, &without))
@@ -289,9 +290,9 @@ impl PeerServer {
         Ok(Bytes::new())
     }
 
-    /// Whether the disk has free space for a second state of `bytes` bytes. If this member accepted a snapshot without
-    /// enough space, it would fail in the middle, and again after each restart. If it refuses, it remains a working
-    /// voter.
+    /// Whether the disk has free space for a snapshot of `bytes` bytes beside the current state. If not, this member
+    /// refuses the snapshot and remains a working voter. If it accepted, it would fail on a full disk during the
+    /// transfer, and again after each restart.
     fn has_space_for(&self, bytes: u64) -> bool {
         let Some((disk, _)) = self.context.state.disk() else { return true };
         let needed = bytes.saturating_add(RESERVE_MIN.min(disk.all / 4));
@@ -425,8 +426,8 @@ pub(crate) fn read_begin(body: Bytes) -> Result<(Option<u64>, Option<u64>), Erro
 /// Validates a received snapshot, and returns it with the metadata for openraft.
 fn finish(draft: Draft) -> Result<(SnapshotMetaOf, Loaded), LoadError> {
     let loaded = draft.finish()?;
-    // All rows have correct checksums at this point, so the sender has written a membership that this version cannot
-    // read.
+    // Report an unreadable membership as the sender's mistake, not as a fault of this member's disk. All rows have
+    // correct checksums at this point, so the sender has written a membership that this version cannot read.
     let unreadable = |_| LoadError::Malformed("the membership in the snapshot cannot be read");
     Ok((meta(&loaded.view()?).map_err(unreadable)?, loaded))
 }

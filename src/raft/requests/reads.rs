@@ -17,8 +17,8 @@ use crate::types::{
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
-/// When the results of a batch of queries exceed this many bytes, the remaining queries are refused. So the response
-/// stays below the size limit for responses, however large the last value is.
+/// When the results of a batch of queries exceed this many bytes, the remaining queries are refused. The last result
+/// can overshoot this number by one value, and the response still stays below the size limit for responses.
 const QUERIES_BYTES: usize = 4 << 20;
 /// The approximate size of a lease in a response.
 const LEASE_BYTES: usize = 48;
@@ -193,9 +193,9 @@ impl Gateway {
         Ok(Response::Leases { leases, revision: view.revision() })
     }
 
-    /// Runs a long read on a thread for blocking work. The number of such reads is limited, in all and for each caller,
-    /// because each can hold a full response in memory. The permit is kept until the read has ended, even if the caller
-    /// has gone.
+    /// Runs a long read on a thread for blocking work. Semaphores limit the number of such reads, in total and for each
+    /// caller, because each read can hold a full response in memory. A read keeps its permits until it has ended, even
+    /// if this future is dropped.
     async fn run_long_read<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,

@@ -1,7 +1,8 @@
-//! How the gateway renews leases, and ends the sessions of remote clients.
+//! How the gateway, which handles client requests, renews leases and ends the sessions of remote clients.
 //!
-//! The leader keeps all deadlines, so every other member forwards these requests. A session is *bound* to the
-//! connection over which its client has renewed it last, and ends soon after that connection has closed.
+//! The leader keeps the deadlines of all leases, so every other member forwards these requests. A *session* is a lease
+//! that a client keeps renewing. The leader *binds* a session to the connection that carried its latest renewal: soon
+//! after that connection closes, the session ends, without waiting for its time to live.
 
 use super::gateway::Gateway;
 use crate::api::level::Level;
@@ -43,9 +44,9 @@ impl Gateway {
                 return self.bind(renewal, deadline).await;
             }
             SessionRenewal { leases, .. } if leases.is_empty() => Response::KeepAlive(Vec::new()),
-            // The client knows no term, so renew its sessions without binding them. A client learns a term only once
-            // the group's format level (the version of its messages) is above the first: at the first level, the leader
-            // may run a version without `RenewSessions`.
+            // The client knows no term, so renew its sessions without binding them, as a plain `KeepAlive`. This is
+            // always the case while the group's format level (the version of its messages) is `Level::FIRST`, because
+            // the leader may then run a version that does not know `RenewSessions`.
             SessionRenewal { leases, term: 0, .. } => {
                 self.keep_alive(leases, false, deadline).await?
             }
@@ -73,8 +74,9 @@ impl Gateway {
         self.on_leader(own, Request::RenewSessions(renewal.clone()), forwarded, deadline).await
     }
 
-    /// The term that clients send to have their sessions bound: that of the elected leader, or 0 for no binding. A term
-    /// without an elected leader is unsafe, because the leader of an earlier term could still acknowledge renewals.
+    /// The term that clients must send to have their sessions bound, or 0 if sessions cannot be bound. Returns 0 while
+    /// the current term has no known leader: the leader of an earlier term could still acknowledge renewals, and the
+    /// next leader would then not know which renewal of a session is the latest.
     fn term_for_bindings(&self) -> u64 {
         let leadership = self.context.leader.current();
         let binds =
@@ -82,8 +84,8 @@ impl Gateway {
         if binds && leadership.leader.is_some() { leadership.term } else { 0 }
     }
 
-    /// Renews leases, after a quorum has confirmed that this member leads. Without this, a leader that was just
-    /// replaced could confirm a renewal that its successor does not know.
+    /// Renews leases, after a quorum has confirmed that this member leads. Without that check, a leader that was just
+    /// replaced could acknowledge a renewal, and its successor, unaware of the renewal, would end the lease too early.
     async fn renew_as_leader(
         &self,
         leases: &[LeaseId],

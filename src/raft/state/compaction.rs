@@ -6,12 +6,12 @@
 //! step ─ pause ──────── step ─ pause ──────── …       one transaction each; flushes run in between
 //! ```
 //!
-//! Each step syncs the disk, and all members compact the same history at the same time. Without pauses the slowest
-//! writes of the group take three times as long (`quorate-bench calm`). Freeing the space is not urgent before the
-//! quota is reached. But the removal must keep up with the writes: if a new compaction arrives before the rows of the
-//! previous one are removed, the pauses get shorter, down to zero.
+//! The pauses keep the latency of writes low: each step syncs the disk, and all members compact at the same time.
+//! Without pauses the group's slowest writes take three times as long (measured with `quorate-bench calm`). Freeing the
+//! space is not urgent until the storage quota is reached. But the removal must keep up with the writes: if a new
+//! compaction arrives before the rows of the previous one are removed, the pauses get shorter, down to zero.
 //!
-//! No progress is stored. Compacted history is at the front of the tables, and each start looks for it there.
+//! No progress is stored. Compacted history is at the front of the tables, so a restarted member looks for it there.
 //!
 //! Invariant: a step with a pause after it occupies the flush thread for a few milliseconds only, whatever the rows
 //! contain.
@@ -46,9 +46,9 @@ impl StepSize {
         Self { rows: 200, rests: RESTS }
     }
 
-    /// Returns the pause after a step that took `took`, and adapts the next step to the intended duration.
-    /// `is_waited_for` means that writes are rejected for lack of space, which ends the pauses. Without pauses the
-    /// steps double up to their maximum size, because on a slow disk fewer syncs free the space sooner.
+    /// Returns the pause after a step that took `took`, and sizes the next step so that it takes about `STEP`. If
+    /// `is_waited_for` is true, writes are being rejected for lack of space, so there are no more pauses. Without
+    /// pauses each step doubles in size, up to the maximum, because on a slow disk fewer syncs free the space sooner.
     fn after(&mut self, took: Duration, is_waited_for: bool) -> Duration {
         if is_waited_for {
             self.rests = 0;

@@ -19,12 +19,12 @@ use crate::raft::Membership;
 use std::collections::BTreeSet;
 
 impl State {
-    /// Handles a fault that was found while all rows were read. `without` lists the members that the group would have
-    /// to do without, including this member. If rows are damaged and the remaining voters are not a majority, this
-    /// member goes on. Otherwise it fails.
+    /// Handles a fault that was found while all rows were read. This member fails, unless the fault is damage to rows
+    /// and the voters outside `without` are not a majority. `without` lists the members that could not vote after that
+    /// failure, including this member.
     ///
-    /// The current membership decides, because the rows that were read can be from a time when the group had more
-    /// voters.
+    /// The voters are taken from the current membership, not from the rows that were read: those rows can be from a
+    /// time when the group had more voters.
     pub(crate) fn report_damage(&self, fault: Fault, without: &[u64]) -> Error {
         let is_spared = || {
             let (_, members) = self.version().ok()?.membership()?;

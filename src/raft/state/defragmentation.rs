@@ -16,12 +16,15 @@
 //!           └ in chunks, at a limited rate            └ flushes pause, applying and reading go on
 //! ```
 //!
-//! The result of a flush depends only on the tables and on the applied entries. Let T be the tables when the copy
-//! begins. The copy of T with the flushes since T has the same rows as the tables, except for compacted history that
-//! was not copied. The member checks this: the rows of T add up to the hash of T, each flush continues where the
-//! previous one ended, and in the end both files have the same metadata (such as the revision), the same number of rows
-//! and the same newest change. Readers switch to the copy with the next published version of the state, as after a
-//! snapshot. The old file is removed when its last reader has ended.
+//! Let T be the tables when the copy begins. The result of a flush depends only on the tables and on the applied
+//! entries. So replaying the flushes on a copy of T gives the same rows as the tables have, except for compacted
+//! history that was not copied. The member checks that
+//! - the copied rows have the hash that is stored in T;
+//! - each replayed flush continues where the previous one ended;
+//! - in the end both files have the same metadata (such as the revision), number of rows and newest change.
+//!
+//! Readers switch to the copy with the next published version of the state, as after a snapshot. The old file is
+//! removed when its last reader has ended.
 //!
 //! If anything fails before `CURRENT` names the copy, only the copy is lost.
 //!
@@ -57,8 +60,8 @@ mod tests;
 const FREE_PERCENT: u64 = 50;
 /// A file with at most this many free bytes is not defragmented, because the copy would cost more than it saves.
 const FREE_BYTES: u64 = 64 << 20;
-/// How much of the copy is written and synced at once. A sync of the log, for which every write waits, is delayed by
-/// one such chunk at most.
+/// How many bytes of the copy are written and synced at once. The chunks are small because a sync of the Raft log,
+/// which every write needs, may have to wait for one chunk.
 const PIECE_BYTES: usize = 1 << 20;
 /// The rate at which rows are copied. The rate is low, because defragmentation is not urgent.
 const BYTES_PER_SECOND: NonZeroU64 = NonZeroU64::new(16 << 20).expect("it is more than nothing");
@@ -209,8 +212,8 @@ struct Copying {
 impl Copying {
     /// Copies the next chunk and returns its size, which is 0 after the last one.
     fn step(mut self, state: &State, bytes_max: usize) -> Result<(Self, usize), DefragmentError> {
-        // Damaged rows do not stop the member here. The defragmentation task requests a full scan, which decides
-        // whether the member can go on.
+        // Damaged rows end only the copy here. `defragment_when_needed` then requests a check of all rows, which
+        // decides whether the member has to stop.
         const DAMAGED: DefragmentError = DefragmentError::Differs("rows of the tables are damaged");
         let chunk =
             self.reader.next_chunk(bytes_max).map_err(|fault| match fault.is_of_tables() {
@@ -246,8 +249,8 @@ fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, Defr
         store.force_sync().map_err(DefragmentError::Disk)?;
     }
     point(Point::ShrinkSynced);
-    // The comparison reads both files, so damage that it finds may be in the copy. `elsewhere` keeps such a fault from
-    // counting as damage of the tables.
+    // The comparison reads both files, so damage that it finds may be in the copy. `elsewhere` marks the fault as not
+    // coming from the current tables, so that the member does not repair tables that may be intact.
     let is_same = store.has_state_of(source);
     let is_same = is_same.map_err(|fault| ended(state, fault.elsewhere()))?;
     if !is_same && !bug(Bug::ShrinkWithoutTail) {
@@ -302,8 +305,8 @@ pub(crate) async fn defragment_when_needed(state: Arc<State>) {
     }
 }
 
-/// Decides when a copy begins. The files of all members need a defragmentation at the same time, so each member adds a
-/// random delay. Otherwise all members would be busy with a copy at once.
+/// Decides when a copy begins. Each member adds a random delay, so that the members are not all busy with a copy at
+/// once: they apply the same writes, so their files need a defragmentation at the same time.
 #[derive(Debug)]
 struct Schedule {
     limits: DefragmentLimits,
@@ -338,9 +341,9 @@ impl Schedule {
 }
 
 impl State {
-    /// Whether writes are rejected for lack of space although no compacted history is left to remove. A copy may help:
-    /// the pages can be half empty, because LMDB merges only pages that are nearly empty, and in a copy all pages are
-    /// full.
+    /// Whether writes are rejected for lack of space although no compacted history is left to remove. A copy may free
+    /// space then. Deletions can leave pages half empty, because LMDB merges only pages that are nearly empty; the copy
+    /// packs the rows into full pages.
     fn has_deleted_in_vain(&self) -> bool {
         !self.has_history_to_remove()
             && self.version().is_ok_and(|version| version.is_short_of_room())
@@ -439,9 +442,9 @@ impl State {
         let (bytes, free) = source.free().map_err(DefragmentError::Disk)?;
         self.check_disk_space(limits, bytes.saturating_sub(free))?;
         let folder = DraftFolder { path: self.generations.draft(), _receiving: None };
-        // Folders of states are numbered, and a state can only replace a state with a lower number. So check for an
-        // incoming snapshot only now that the copy's folder has its number: a snapshot that this check misses gets a
-        // higher number, and can still replace the copy.
+        // Check for an incoming snapshot only after the copy's folder has got its number. Folders are numbered in
+        // ascending order, and a state can only replace one with a lower number. A snapshot that begins after this
+        // check therefore gets a higher number than the copy, and can still be installed once the copy is current.
         self.check_copy(source)?;
         let map_bytes = limits.map_bytes.unwrap_or(self.map_bytes);
         let store = source.clone();

@@ -12,14 +12,14 @@
 //!               └ if the member's log does not continue from there, it asks another member
 //! ```
 //!
-//! Each copy keeps a read transaction open, so LMDB cannot reuse the pages of that version. So a member keeps only a
-//! few repair sources, and drops a source that the repairing member pulls too slowly or not at all. While a repair
-//! source is in use, the log is not purged, because the repaired member continues with the entries after its state.
+//! Each copy keeps a read transaction open, which keeps LMDB from reusing pages and makes the file grow. A member
+//! therefore keeps only a few repair sources, and drops a source that is pulled too slowly or not at all. While a
+//! repair source is in use, the log is not purged: the repaired member will need the entries after the copied state.
 //!
 //! Invariants
 //! - There is at most one repair source for each repairing member. A new transfer to that member drops the old source.
-//! - The repairing member gives each transfer a number. A request with another number, delayed or duplicated, has no
-//!   effect.
+//! - The repairing member gives each transfer a number, so that a delayed or duplicated request for a chunk of another
+//!   transfer has no effect.
 //! - Each chunk is sent once. If the response is lost, the member begins a new transfer.
 
 use super::rate_limit::{CHUNK_BYTES, CountGuard, RateLimiter, TransferLimit};
@@ -205,8 +205,8 @@ impl Backups {
         all.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Cancels backups for which the state's file has grown too much. A backup that is reading from the disk at this
-    /// moment checks the size itself afterwards.
+    /// Cancels each backup during which the state's file has grown too much. Skips a backup that is reading from the
+    /// disk at this moment: that backup checks the file's size itself after the read.
     pub(crate) fn drop_too_large(&self) {
         for reading in self.all() {
             if let Ok(mut reader) = reading.reader.try_lock() {
@@ -278,8 +278,8 @@ mod tests {
         assert!(!state.sending.is_any());
     }
 
-    /// When the next transfer begins, the request of a cancelled call can still be in the network, or be reading the
-    /// disk.
+    /// The repairing member cancels transfer 7 and begins transfer 8. A request of transfer 7 can then still be in the
+    /// network, or be reading from this member's disk.
     #[tokio::test]
     async fn a_delayed_request_does_not_affect_the_next_transfer() {
         let folder = tempfile::tempdir().unwrap();

@@ -4,7 +4,9 @@
 //! clock. When a lease is due, the leader *proposes* its expiry. The proposal is valid only in the term in which the
 //! leader made it.
 //!
-//! A *session* is a client's handle that holds a lease and renews it in the background.
+//! A *session* is a client's handle that holds a lease and renews it in the background. When the client's process ends,
+//! the leader ends that lease early. To notice this for a remote client, the leader *binds* the lease to the client's
+//! connection: the lease ends after that connection has closed.
 //!
 //! ```text
 //! granted, ended (applied) ─▶ ┌ leadership term 7 ─────────────┐
@@ -13,10 +15,10 @@
 //! ```
 //!
 //! Invariants
-//! - A lease never ends before its time to live has passed since its last acknowledged renewal, whichever leader
-//!   acknowledged it, unless it belongs to a session whose process has ended. So a new leader gives every lease its
-//!   full time to live. For sessions, that time counts from the last moment at which an earlier leader can have renewed
-//!   them.
+//! - A lease lasts for at least its time to live after the last renewal that any leader has acknowledged. The only
+//!   exception is the lease of a session whose process has ended. A new leader does not know the earlier renewals, so
+//!   it gives every lease its full time to live. It counts that time from the start of its leadership or, for the lease
+//!   of a session, from the last moment at which an earlier leader can have acknowledged a renewal.
 //! - A renewal is acknowledged only after a quorum has confirmed this leader, in a round that began after the renewal
 //!   arrived.
 //! - Once a lease is due, it cannot be renewed, even if the proposal of its expiry fails.
@@ -46,8 +48,8 @@ pub(crate) struct Lessor {
 pub(crate) struct EarlierRenewals<F> {
     /// At least this much time has passed since an earlier leader last acknowledged a renewal.
     pub(crate) none_for: Duration,
-    /// A function that tells whether a lease belongs to a session. A session relies on its lease only for the time to
-    /// live after the last renewal, so the new leader may subtract `none_for` from the time that it gives such a lease.
+    /// Tells whether a lease belongs to a session. The new leader gives such a lease its time to live minus `none_for`.
+    /// That is safe, because a session stops relying on its lease one time to live after the last acknowledged renewal.
     pub(crate) is_session: F,
 }
 
@@ -68,8 +70,7 @@ pub(crate) struct Binding {
     pub(crate) term: u64,
 }
 
-/// The most that a new leader subtracts from a session's time to live for the time in which no leader has acknowledged
-/// renewals (`EarlierRenewals::none_for`).
+/// The upper limit for `EarlierRenewals::none_for`: a new leader subtracts at most this from a session's time to live.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -268,7 +269,7 @@ impl Lessor {
         for id in ids {
             if let Some(lease) = term_leases.leases.get_mut(id).filter(|lease| lease.expiring) {
                 // The lease stays marked as expiring, so that it cannot be renewed; only the proposal is repeated.
-                // `take` looks the lease up in `term_leases.due` by `lease.due`, so both must hold the same time.
+                // Store the new time in the lease too, because `take` uses it to find the entry in `term_leases.due`.
                 lease.due = lease.due.max(at);
                 term_leases.due.insert((lease.due, *id));
             }
@@ -292,8 +293,8 @@ impl Deadline {
             Some(late) if late.number < self.renewal => {}
             Some(binding) => {
                 self.renewal = binding.number;
-                // A renewal that names an earlier term binds no connection: an earlier leader may have acknowledged a
-                // newer renewal, of which this leader does not know.
+                // If the renewal names an earlier term, leave the lease unbound. The renewal may be a delayed one from
+                // an old connection: this leader does not know whether an earlier leader has acknowledged a newer one.
                 self.connection = (binding.term == term).then_some(binding.connection);
             }
             None => self.connection = None,

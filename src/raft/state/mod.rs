@@ -122,9 +122,9 @@ pub(crate) struct State {
     /// The apply thread and the flush thread.
     applier: Mutex<Option<Worker<ApplyJob>>>,
     flusher: Mutex<Option<Worker<FlushJob>>>,
-    /// Keeps a marker file on the disk until all entries that the log had at the start are applied and flushed. If a
-    /// damaged page crashes the process meanwhile, the next start finds the marker and checks all pages first. Without
-    /// the marker, that start would apply the same entries, read the same page, and crash again.
+    /// Keeps a marker file on the disk until the entries that were in the log at startup are applied and flushed. If a
+    /// damaged LMDB page crashes the process meanwhile, the restarted node finds the marker and checks all pages first.
+    /// Without the marker, it would apply the same entries, read the same page, and crash again.
     starting: Mutex<Option<ScanMarker>>,
     /// The lock of the data folder, for as long as this node may still replace the current state in it.
     held: Mutex<Option<Arc<FolderLock>>>,
@@ -136,8 +136,8 @@ pub(crate) struct State {
     /// The bytes of the tables' file that are in use, and those that are free.
     used: AtomicU64,
     free: AtomicU64,
-    /// While a snapshot is sent, purges of the log are postponed, because the receiver will need the entries after the
-    /// snapshot. If the log has more bytes than this, it is purged anyway.
+    /// The size in bytes above which the log is purged even while a snapshot is being sent. Below this size, purges
+    /// wait for the end of the transfer, because the receiver will need the entries after the snapshot.
     pub(crate) log_bytes_max: AtomicU64,
     /// The log index up to which the log is purged because of its size, even if a follower still needs the entries.
     pub(crate) log_cut: AtomicU64,
@@ -176,8 +176,8 @@ impl State {
         let generations = Generations::open(folder)?;
         let store = open(&generations.current(), map_bytes)?;
         let starting = store.walk();
-        // After a crash of the process, the last flush can be in the page cache only. From now on the log may be purged
-        // up to that flush, so the flush must be synced to the disk first.
+        // Sync the tables first, because the log may be purged up to their last entry from here on. After a crash of
+        // the process, the last flush can be in the page cache only.
         store.commit_again()?;
         store.force_sync()?;
         let is_verified = store.bytes()? <= VERIFIED_BYTES;
@@ -245,7 +245,7 @@ impl State {
     fn lock_for_publish(&self) -> Result<Option<Arc<FolderLock>>, Fault> {
         let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).clone();
         // Clone the lock before checking that the state is open. `take_apart` closes the state before it empties
-        // `self.held`, so if the state is still open here, the clone was made in time.
+        // `self.held`, so if the state is still open here, `self.held` was not yet emptied when it was cloned.
         self.store().map(|_| held)
     }
 
@@ -292,8 +292,8 @@ impl State {
         self.first.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Waits until the entries up to `last`, which the log had at the start, are applied and flushed. Then removes the
-    /// marker that makes the next start check all pages, because that start will not apply these entries again.
+    /// Waits until the entries up to `last`, the end of the log at startup, are applied and flushed. Then removes the
+    /// marker file (see the field `starting`): a restart will not apply these entries again, so they cannot crash it.
     pub(super) async fn started(self: &Arc<Self>, last: Option<u64>) {
         if self.starting.lock().unwrap_or_else(PoisonError::into_inner).is_none() {
             // There is no marker to remove, so no flush is needed.
@@ -329,9 +329,9 @@ impl State {
         self.hash_checkpoints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Marks the state as untrusted, so that the next start repairs it instead of opening it. `content` tells that
-    /// start the reason. An existing mark is overwritten only if `replaces` is true. When this returns, the mark is on
-    /// the disk.
+    /// Writes a file that marks the state as untrusted. At its next start the node then repairs the state (fetches that
+    /// of another member) instead of opening it. `content` is stored in the file, and includes the reason. An existing
+    /// mark is overwritten only if `replaces` is true. When this returns, the mark is on the disk.
     pub(super) async fn distrust(
         self: &Arc<Self>,
         content: Bytes,
@@ -475,9 +475,9 @@ impl State {
         measured.map_or_else(|_| self.used(), |(bytes, free)| bytes - free)
     }
 
-    /// By how many bytes the file of `store`, whose size is `bytes`, may grow while a long read, such as a backup,
-    /// keeps LMDB from reusing pages. The limit is a quarter of the space that is left on the disk or in LMDB's map,
-    /// whichever is less. The rest is for the log and for later reads.
+    /// By how many bytes the file of `store` may grow during a long read, such as a backup, which keeps LMDB from
+    /// reusing pages. `bytes` is the file's current size. The limit is a quarter of the space that is left on the disk
+    /// or in LMDB's memory map, whichever is less. The rest is for the log, and for growth during later long reads.
     pub(super) fn growth_max(&self, store: &Store, bytes: u64) -> u64 {
         let left = self.disk().map_or(u64::MAX, |(disk, _)| disk.left);
         left.min(store.map_bytes().saturating_sub(bytes)) / 4
@@ -582,8 +582,8 @@ impl State {
     /// keep them open for longer.
     pub(crate) fn close(&self, limit: Duration) -> bool {
         let (applier, flusher, store) = self.take_apart();
-        // Join the apply thread first, because it sends jobs to the flush thread. The flush thread's last replies may
-        // therefore find no receiver.
+        // Join the apply thread first, because it sends jobs to the flush thread. The flush thread may then reply to an
+        // apply thread that has already ended; those replies are dropped.
         applier.into_iter().for_each(Worker::join);
         flusher.into_iter().for_each(Worker::join);
         store.is_none_or(|store| store.close(limit))
@@ -598,8 +598,8 @@ impl State {
     fn take_apart(&self) -> (Option<Worker<ApplyJob>>, Option<Worker<FlushJob>>, Option<Store>) {
         let applier = self.applier.lock().unwrap_or_else(PoisonError::into_inner).take();
         let flusher = self.flusher.lock().unwrap_or_else(PoisonError::into_inner).take();
-        // Detach the log only now that no job can be sent to either thread. Otherwise the apply thread could start a
-        // flush without waiting until the log has the entries on the disk.
+        // Clear `self.log` only after the two lines above, when no job can be sent to either thread any more. With
+        // `self.log` cleared, a new flush would not wait until the log has its entries on the disk.
         self.follow(None);
         self.repair_sources.close();
         self.backups.close();
@@ -607,8 +607,8 @@ impl State {
         let version = self.version.swap(None);
         let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some((flusher, lock)) = flusher.as_ref().zip(held) {
-            // Earlier jobs of the flush thread may still write. If the lock were released now, another node could open
-            // the folder before they are done.
+            // Let the flush thread release the folder's lock after its queued jobs, which may still write. If the lock
+            // were released here, another node could open the folder before those jobs are done.
             drop(flusher.send(FlushJob::Free(lock)));
         }
         (applier, flusher, version.map(|version| version.store()))

@@ -6,11 +6,10 @@
 //!
 //! Lost time is not made up for: if a slow disk delays a chunk, a burst afterwards would slow the disk down further.
 //!
-//! A transfer also has limits ([`TransferLimit`]). While a member sends its state, LMDB cannot reuse the pages that are
-//! being sent, and the log is not purged. So a transfer that stays far below its share of the rate is cancelled. A
-//! transfer is also cancelled if the file of the state has grown too much, because the disk or LMDB's memory map could
-//! fill up. The next transfer has more time: LMDB reuses the pages that the cancelled transfer held before the file
-//! grows again.
+//! A transfer can also be cancelled ([`TransferLimit`]), because while a member sends its state, the log is not purged,
+//! and LMDB grows its file instead of reusing pages. A transfer is cancelled if it stays far below its share of the
+//! rate, or if the file has grown so much that the disk or LMDB's memory map could fill up. The next attempt can run
+//! longer before it reaches the limit on growth, because LMDB first reuses the pages that the cancellation has freed.
 
 use crate::error::Reason;
 use std::num::NonZeroU64;
@@ -26,8 +25,8 @@ pub(crate) const CHUNK_BYTES: usize = 512 << 10;
 pub(crate) const RATE_MIN: u64 = 1 << 20;
 /// No transfer is cancelled for being slow before this time has passed.
 const FLOOR: Duration = Duration::from_secs(600);
-/// How many times slower than its share of the rate a transfer may be, to allow for a busy receiver. The transfer gets
-/// [`FLOOR`] in addition to the resulting time.
+/// A transfer is too slow once it has taken [`FLOOR`] plus `SLACK` times the time that the bytes sent so far need at
+/// its share of the rate. The factor allows for a busy receiver.
 const SLACK: u32 = 8;
 /// The longest wait after one chunk. It also keeps the due time within the range of the clock if the rate is very low.
 const LONGEST: Duration = Duration::from_secs(60);
@@ -169,8 +168,8 @@ mod tests {
         assert!(begin.elapsed() >= Duration::from_secs(2), "both together");
     }
 
-    /// With ten seconds for each chunk no call times out, but the transfer would take days, and the file would grow all
-    /// that time.
+    /// A receiver takes ten seconds for each chunk, so no single call times out. The transfer must still be cancelled:
+    /// it would take days, and the sender's file would grow all that time.
     #[tokio::test(start_paused = true)]
     async fn a_transfer_far_below_its_rate_is_given_up() {
         const PIECE: u64 = 512 << 10;

@@ -133,9 +133,9 @@ async fn entries_are_applied_and_read_during_a_slow_flush() {
     view.verify().unwrap();
 }
 
-/// A damaged page can crash the process, and the next start would apply the same entries and read the same page. So the
-/// marker file `WALK`, which makes the next start check all pages, exists until the log is applied. A small state needs
-/// no marker, because all its pages are read when it is opened.
+/// The marker file `WALK` makes the next start check all LMDB pages. It must exist until the entries that were in the
+/// log at startup are applied: if applying them crashes the process on a damaged page, every restart would otherwise
+/// crash in the same way. A small state needs no marker, because all its pages are read when it is opened.
 #[tokio::test]
 async fn the_scan_marker_exists_until_the_log_of_the_start_is_applied() {
     let folder = tempfile::tempdir().unwrap();
@@ -168,8 +168,8 @@ async fn the_scan_marker_exists_until_the_log_of_the_start_is_applied() {
     assert!(!walk.exists(), "an orderly end removes the marker");
 }
 
-/// Opening a small state verifies all its rows. The test shortens the file in a child process, so that reading the last
-/// page kills that process.
+/// Opening a small state verifies all its rows. A child process truncates the memory-mapped file just before that, and
+/// is killed when it reads a missing page. The marker file `WALK` must be left behind.
 #[test]
 fn a_crash_while_a_start_verifies_makes_the_next_start_scan_all_pages() {
     const DIES_IN: &str = "QUORATE_DIES_IN";
@@ -542,9 +542,9 @@ async fn a_state_that_differs_from_the_group_is_not_readable() {
     assert!(state.close(Duration::from_secs(10)));
 }
 
-/// The mark of an untrusted state holds the reason: a damaged state may be trusted again, but a state that differs from
-/// the group's may not. So damage that is found later must not overwrite the reason. A failed member must still be able
-/// to write the mark.
+/// A member marks its state as untrusted with a file that holds the reason. A state marked as damaged may be used again
+/// if it passes a new check, but a state that differs from the group's may never be. So `IsDamaged` must not overwrite
+/// `Differs`. The test also checks that a failed member can still write the mark.
 #[tokio::test]
 async fn the_mark_of_a_differing_state_is_not_replaced_by_that_of_a_damaged_one() {
     let [differs, damaged] =

@@ -200,7 +200,8 @@ impl State {
     /// Queues committed entries, which are applied in the order of the calls. Waits while the queue is full.
     ///
     /// # Errors
-    /// If this member has failed or was shut down.
+    /// If the apply thread has ended, after a panic or the shutdown. After other failures of this member the entries
+    /// are queued, but not applied.
     ///
     /// # Cancel safety
     /// If the future is dropped, no entry was queued.
@@ -305,8 +306,8 @@ impl Applier {
                 ApplyJob::Apply(batch) => {
                     let state = Arc::clone(&batch.state);
                     self.queue.push_front(ApplyJob::Apply(batch));
-                    // The batches live outside of the closure: after a panic, their responders must be dropped only
-                    // when the fault is stored, so that the waiting callers get that fault.
+                    // Keep the batches outside of the closure, so that a panic stores its fault before it drops their
+                    // responders. Dropping a responder wakes the waiting caller, which must then find the fault.
                     let mut batches = self.take_batches();
                     unless_it_panics(&state, || self.apply(&state, &mut batches));
                 }
@@ -503,8 +504,8 @@ impl Applier {
             self.generation += 1;
             self.freeze(state);
         });
-        // If a defragmented copy is waiting, it was made of the tables that the snapshot has just replaced.
-        // `begin_switch` rejects such a copy.
+        // Let `begin_switch` reject a defragmented copy that is still waiting: it is a copy of the tables that the
+        // snapshot has just replaced.
         self.begin_switch(state);
         // The caller may have stopped waiting.
         let _ = done.send(swapped);
@@ -567,10 +568,10 @@ impl Applier {
     }
 }
 
-/// Returns how many of `entries` join the group that is applied at once, and how many more may join afterwards. The
-/// group has space for `left` entries now. A wide entry, which deletes a range or the keys of leases, ends the group:
-/// it can change as many rows as a whole group of other entries, and a hundred wide entries at once could exhaust the
-/// memory.
+/// Entries are applied in groups, and the current group has room for `left` more. Returns how many of `entries` to add
+/// to it, and the room that remains. A *wide* entry, which deletes a range or the keys of leases, ends the group,
+/// because it can change as many rows as a whole group of other entries. The memtable's size is checked only between
+/// groups, so a hundred wide entries in one group could exhaust the memory.
 fn fill(entries: &[mvcc::CommittedEntry], left: usize) -> (usize, usize) {
     let count = entries.len().min(left);
     match entries[..count].iter().position(mvcc::CommittedEntry::is_wide) {

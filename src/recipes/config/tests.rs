@@ -55,8 +55,8 @@ async fn an_invalid_value_that_is_already_stored_is_not_overwritten() {
     let config = fake.client().config("limits", DEFAULT).await.unwrap();
     assert_eq!((&*config.get(), config.revision().get()), (&DEFAULT, 0));
     assert!(config.last_error().is_some());
-    // `set_if` must fail here. If it returned `false`, an application that retries until it succeeds would loop
-    // forever.
+    // `config` never reports the revision of an invalid value, so this `set_if` cannot succeed. It must return an
+    // error: with `false`, an application that retries until it succeeds would loop forever.
     let error = config.set_if(&DEFAULT, config.revision()).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Codec);
     assert_eq!(fake.world().revision, 2, "nothing was written");

@@ -184,8 +184,8 @@ async fn a_snapshot_with_entries_of_an_earlier_leader_is_acknowledged() {
     timeout(LONG, member.context.applied(4)).await.expect("it ends in time").unwrap();
 }
 
-/// The leader sends the same snapshot again after the member's restart. The acknowledgement must not wait for a write
-/// of the log, because no write is pending.
+/// The leader sends the same snapshot again after the member's restart. The member has nothing to write to its log
+/// then, so it would never answer if it waited for a log write before the acknowledgement.
 #[tokio::test]
 async fn an_installed_snapshot_is_acknowledged_after_a_restart() {
     let folder = tempfile::tempdir().unwrap();
@@ -201,8 +201,8 @@ async fn an_installed_snapshot_is_acknowledged_after_a_restart() {
     }
 }
 
-/// If the conflicting entries were still on the disk, a loss of power after the installation would leave a log that
-/// contradicts the state, and the member could not start.
+/// The log has entries of a deposed leader that conflict with the snapshot. If they were still on the disk after the
+/// installation, a loss of power would leave a log that contradicts the state, and the member could not start.
 #[tokio::test]
 async fn a_snapshot_is_installed_after_conflicting_entries_are_removed_from_disk() {
     let folder = tempfile::tempdir().unwrap();
@@ -299,8 +299,8 @@ async fn a_repair_source_sends_at_the_rate_of_snapshots() {
     assert!(begun.elapsed() >= Duration::from_millis(500), "{:?}", begun.elapsed());
 }
 
-/// This member's state may be the wrong one. A repair would copy it, and the two members could then form a majority for
-/// the wrong state.
+/// In a repair, another member replaces its state with a copy of this member's. While the members' state hashes differ
+/// and no hash has a majority, this member's state may be wrong, and a second copy could give it a majority.
 #[tokio::test]
 async fn a_state_is_not_sent_for_a_repair_while_no_hash_has_a_majority() {
     let folder = tempfile::tempdir().unwrap();
@@ -491,8 +491,9 @@ async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
     assert_eq!((leader.received(9).await, second.received(2).await), (Some(0), None));
 }
 
-/// The receiver waits until the defragmentation has released its disk space. If it refused the snapshot instead, the
-/// defragmentation would continue after each refusal, and the sender would be refused again and again.
+/// A defragmentation's copy of the state takes the disk space that a snapshot needs. The arriving snapshot stops the
+/// defragmentation, and the receiver must wait until the space is free. If it refused the snapshot at once, the
+/// defragmentation would go on, and the sender would be refused again and again.
 #[tokio::test]
 async fn a_snapshot_waits_for_the_space_of_a_stopped_defragmentation() {
     let folder = tempfile::tempdir().unwrap();

@@ -318,8 +318,8 @@ async fn no_version_is_published_after_a_failure_during_the_replacement() {
     let (view, _recording) = state.begin_recording(TAIL_BYTES).await.unwrap();
     let source = view.store();
     let copy = state.copy(view, &source, &FAST).await.unwrap();
-    // Block both threads. The apply thread stops after the request to replace the tables, and continues after the
-    // failure.
+    // Block each of the two threads in turn, so that the member fails after the flush thread has made the copy current,
+    // but before the apply thread shows the copy to readers.
     let (flush_blocked, release_flush) = std::sync::mpsc::channel::<()>();
     let (apply_blocked, release_apply) = std::sync::mpsc::channel::<()>();
     let block = |release: std::sync::mpsc::Receiver<()>| {
@@ -383,8 +383,8 @@ async fn a_snapshot_takes_precedence_over_defragmentation() {
     drop((recording, source));
     assert!(state.store().unwrap().is(&state.view().unwrap().store()));
 
-    // A snapshot was received before, but is not installed yet. Its folder has a smaller number than the copy would
-    // get, so the snapshot could no longer be installed once the copy is current.
+    // A snapshot is received but not installed yet, so defragmentation must refuse. A state can only replace one with a
+    // lower folder number, and the copy would get a higher number than the snapshot, which could then not be installed.
     let installed = copy(&state, state.durable_view().await.unwrap()).unwrap();
     assert!(matches!(state.defragment(&FAST).await, Err(DefragmentError::Snapshot)));
     state.swap(installed).await.unwrap();
@@ -569,8 +569,8 @@ async fn defragmentation_frees_half_empty_pages_when_the_quota_is_used_up() {
     state.store().unwrap().view().unwrap().verify().unwrap();
 }
 
-/// A defragmentation must not stop the member because of damaged rows. A separate scan of all rows makes that decision,
-/// and considers whether the group can do without the member.
+/// A defragmentation must not stop the member because of damaged rows. That is left to a separate check of all rows,
+/// which stops the member only if the other voters are a majority.
 #[tokio::test]
 async fn damaged_rows_end_the_defragmentation_but_not_the_member() {
     use std::os::unix::fs::FileExt;

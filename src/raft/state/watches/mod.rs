@@ -17,10 +17,11 @@
 //! Invariants
 //! - No event can be missed. A cursor is in the index before its history is read, and a commit is visible before its
 //!   cursors are woken. A call takes the ready cursors first, and only then opens the view of the state that it reads.
-//! - A cursor that is not ready has seen all revisions up to `woken`.
+//! - A cursor that is not ready has seen all revisions up to `WatchRegistry::woken`.
 //! - A commit that touches no key in a cursor's range neither wakes that cursor nor costs it anything.
-//! - Each call names the last answer that the caller has received. If it names the answer before the newest one, the
-//!   newest answer was lost: the member undoes that answer, and sends its events again.
+//! - Answers are numbered too, and each call carries the number of the last answer that the caller has received. If
+//!   that number is one behind, the newest answer was lost: the member moves the cursors back, and sends the events
+//!   again.
 //! - If the member has failed or was removed, a caller gets that error after it has received all events that the member
 //!   can still read.
 
@@ -188,8 +189,8 @@ struct Cursors {
     /// The number of the last answer. `before` holds the cursors as they were before that answer, to undo it.
     answered: u64,
     before: BTreeMap<CursorId, Cursor>,
-    /// The number of the caller's last call. The caller no longer waits for earlier calls, so those must not change
-    /// anything, even if they run after the last call was answered.
+    /// The number of the caller's latest call. Calls with lower numbers are outdated: the caller no longer waits for
+    /// them, so they must not change anything, even if they only get to run after the latest call was answered.
     last_call: u64,
 }
 
@@ -203,8 +204,8 @@ impl Stream {
         let Cursors { waiting, ready, .. } = &mut *cursors;
         let Some(waiting) = waiting.get_mut(&cursor) else { return };
         if ready.insert(cursor) {
-            // The cursor has no event before this revision. Moving it forward saves reading that history, and keeps the
-            // cursor valid if that history is compacted.
+            // Move the cursor forward to this revision: it was not ready, so it has no unread event before it. The
+            // cursor then need not read the history in between, and stays valid if that history is compacted.
             waiting.next = waiting.next.max(Position::start_of(revision));
             drop(cursors);
             self.woken.notify_one();
@@ -279,9 +280,9 @@ impl WatchStreams {
         }
     }
 
-    /// Finds the stream of a call, or creates it if the caller begins a new one. Returns `None` if the stream is
-    /// unknown or the call is outdated. If the caller begins a stream again, it uses the same stream number, and the
-    /// numbers of its calls continue to grow.
+    /// Finds the stream of a call, or creates it if the caller has received no answer yet (`after` is 0). Returns
+    /// `None` if the stream is unknown or the call is outdated. A caller that restarts a stream reuses the stream's
+    /// number and keeps counting its calls, so a delayed first call is recognized as outdated.
     fn stream(&self, follow: &WatchRequest) -> Option<(u64, Arc<Stream>)> {
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         if follow.after == 0 {
@@ -522,8 +523,8 @@ impl Cursors {
                     self.ready.insert(id);
                 }
                 Read::Events(Events { changes, next, fragment, more }) => {
-                    // Ignore the position that a wake-up has set meanwhile. The cursor has seen everything before
-                    // `next`, and nothing after it.
+                    // Continue at `next`, where the read has stopped. A wake-up during the read may have moved the
+                    // cursor further, but keeping that position could skip events that were not read.
                     waiting.next = next;
                     if more {
                         self.ready.insert(id);
@@ -531,8 +532,8 @@ impl Cursors {
                     if more || !changes.is_empty() {
                         updates.push((id, CursorUpdate::Changes { changes, next, fragment }));
                     }
-                    // For undoing the next answer, keep the position that the cursor had at the last answer. An earlier
-                    // read without events may already have saved that position and moved the cursor.
+                    // Save the cursor's position as of the last answer, in case the next answer is lost and must be
+                    // undone. Keep a position that is already saved: a read without events has moved the cursor since.
                     self.before.entry(id).or_insert(was);
                 }
                 Read::Ended(reason) => {

@@ -47,9 +47,9 @@ fn taken(followed: WatchResponse) -> (u64, u64, Vec<u64>) {
 const NOW: Duration = Duration::ZERO;
 const LONG: Duration = Duration::from_secs(60);
 
-/// A call must take the woken cursors before it opens its view of the state. In the opposite order a commit between the
-/// two steps would be lost: the view would not contain the commit, and waking a cursor that is already woken has no
-/// effect.
+/// A commit marks the cursors of its keys as ready. A call must take the ready cursors, which clears their marks,
+/// before it opens its view of the state. In the opposite order a commit between the two steps would be lost: the view
+/// would not contain the commit, and the call would clear the mark that the commit has set.
 #[test]
 fn no_event_is_lost_or_repeated_under_concurrent_commits() {
     let commits = if std::env::var_os("THOROUGH").is_some() { 20_000 } else { 5000 };
@@ -231,8 +231,8 @@ async fn old_streams_of_a_caller_are_removed() {
     assert_eq!(held(), (1, 1));
 }
 
-/// One commit can wake all cursors. They are read in parts, so that the next commit does not wait, and each cursor gets
-/// its turn.
+/// One commit can wake all cursors. A call takes only some of them at a time, so that it does not delay the next
+/// commit. Every cursor must still be read in the end.
 #[tokio::test]
 async fn many_woken_cursors_are_read_in_parts() {
     const CURSORS: u64 = 3 * CURSORS_AT_ONCE as u64;
@@ -312,8 +312,8 @@ async fn every_kind_of_range_is_woken_and_removed() {
     assert!(ranges.streams.is_empty() && ranges.index.is_empty());
 }
 
-/// Thousands of cursors read a long history at once. The task must yield: in one poll this would take seconds in a
-/// debug build.
+/// Thousands of cursors read a long history at once. The reading task must yield, or it would block the other tasks of
+/// its thread, for seconds in a debug build.
 #[tokio::test]
 async fn reading_a_long_history_yields_to_other_tasks() {
     const CURSORS: u64 = 2000;

@@ -4,8 +4,9 @@
 //! session.lock("nightly") ──waits in the queue──▶ LockGuard { token 44 } ──release, drop, or session lost──▶ next contender
 //! ```
 //!
-//! If the process of a holder dies or cannot reach the group, its session is lost, and the lock with it. The holder
-//! counts the session as lost by its own clock before the group gives the lock to the next contender.
+//! A lock belongs to a *session*: a lease that the client keeps renewing. If the holder's process dies or cannot reach
+//! the group, the session is lost, and so is the lock. The holder tracks the lease with its own clock, and treats the
+//! session as lost before the group gives the lock to the next contender.
 //!
 //! A lock alone does not guarantee mutual exclusion. [`recipes`](super) explains why, and how fencing tokens solve
 //! that.
@@ -157,8 +158,8 @@ impl LockGuard {
     ///
     /// # Errors
     ///
-    /// [`SessionLost`](crate::Reason::SessionLost) if the lock was lost before, so that another client may have held it
-    /// meanwhile. After any other error the release continues in the background.
+    /// [`SessionLost`](crate::Reason::SessionLost) if the lock had already been lost. Another client may then have held
+    /// it meanwhile. After any other error the release continues in the background.
     ///
     /// # Cancel safety
     ///

@@ -102,8 +102,9 @@ enum Edit<T> {
     Remove(String),
 }
 
-// Applications may read a copy within `catch_unwind`. Readers only clone an `Arc`, so a panic cannot leave a change
-// half done. Without these lines, the traits would depend on the features of tokio that the application enables.
+// These impls let applications read a mirror within `catch_unwind`. That is safe: readers only clone an `Arc`, so a
+// panic cannot leave a change half done. Without the impls, the tokio features that the application enables would
+// decide whether `Mirror` has these traits.
 impl<T> UnwindSafe for Mirror<T> {}
 impl<T> RefUnwindSafe for Mirror<T> {}
 
@@ -387,8 +388,8 @@ impl<T> State<T> {
                     different = true;
                 }
                 Edit::Remove(key) => {
-                    // The map is checked first, because `make_mut` copies it if the application holds a snapshot.
                     self.written.remove(&key);
+                    // Skip `make_mut` for a missing key: it copies the whole map if the application holds a snapshot.
                     if self.entries.contains_key(&key) {
                         Arc::make_mut(&mut self.entries).remove(&key);
                         different = true;

@@ -25,8 +25,8 @@
 //! Locks, elections and services have their keys below `quorate/lock/`, `quorate/election/` and `quorate/service/`,
 //! where an operator can read them. Configuration and mirrors use the keys that you name.
 //!
-//! To take a lock or leadership away from a holder, revoke its lease. The id of the lease is in the key, in hexadecimal
-//! digits. The holder then loses its session, and everything that depends on it.
+//! To take a lock or leadership away from a holder, revoke its lease. The holder's key contains the id of the lease in
+//! hexadecimal. The holder then loses its session, and everything that depends on that session.
 //!
 //! Do not delete the key instead: the next contender would get the lock, but the holder would not be told. Only the
 //! token and `held()` would stop its writes.

@@ -72,14 +72,14 @@ impl RangeWatch {
         Ok(RangeUpdate::Reread(entries, revision))
     }
 
-    /// Whether `next` must return this error instead of retrying. A remote client retries most refusals, because its
-    /// certificate may be renewed, or the member that it asks may be replaced. The client of a member in this process
-    /// gives up after a refusal, because a failed member does not recover.
+    /// Whether `next` must return this error instead of retrying. A remote client retries even most non-retryable
+    /// errors, because the cause may go away: its certificate may be renewed, or a failed member may be replaced. A
+    /// client of a member in this process gives up on such errors, because that member does not recover from a failure.
     fn is_final(&self, error: &Error) -> bool {
         match error.kind() {
             ErrorKind::Closed | ErrorKind::InvalidInput => true,
-            // History was compacted again while `read_again` was reading the range. The next read uses a newer
-            // revision.
+            // Retry: history was compacted again while `read_again` was reading the range, and the next read uses a
+            // newer revision.
             ErrorKind::Compacted => false,
             _ if *error.reason() == Reason::GroupMismatch => true,
             _ => !error.is_retryable() && !self.client.sender().is_remote(),
@@ -102,7 +102,8 @@ pub(super) fn end_of_copy<S>(
     runtime: &RuntimeHandle,
     end: impl Fn(&S) -> &Option<Error>,
 ) -> Option<Error> {
-    // Checked before the error is read: the task stores the error first, and then drops the sender.
+    // Check for the end of the task before reading the error. In the other order, the task could store its error and
+    // end between the two steps, and this function would report `Closed` instead of that error.
     let has_ended = runtime.is_forked() || state.has_changed().is_err();
     let error = end(&state.borrow()).clone();
     error.or_else(|| has_ended.then(|| runtime.closed()))

@@ -263,7 +263,8 @@ impl Registration {
             let mut state = entry.state();
             let written = answer.as_ref().ok().filter(|outcome| outcome.succeeded);
             let written = written.map(|outcome| outcome.revision);
-            // The answers to concurrent updates may arrive in another order than the writes were applied.
+            // Remember the description for registering again, unless a later write is known to have replaced it. The
+            // answers to concurrent updates may arrive out of order.
             if written.is_none_or(|revision| revision > state.written) {
                 state.value = value.clone();
                 state.written = written.unwrap_or(state.written);
@@ -276,8 +277,8 @@ impl Registration {
         }
     }
 
-    /// Removes the instance, and returns when the group has deleted its key. Other clients see that a moment later, so
-    /// keep answering their requests for a while.
+    /// Removes the instance, and returns when the group has deleted its key. Other clients learn of the removal a
+    /// moment later, so the instance should keep answering their requests for a while.
     ///
     /// # Cancel safety
     ///
@@ -388,8 +389,8 @@ impl Entry {
         if is_on {
             let before = std::mem::replace(&mut state.holder, successor.clone());
             drop(state);
-            // If the registration has opened the previous session itself, revoke its lease, which the group may still
-            // keep. If that deletes the key, the caller of this function writes it again.
+            // Revoke the lease of the previous session, unless that session is the application's. The session is lost,
+            // but its lease may still exist in the group. If the revocation deletes the key, `renew` writes it again.
             if before.lease_id() != self.session.lease_id() {
                 before.revoke_in_background();
             }
@@ -421,8 +422,8 @@ impl Entry {
         Ok(())
     }
 
-    /// Writes the key under the lease of `holder`. If the key exists, reads it first, and overwrites it only if it is
-    /// still unchanged. Returns whether the key was written.
+    /// Writes the key under the lease of `holder`. If the key already exists, reads it, and overwrites it only if it
+    /// has not changed since that read. Returns whether the key was written.
     async fn put(&self, holder: &Session, value: &Bytes) -> Result<bool> {
         let client = holder.client();
         let put = Op::put(&self.key, value.clone()).lease(holder.lease_id());

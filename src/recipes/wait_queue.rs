@@ -14,14 +14,14 @@
 //! Invariants
 //! - inserting an entry is idempotent: its key is new, and written only if it does not exist. After a lost answer the
 //!   insertion is repeated, and the entry keeps the position that the first attempt gave it;
-//! - when the entry before it is gone, a contender reads the queue again before it counts as the head. Its own key may
-//!   have expired while it waited, and the entry that its predecessor waited for may still be there;
-//! - an entry that is dropped has its key deleted in the background. If an attempt to write the key was not answered,
-//!   the client repeats the deletion for a while, so that a late write leaves no entry without a contender.
+//! - when its predecessor is deleted, a contender reads the queue again before it counts as the head. Its own key may
+//!   have expired while it waited, or the predecessor may have left while older entries are still in the queue;
+//! - dropping an entry deletes its key in the background. If an attempt to write the key was not answered, the client
+//!   repeats the deletion for a while: that write may be applied late, and its key would block the queue.
 //!
-//! If an operator deletes the key of a holder, the holder is not told. If the key of a contender is deleted just before
-//! it reaches the head, a member that lags behind may still report the key. The contender then counts as the holder.
-//! The condition [`QueueEntry::held`] is false in both cases.
+//! If an operator deletes a key, a contender can wrongly believe that it is at the head, in two cases. If it was
+//! already at the head, it is not told. If it was about to reach the head, it may read the queue from a lagging member
+//! that still has the key. The condition [`QueueEntry::held`] is false in both cases.
 
 use crate::client::Session;
 use crate::client::backoff::Backoff;
@@ -125,10 +125,10 @@ impl WaitQueue {
 
     /// The key of the entry right before `entry`, and the revision of the read; `None` if `entry` is at the head.
     ///
-    /// A serializable read is enough, from any member that has applied what this client has seen. No entry can be
-    /// inserted before `entry`, so a stale answer may name a deleted predecessor, but never misses an existing
-    /// predecessor. A stale answer may also hide that the lease of `entry` has expired, so the caller checks the
-    /// session's deadline afterwards with `if_alive`.
+    /// The read is only serializable: any member may answer once it has applied the newest revision that this client
+    /// has seen. That is safe, because new entries always go behind `entry`: a stale answer may name a deleted
+    /// predecessor, but never misses an existing one. A stale answer may also hide that the lease of `entry` has
+    /// expired, so the caller checks the session's deadline afterwards with `if_alive`.
     async fn predecessor(&self, entry: &QueueEntry) -> Result<Option<(Bytes, Revision)>> {
         let created = entry.created();
         let before = range(RangeOp {
@@ -222,8 +222,8 @@ impl QueueEntry {
     }
 
     fn created(&self) -> Revision {
-        // An entry is returned only after its create revision is known. The fallback is not 0, because `held()` would
-        // then be true if the key is absent.
+        // The fallback is never used, because the queue hands out an entry only once `created` is set. It must not be
+        // 0: a missing key compares as create revision 0, so `held()` would be true for a missing key.
         self.created.unwrap_or_else(|| Revision::from(u64::MAX))
     }
 
@@ -249,8 +249,8 @@ impl QueueEntry {
                     self.session.lose();
                     return Err(Error::new(Reason::SessionLost));
                 }
-                // The transaction was applied, but its answer is lost. If it has written the key, the next attempt
-                // finds the key.
+                // Retry at once. The transaction was applied, but the group has not kept its answer. If the transaction
+                // wrote the key, the next attempt reads that key.
                 Err(error) if matches!(error.reason(), Reason::AnswerNotKept { .. }) => {}
                 Err(error) if error.is_retryable() => {
                     in_doubt |= error.may_have_applied();

@@ -12,7 +12,7 @@
 //!
 //! The functions contain no logic of their own. They only check that the measured work was done.
 //!
-//! Invariant: batches are applied in the order in which they were created, because their entries are numbered.
+//! Invariant: batches are applied in the order of their creation, because `State::batch` assigns the log indexes.
 
 use crate::api::{self, Command, Cursor, Position, Proposal};
 use crate::codec::layout::Layout;

@@ -47,8 +47,7 @@ pub struct Peek {
     pub compacted: u64,
     /// The hash of the state at the newest revision.
     pub hash: u128,
-    /// Set if the state hashes of the members differ and no majority agrees on a hash: the log index of that
-    /// comparison.
+    /// The log index at which the members' state hashes differed and no majority had the same hash, if that happened.
     pub states_differ_at: Option<u64>,
     /// The format level of the group: which log entries, rows and messages its members may use.
     pub level: u16,

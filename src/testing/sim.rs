@@ -13,9 +13,9 @@
 //!                                        └──────────── yields: idle, or a busy disk ────────── worker thread
 //! ```
 //!
-//! A worker keeps its own thread, because LMDB binds transactions to a thread. Each worker has a *pump*: a task of the
-//! member that resumes the worker and blocks until the worker suspends itself. So only one thread runs at any time, and
-//! a run depends only on its seed.
+//! Even in a simulation a worker runs on its own thread, because LMDB binds transactions to a thread. Each worker has a
+//! *pump*: a task of the member that resumes the worker and blocks until the worker suspends itself. So only one thread
+//! runs at any time, and the outcome of a simulation depends only on its seed.
 //!
 //! Invariants
 //! - Without a [`World`] everything works as without the feature. So normal tests and simulations share one build.
@@ -56,8 +56,8 @@ pub trait World: Send + Sync + 'static {
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Port>>;
 }
 
-/// A test's callbacks for [points](Point), the named places in the code at which a test can inject a fault, and for
-/// [bugs](Bug) that a test enables on purpose.
+/// The callbacks with which a test injects faults. The test can act at [points](Point), which are named places in the
+/// code, and can enable deliberate [bugs](Bug).
 pub trait Hook: Send + Sync + 'static {
     /// Called when the member that is running now reaches `point`.
     fn point(&self, point: Point);
@@ -96,8 +96,8 @@ pub(crate) fn world() -> Option<&'static dyn World> {
     WORLD.get().map(|world| &**world)
 }
 
-/// In a simulation, sleeps so that cancelled tasks can end. Call this before a blocking wait for something that these
-/// tasks hold, because no task can run while the simulation's only thread is blocked.
+/// In a simulation, sleeps so that cancelled tasks can end and release their resources. Call this before blocking the
+/// thread to wait for such a resource. All tasks share that thread, so they could not release it during the wait.
 pub(crate) async fn let_others_end() {
     if world().is_some() {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -212,8 +212,8 @@ impl Baton {
         self.give(BatonState::Idle);
     }
 
-    /// Suspends a new worker until its pump first resumes it. The worker thread calls this at its start, and uses the
-    /// clock of the member while the returned guard lives.
+    /// Suspends a new worker until its pump first resumes it. The worker thread calls this at its start. The returned
+    /// guard keeps the thread in the context of the member's runtime, so that the thread reads the simulated clock.
     pub(crate) fn hold(self: &Arc<Self>) -> EnterGuard<'_> {
         HELD.with_borrow_mut(|held| *held = Some(Arc::clone(self)));
         self.give(BatonState::Idle);
@@ -261,15 +261,15 @@ impl Drop for Pump {
     fn drop(&mut self) {
         let is_own = HELD
             .with_borrow(|held| held.as_ref().is_some_and(|held| Arc::ptr_eq(held, &self.baton)));
-        // If the worker thread itself drops the pump, it cannot wait for its own end. It ends when it looks for the
-        // next message.
+        // Run the worker until it ends, unless this is the worker's own thread, which cannot wait for itself. In that
+        // case the worker ends when it looks for its next message.
         while !is_own && self.baton.resume() != BatonState::Ended {}
     }
 }
 
-/// A guard that lets a worker finish its messages when the runtime of its member is dropped. Without the guard the
-/// worker thread would never end: no pump resumes it, and its queued messages may hold the last references to the
-/// worker.
+/// A guard that lets a worker finish its messages when the member's runtime is dropped, and with it the pump task.
+/// Without the guard the worker thread might never end: it ends when its handle is dropped, and unprocessed messages
+/// may hold the last references to that handle.
 struct Drained(Arc<Baton>);
 
 impl Drained {

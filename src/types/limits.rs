@@ -23,9 +23,8 @@ pub const ESCAPED_KEY_BYTES_MAX: usize = 1900;
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 /// The largest write, in bytes: the keys, values and comparisons of one transaction together.
 pub const REQUEST_BYTES_MAX: usize = 1536 * 1024;
-/// The most comparisons of a transaction, and the most operations in each of its branches. For a nested transaction,
-/// each enclosing transaction lowers the limit by the length of its longest list: its comparisons or one of its
-/// branches.
+/// The most items in each of the three lists of a transaction: its comparisons and its two branches. A nested
+/// transaction has a lower limit: the limit of its parent, minus the length of the parent's longest list.
 pub const TXN_OPERATIONS_MAX: usize = 128;
 /// The most comparisons and operations of a transaction in total, in all branches and nested transactions.
 pub const TXN_OPERATIONS_ALL_MAX: usize = 4096;
@@ -45,20 +44,20 @@ pub const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 pub const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The most bytes of keys and values in the result of one transaction.
 pub const ANSWER_BYTES_MAX: usize = 12 * 1024 * 1024;
-/// The most keys that one transaction deletes. A key counts once for each range that it matches. A key that is deleted
-/// by name counts even if it does not exist.
+/// The most keys that one transaction deletes. A key that lies in several deleted ranges counts once for each range.
+/// The deletion of a single key counts even if the key does not exist.
 pub const DELETED_KEYS_MAX: u64 = 100 * THOUSAND as u64;
 /// The most keys that the comparisons and range reads of one write may examine. A longer scan would delay the next log
 /// entry on every member. Reads outside of a write have no such limit.
 ///
-/// A range that counts its keys examines all of them, even those beyond its limit or the end of its page. A read of a
-/// past revision examines the keys that exist now, and those that were deleted within the history that is kept. If the
-/// write compares values or sorts by them, each 4 KiB of a value counts as one key.
+/// A range read that returns a count examines all keys of the range, even those beyond its `limit` or the end of its
+/// page. A read of a past revision examines the existing keys, and also deleted keys whose deletion has not been
+/// compacted yet. If the write compares values or sorts by them, each 4 KiB of a value counts as one key.
 pub const READ_KEYS_MAX: u64 = 1000 * THOUSAND as u64;
 /// No key may begin with this byte: the group uses such keys itself.
 pub const RESERVED_FIRST_BYTE: u8 = 0;
-/// The most clients for which the group deduplicates retried writes. A client beyond this limit sends each write only
-/// once.
+/// The most clients for which the group deduplicates retried writes. Any further client sends each write only once,
+/// because a retried write could be applied twice.
 pub const CLIENTS_MAX: usize = 100 * THOUSAND;
 /// The most writes that one client may have in flight. Further writes wait in the client.
 pub const OUTSTANDING_MAX: usize = 4096;

@@ -81,7 +81,7 @@ pub struct Page {
     pub more: bool,
     /// The number of keys in the range. The limit and the revision filters do not change it.
     pub count: u64,
-    /// The revision of the group at the time of the read. To get all later changes, watch from the next revision. After
-    /// a read of a past revision, watch from the revision after that past revision instead.
+    /// The revision of the group at the time of the read. To get all later changes, watch from the next revision. If
+    /// the read asked for a past revision `r`, watch from `r.next()` instead.
     pub revision: Revision,
 }

@@ -50,8 +50,8 @@ pub struct Status {
     /// leader for two election timeouts (ten heartbeats), or the leader has not heard from a majority for as long. A
     /// readiness probe can use it.
     ///
-    /// To choose one process of your application, use an [election](crate::recipes::Election): its leader has a fencing
-    /// token.
+    /// To choose a leader among the processes of your application, use an [election](crate::recipes::Election) instead
+    /// of this field. An election gives its leader a fencing token.
     pub leader: Option<NodeId>,
     /// The current Raft term.
     pub term: u64,
@@ -78,10 +78,10 @@ pub struct Status {
     /// which state is right, so all members keep running. Do not trust the group until you have compared the members'
     /// answers and rebuilt the members that are wrong.
     pub states_differ_at: Option<u64>,
-    /// The version number of the log, storage and message formats that the group uses, as far as this node has applied
-    /// the log. The leader raises this level when all members answer, all support a higher level, and none was started
-    /// with `hold_format_level`. After that, no member can go back to a version of quorate that does not support the
-    /// level. A member of version 0.1.0 always has level 1.
+    /// The group's *format level*: the version of its log, storage and message formats, according to the log entries
+    /// that this node has applied. The leader raises the level when all members are reachable, all support a higher
+    /// level, and none was started with `hold_format_level`. After that, no member can go back to a release of quorate
+    /// that does not support the new level. A member that runs quorate 0.1.0 always has level 1.
     #[serde(default = "first_level")]
     pub format_level: u16,
 }

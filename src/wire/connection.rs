@@ -227,8 +227,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.incoming.is_empty() && self.incoming.capacity() > KEEP_BYTES {
             self.incoming = BytesMut::new();
         }
-        // Reserve a little at a time, so the buffer grows with the received bytes and not with the length that a frame
-        // claims.
+        // Reserve a little at a time, and not the length in the frame's header. Otherwise a peer could make this side
+        // allocate a large buffer by sending only a header.
         self.incoming.reserve(READ_BYTES);
         let read = pin!(self.stream.read_buf(&mut self.incoming));
         match ready!(read.poll(cx)) {
@@ -257,8 +257,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 }
 
-/// An inactivity timer. [`Watchdog::reset`] only stores the time, so it is cheap enough for every read and write. If
-/// the tokio timer fires for a deadline that a reset has since moved, `poll_expired` sets the timer again.
+/// An inactivity timer. [`Watchdog::reset`] only stores the time and leaves the tokio timer alone, so it is cheap
+/// enough for every read and write. The tokio timer may therefore fire too early, and `poll_expired` then sets it
+/// again.
 #[derive(Debug)]
 struct Watchdog {
     last_reset: Instant,

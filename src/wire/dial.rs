@@ -1,5 +1,5 @@
-//! The caller's side of a handshake: connect, send the preamble (the caller's ids and the format levels, or protocol
-//! versions, that it accepts), and read the reply.
+//! The caller's side of a handshake: connect, send the *preamble*, and read the reply. The preamble holds the caller's
+//! group id and node id, and the *format levels* (protocol versions) that the caller accepts.
 //!
 //! All errors of this file occur before a request is sent, so a write that fails here was certainly not applied.
 
@@ -94,14 +94,14 @@ pub(crate) async fn identify(
     Ok((status, callee))
 }
 
-/// The first bytes of a TLS alert. A member that uses TLS answers a preamble in plain text with an alert, and closes
-/// the connection.
+/// The first bytes of a TLS alert. If a member that uses TLS receives an unencrypted preamble, it sends an alert and
+/// closes the connection.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 
 /// Sends the preamble and reads the reply.
 ///
-/// The reply is read even if sending fails: a member that does not trust the caller sends an alert with the reason
-/// before it closes the connection.
+/// Reads even if sending has failed, to get a more useful error: a member that does not trust the caller sends a TLS
+/// alert with the reason before it closes the connection.
 async fn exchange_preambles(
     socket: &mut Socket,
     preamble: &Preamble,

@@ -17,7 +17,7 @@ pub(crate) trait Handler: Send + Sync + 'static {
     fn welcome(&self, preamble: &Preamble) -> Welcome;
 
     /// Creates the service that handles the calls of one Rpc connection. `is_member` tells whether the caller has
-    /// proved that it is a member, and `end` later tells how the connection has ended.
+    /// proved that it is a member. The server sets `end` if it closes the connection to a silent or unreachable caller.
     ///
     /// The future of a call is dropped when its deadline passes, and when its caller cancels it or disconnects. Work
     /// that must be finished therefore needs a task of its own.

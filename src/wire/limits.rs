@@ -1,10 +1,12 @@
 //! The limits of the network protocol: message sizes, counts and timeouts, each with its reason.
 //!
+//! An *Rpc* connection carries the requests of clients. *Raft* and *Snapshot* connections run between members.
+//!
 //! Both sides must agree on the sizes, so these are constants. Each side chooses its own timeouts and counts. A server
 //! has them in [`ServerLimits`], so that tests can lower them.
 //!
-//! The memory of all connections together has no limit of its own. Each connection uses at most the size of one
-//! half-received frame, and in addition twice [`ServerLimits::bytes_in_flight`].
+//! Memory is limited only per connection, and not in total. A connection uses at most twice
+//! [`ServerLimits::bytes_in_flight`], plus the size of one partly received frame.
 
 use std::time::Duration;
 
@@ -68,8 +70,9 @@ pub(crate) struct ServerLimits {
     /// of their own.
     pub(crate) follows: usize,
     /// The memory budget of one Rpc connection, for requests that are being handled and responses that are being
-    /// written. The default fits a few of the largest messages. Responses that wait for this budget have a second
-    /// budget of the same size. The budgets are per connection, so that a client that reads slowly harms only itself.
+    /// written. The default fits a few of the largest messages. A finished response that does not fit has to wait, and
+    /// meanwhile counts against a second budget of the same size. The budgets are per connection, so that a client that
+    /// reads slowly harms only itself.
     pub(crate) bytes_in_flight: usize,
 }
 

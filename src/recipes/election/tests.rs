@@ -114,7 +114,8 @@ async fn dropping_a_campaign_withdraws_the_candidate() {
     assert!(fake.keys().is_empty());
 }
 
-/// `lead` drops the work before its next leadership begins, also if it has to open a new session for that leadership.
+/// Each outage ends the session and the leadership. `lead` must drop the running work before it starts the work again
+/// under a new session.
 #[tokio::test(start_paused = true)]
 async fn lead_continues_with_a_new_session_and_runs_its_work_once_at_a_time() {
     let fake = Fake::new();
@@ -162,8 +163,9 @@ async fn lead_continues_with_a_new_session_and_runs_its_work_once_at_a_time() {
     assert!(fake.keys().is_empty(), "and it has resigned");
 }
 
-/// The caller still holds the lost session, so no destructor revokes its lease. `lead` must revoke it, or the
-/// candidate's old key would stay ahead of its new key until the lease expires.
+/// The session is lost during an outage, but the group still has its lease. Dropping the session would revoke the
+/// lease, but the caller keeps the session. So `lead` must revoke the lease itself, or the candidate's new key would
+/// wait behind its old key until the lease expires.
 #[tokio::test(start_paused = true)]
 async fn lead_does_not_wait_for_its_own_old_entry() {
     let fake = Fake::new();
@@ -195,7 +197,8 @@ async fn lead_waits_until_the_group_has_space_again() {
     session.election("e").lead("me", async |_| Ok(())).await.unwrap();
 }
 
-/// After an outage the group may grant the lease of a new session too late. The session is then lost before it is used.
+/// The answer that grants the lease of the new session takes a whole time to live to arrive, as it may after an outage.
+/// The session is then lost before it is used.
 #[tokio::test(start_paused = true)]
 async fn lead_opens_another_session_if_the_new_one_is_lost_at_once() {
     let fake = Fake::new();

@@ -66,8 +66,8 @@ async fn contenders_get_the_lock_in_order_and_are_woken_one_at_a_time() {
         assert_eq!(holder, index);
         assert!(guard.token() > token);
         assert_eq!(fake.count(Kind::Query), queries + 1, "only the next one looked");
-        // The woken contender reads the queue with a minimum revision, so any member that has applied the release can
-        // answer.
+        // The woken contender's read of the queue must carry a minimum revision. Any member may answer the read, but
+        // only after it has applied the release.
         let least = fake.world().revision_min.map(Revision::get);
         assert!(least > Some(guard.token().get()), "{least:?}");
         lock = guard;
@@ -154,8 +154,8 @@ async fn a_lost_answer_does_not_create_a_second_entry() {
     }
 }
 
-/// The group does not keep large answers for retries, so the retry fails with `AnswerNotKept`. That error tells the
-/// client that the insertion was applied, and the client then reads its entry.
+/// The answer to the insertion is lost, and the retry fails with `AnswerNotKept`, as it does if an answer was too large
+/// for the group to store. That error tells the client that the insertion was applied, so the client reads its entry.
 #[tokio::test(start_paused = true)]
 async fn an_entry_whose_answer_was_not_kept_is_found() {
     let fake = Fake::new();
@@ -171,8 +171,9 @@ async fn an_entry_whose_answer_was_not_kept_is_found() {
     assert_eq!(fake.count(Kind::Propose), calls, "the client does not search for it");
 }
 
-/// An insertion that timed out may be applied after the lock was released, and the client has to delete that key. This
-/// happens only if the group has no client id for the client, and so cannot deduplicate its writes.
+/// The first attempt to insert the entry times out, and is applied only after a retry has taken the lock and the lock
+/// was released. The client must delete the recreated key. The test makes the group refuse to give the client an id,
+/// because with an id the group would recognize the late attempt as a duplicate.
 #[tokio::test(start_paused = true)]
 async fn an_entry_that_is_inserted_too_late_is_deleted() {
     let fake = Fake::new();

@@ -115,8 +115,8 @@ async fn an_instance_is_registered_again_with_its_latest_description() {
     assert!(fake.keys().is_empty());
 }
 
-/// The client counts its session as lost, while the group keeps the lease for longer, for example after a change of the
-/// leader.
+/// The client cannot renew its lease, and treats its session as lost. The lease still exists in the group, because each
+/// change of leader restarts its time to live.
 #[tokio::test(start_paused = true)]
 async fn an_instance_moves_to_the_new_lease_while_the_old_one_still_exists() {
     let fake = Fake::new();

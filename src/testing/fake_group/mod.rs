@@ -184,8 +184,8 @@ impl Fake {
         }))
     }
 
-    /// A client of several independent fake groups. `asked` is the index in `members` of the group that gets the next
-    /// call.
+    /// A client whose calls go to `members[asked]`, so a test switches members by changing `asked`. Each member is a
+    /// separate fake with its own state.
     pub(crate) fn client_of(members: Vec<Self>, asked: Arc<AtomicUsize>) -> Client {
         let service = tower::service_fn(move |call| {
             let fake = members[asked.load(atomic::Ordering::Relaxed)].clone();
@@ -341,8 +341,8 @@ impl Fake {
             Some(Fault::Repeat) => {
                 let last = self.world().last_step.clone();
                 match (&call.request, last) {
-                    // Repeat only a step that the client has acknowledged. A newer step would be the answer to another
-                    // call, and a network never delivers an answer to the wrong call.
+                    // Repeat only a step that the client has acknowledged. The client would take a newer step for the
+                    // answer to this call, although it answered another call. A real network cannot cause that.
                     (
                         Request::Watch(WatchRequest { after, .. }),
                         Some(last @ WatchResponse::Step { number, .. }),

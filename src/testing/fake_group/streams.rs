@@ -7,8 +7,8 @@ use crate::error::Reason;
 use crate::types::{Changes, Event, Revision};
 
 impl World {
-    /// Returns the next step of a stream, or `None` if there are no changes yet. `last` means that the call has waited
-    /// as long as it may, and gets a step even without changes.
+    /// Returns the next step of a stream, or `None` if there are no changes yet. If `last` is true, the call has
+    /// reached its deadline, and gets a step even without changes.
     pub(super) fn step(&mut self, watch: &WatchRequest, last: bool) -> Option<WatchResponse> {
         if self.forgetful && watch.after > 0 {
             return Some(WatchResponse::UnknownStream);
@@ -72,8 +72,8 @@ impl World {
         }
         let start = self.history.partition_point(|it| it.revision < from.revision);
         if from.sub > 0 {
-            // The previous step ended inside this revision. Send the revision even if none of its remaining events
-            // match.
+            // The previous step delivered only a part of this revision. Send the revision even if none of its remaining
+            // events match the watch, so that the client learns that the revision is complete.
             changes.push(Changes { revision: from.revision, events: Vec::new() });
         }
         'all: for all in &self.history[start..] {

@@ -41,17 +41,17 @@ struct Heap {
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
 
-/// The heap limit for decoders of flat records. A small item is larger in memory than in the input, and a growing list
-/// briefly holds both its old and its new buffer.
+/// The heap limit for decoders of flat records. It is a multiple of the input size, because a small item is larger in
+/// memory than in the input, and a growing list briefly holds both its old and its new buffer.
 const RECORDS: Heap = Heap { for_each_byte: 64, constant: 64 * KIB };
-/// The heap limit for decoders of responses, which can have any number of items. In the worst case, the status of an
-/// unknown lease, one byte of the response takes 64 bytes in memory.
+/// The heap limit for decoders of responses, which can have any number of items. The item that grows most is the status
+/// of an unknown lease: it takes one byte in the response, and 64 bytes in memory.
 const ANSWERS: Heap = Heap { for_each_byte: 256, constant: 64 * KIB };
 /// The heap limit for structs that serde decodes. A length in the input can make the decoder reserve up to 1 MiB for a
 /// list, and as much again for an item of the list.
 const COLD: Heap = Heap { for_each_byte: 64, constant: 2 * MIB + 64 * KIB };
-/// The heap limit for targets that load a state or a log. The heap holds only responses and a part of a stream. The
-/// rows of a state are in LMDB's pages and do not count.
+/// The heap limit for targets that load a state or a log. It can be small, because the rows of a state are in LMDB's
+/// pages and do not count. The heap holds only responses and a part of the snapshot or backup that is being loaded.
 const STATE: Heap = Heap { for_each_byte: 64, constant: 256 * KIB };
 /// The heap limit for targets that apply commands. One input byte can generate a put or a read of a value with
 /// thousands of bytes.
@@ -147,8 +147,8 @@ fn response(input: &[u8]) {
     if let Err(error) = &answer {
         let _ = (error.to_string(), error.kind(), error.is_retryable());
     }
-    // Decoding drops the message text of an error with a known `Reason`, so `written` may differ from the input. A
-    // second round trip must reproduce `written`.
+    // Compare two successive encodings with each other, and not with the input. They may differ from the input, because
+    // decoding drops the message text of an error with a known `Reason`.
     let written = answer.to_bytes();
     let again = Answer::from_bytes(written.clone()).expect("what was written can be read");
     assert_eq!(again.to_bytes(), written, "the encoded response differs: {answer:?}");
@@ -167,8 +167,8 @@ fn command(input: &[u8]) {
     }
 }
 
-/// Decodes the JSON value of a key as several types, because applications choose the types of their typed maps and
-/// configurations.
+/// Decodes the input as the JSON value of a key. Tries several Rust types, because an application can decode its values
+/// as any type.
 fn value(input: &[u8]) {
     values(Codec::Json, input);
 }

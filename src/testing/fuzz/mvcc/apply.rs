@@ -1,7 +1,7 @@
 //! Fuzzes committed commands, and queries of the resulting state.
 //!
-//! Every member applies each log entry, and can apply it again after a restart. A command that causes a `Fault` would
-//! therefore stop the whole group. The state machine may reject a command, but must never return a `Fault` for it.
+//! The state machine may reject a command, but must never return a `Fault` for it: an error that stops the member.
+//! Every member applies the same command, and can apply it again after a restart, so the whole group would stop.
 
 use super::super::{CommittedEntry, EntryBody, LogPosition, Store};
 use super::tape::{TERM, Tape};

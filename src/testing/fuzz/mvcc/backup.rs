@@ -51,8 +51,8 @@ fn restore(folder: &Path, bytes: &[u8], cut: usize) -> Result<Store, Fault> {
     restorer.finish().map(|(store, _)| store)
 }
 
-/// Whether the fault blames the backup file and not this member. `BadOption` counts too: the restore reports it if the
-/// revision of the backup is too high to be increased.
+/// Whether the fault blames the backup file and not this member. That includes `BadOption`: a restore adds an offset to
+/// the revision of the backup, and reports `BadOption` if the sum is too large.
 fn is_refusal(fault: &Fault) -> bool {
     let reason = fault.reason();
     matches!(

@@ -16,9 +16,10 @@ use std::time::Duration;
 
 /// The size of the header of a patch: `how` and `offset` (see `patched`).
 const PATCH_HEAD_BYTES: usize = 4;
-/// The size of an LMDB page. `PAGE_HEAD_BYTES` covers the page header and the offsets of the first entries, which LMDB
-/// follows without a check.
+/// The size of an LMDB page.
 const PAGE_BYTES: usize = 4096;
+/// Some patches aim at this many bytes at the start of a page. These bytes hold the page header and the offsets of the
+/// first entries, which LMDB uses without checking them.
 const PAGE_HEAD_BYTES: usize = 160;
 /// The maximum number of patches per file.
 const PATCHES_MAX: usize = 32;

@@ -1,7 +1,8 @@
 //! Fuzzes snapshot streams.
 //!
-//! A refused stream must be reported as an error of the sender, and never as a fault of this member. A loaded state
-//! must pass all checks, produce the same stream again, and accept further commands.
+//! If the loader refuses a stream, it must report the stream as malformed, and never a fault of the receiving member. A
+//! loaded state must pass all checks and accept further commands. Its own snapshot must load into a state that produces
+//! an identical snapshot.
 
 use super::super::dedup::ClientRow;
 use super::super::head::Head;

@@ -95,8 +95,8 @@ impl<'bytes> Tape<'bytes> {
         self.once_in(4).then(|| self.revision())
     }
 
-    /// The term in which a leader decided on a command: usually `TERM`, and sometimes the previous term, so that the
-    /// command is rejected.
+    /// Generates the term in which a leader decided on a command. The state machine rejects the command if its log
+    /// entry has another term. So this is usually `TERM`, and sometimes the previous term, to test the rejection.
     fn deciding_term(&mut self) -> u64 {
         if self.once_in(4) { TERM - 1 } else { TERM }
     }

@@ -20,13 +20,14 @@ mod layout;
 pub(crate) mod level;
 pub(crate) mod member_leases;
 mod rules;
+mod status_layout;
 
 pub(crate) use rules::{check, check_command, check_key, check_range, check_txn};
 
 use crate::error::{Error, Reason};
 use crate::types::{
-    Changes, Consistency, GetOp, KeyRange, LeaseId, LeaseStatus, Member, NodeId, Op, OpKind,
-    Operand, Revision, Status, TxnOp, TxnOutcome,
+    BackupInfo, Changes, Consistency, GetOp, KeyRange, LeaseId, LeaseStatus, Member, NodeId, Op,
+    OpKind, Operand, RecentEvent, Revision, Status, TxnOp, TxnOutcome,
 };
 use bytes::Bytes;
 use level::Level;
@@ -89,6 +90,13 @@ pub(crate) enum Request {
     Members { forwarded: bool },
     /// Change the voters. The leader answers when the group has agreed.
     ChangeMembers { change: MembershipChange, forwarded: bool },
+    /// Hand the leadership to a voter. The leader answers when that voter leads.
+    MoveLeader { to: NodeId, forwarded: bool },
+    /// The latest events of the asked node.
+    Events,
+    /// The chunk of a backup of the asked node that begins at `offset`. `transfer` is a random number that identifies
+    /// the backup, and offset 0 begins it.
+    Backup { transfer: u64, offset: u64 },
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -99,6 +107,8 @@ pub(crate) enum Response {
     Query(TxnOutcome),
     Queries(Vec<Result<TxnOutcome, Error>>),
     Watch(WatchResponse),
+    /// The same as `Watch`, from a member that is not ready and so may lack committed changes.
+    StaleWatch(WatchResponse),
     /// For each lease, in order, its time to live or the reason why it could not be renewed.
     KeepAlive(Vec<Result<Duration, Reason>>),
     /// The status of each requested lease, in order, as of `revision`; `None` if it is unknown or has expired.
@@ -116,6 +126,11 @@ pub(crate) enum Response {
     },
     Members(Vec<Member>),
     ChangeMembers,
+    MoveLeader,
+    Events(Vec<RecentEvent>),
+    BackupChunk(Bytes),
+    /// The answer to the `Backup` request after the last chunk.
+    BackupEnd(Box<BackupInfo>),
     EndSessions,
     RenewSessions {
         renewed: Vec<Result<Duration, Reason>>,
@@ -216,13 +231,17 @@ pub(crate) enum CursorUpdate {
 
 impl Response {
     /// Removes the fields that a caller with this format level (protocol version) cannot decode.
-    pub(crate) fn at_level(mut self, level: Level) -> Self {
-        if level == Level::FIRST
-            && let Self::Status(status) = &mut self
-        {
-            status.format_level = Level::FIRST.get();
+    pub(crate) fn at_level(self, level: Level) -> Self {
+        match self {
+            _ if level > Level::FIRST => self,
+            Self::Status(mut status) => {
+                // The encoding of a status without `health` omits all fields after `format_level`.
+                (status.format_level, status.health) = (Level::FIRST.get(), None);
+                Self::Status(status)
+            }
+            Self::StaleWatch(response) => Self::Watch(response),
+            _ => self,
         }
-        self
     }
 }
 
@@ -294,6 +313,17 @@ impl Request {
             Self::Join { .. } => "join",
             Self::Members { .. } => "members",
             Self::ChangeMembers { .. } => "change",
+            Self::MoveLeader { .. } => "move leader",
+            Self::Events => "events",
+            Self::Backup { .. } => "backup",
+        }
+    }
+
+    /// The id of the write, if the request is a single write that has one.
+    pub(crate) fn origin(&self) -> Option<RequestOrigin> {
+        match self {
+            Self::Propose { proposals, .. } if proposals.len() == 1 => proposals[0].origin,
+            _ => None,
         }
     }
 
@@ -368,6 +398,13 @@ impl RequestOrigin {
     pub(crate) fn is_possible(&self) -> bool {
         let Self { sequence, lowest_outstanding, .. } = *self;
         (1..=sequence).contains(&lowest_outstanding) && sequence <= Self::SEQUENCE_MAX
+    }
+}
+
+/// Names the write in traces, by the same text in every process that handles it.
+impl std::fmt::Display for RequestOrigin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}-{}", self.client, self.sequence)
     }
 }
 

@@ -5,6 +5,12 @@
 //! [docs/operations.md]: crate::_docs::operations
 //! [docs/storage.md]: crate::_docs::storage
 //! [docs/logging.md]: crate::_docs::logging
+//! [docs/health.md]: crate::_docs::health
+//! [docs/metrics.md]: crate::_docs::metrics
+//! [docs/options.md]: crate::_docs::options
+//! [docs/cli.md]: crate::_docs::cli
+//! [docs/ui.md]: crate::_docs::ui
+//! [docs/kubernetes.md]: crate::_docs::kubernetes
 //! [docs/backup.md]: crate::_docs::backup
 //! [docs/recovery.md]: crate::_docs::recovery
 //! [docs/tls.md]: crate::_docs::tls
@@ -31,6 +37,7 @@
 //! - [`Watch`] yields changes of keys. [`Map`] is a key prefix with values of one type.
 //! - [`recipes`] has locks, leader election, mirrors, shared configuration and service discovery.
 #![cfg_attr(feature = "tls", doc = "- [`Tls`] has the certificates of members and clients.")]
+//! - [`Status`], [`Health`] and [`GroupEvent`] show an operator how a member and its group are.
 //! - [`Error`] tells what to do after a failure, and its [`Reason`] what happened.
 //! - [`limits`] lists the limits of keys, values and requests.
 //!
@@ -74,15 +81,16 @@ mod wire;
 pub use client::{Client, ClientBuilder, Codec, Map, Session, Watch};
 pub use error::{Error, ErrorKind, Reason, Result};
 #[cfg(feature = "node")]
-pub use node::{Backup, Node, NodeBuilder};
+pub use node::{Backup, GroupEvents, Node, NodeBuilder};
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub use raft::peek::Peek;
 #[cfg(feature = "node")]
-pub use types::{BackupInfo, Restored};
+pub use types::Restored;
 pub use types::{
-    Changes, Comparand, Compare, Consistency, Event, FencingToken, KeyRange, KeyValue, LeaseId,
-    LeaseStatus, Member, NodeId, Op, OpResult, Page, Revision, SortBy, Status, TxnOutcome, limits,
+    Alarm, BackupInfo, Changes, Comparand, Compare, Consistency, Event, FencingToken, GroupEvent,
+    Health, KeyRange, KeyValue, LeaderLoss, LeaseId, LeaseStatus, Member, NodeId, Op, OpResult,
+    Page, Problem, RecentEvent, Revision, Role, SessionOwner, SortBy, Status, TxnOutcome, limits,
 };
 #[cfg(feature = "tls")]
 pub use wire::Tls;
@@ -111,6 +119,18 @@ pub mod _docs {
     pub mod storage {}
     #[doc = include_str!("../docs/logging.md")]
     pub mod logging {}
+    #[doc = include_str!("../docs/health.md")]
+    pub mod health {}
+    #[doc = include_str!("../docs/metrics.md")]
+    pub mod metrics {}
+    #[doc = include_str!("../docs/options.md")]
+    pub mod options {}
+    #[doc = include_str!("../docs/cli.md")]
+    pub mod cli {}
+    #[doc = include_str!("../docs/ui.md")]
+    pub mod ui {}
+    #[doc = include_str!("../docs/kubernetes.md")]
+    pub mod kubernetes {}
     #[doc = "[docs/operations.md]: operations#replacing-a-member\n[docs/recovery.md]: recovery\n\n"]
     #[doc = include_str!("../docs/backup.md")]
     pub mod backup {}

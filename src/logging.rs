@@ -67,6 +67,11 @@ impl LoggedCondition {
         }
     }
 
+    /// Whether the condition holds, and began longer ago than the `patience` that was passed to `new`.
+    pub(crate) fn has_lasted(&self) -> bool {
+        self.since.is_some_and(|since| since.elapsed() >= self.patience)
+    }
+
     /// Call this whenever the condition is seen not to hold. If the condition was logged and is now over, returns how
     /// long it lasted.
     pub(crate) fn ends(&mut self) -> Option<Duration> {

@@ -14,12 +14,14 @@
 //! | `reads` | the options and results of reads |
 //! | `compare`, `ops` | transactions and their results |
 //! | `status` | the status of leases, members and nodes |
+//! | `health`, `group_events` | the health and the alarms of a member, and changes of the leader and of the members |
 //! | `backup` | the content of a backup, and the result of restoring one |
 
-#[cfg(feature = "node")]
 mod backup;
 mod compare;
 mod events;
+mod group_events;
+mod health;
 pub mod limits;
 mod numbers;
 mod ops;
@@ -27,14 +29,17 @@ mod range;
 mod reads;
 mod status;
 
+pub use backup::BackupInfo;
 #[cfg(feature = "node")]
-pub use backup::{BackupInfo, Restored};
+pub use backup::Restored;
 pub use compare::{Comparand, Compare};
 pub(crate) use compare::{Operand, Relation};
 pub use events::{Changes, Event, KeyValue};
+pub use group_events::{GroupEvent, LeaderLoss, RecentEvent};
+pub use health::{Alarm, Health, Problem};
 pub use numbers::{FencingToken, LeaseId, NodeId, Revision};
 pub(crate) use ops::{DeleteOp, GetOp, OpKind, PutOp, RangeOp, Shows, TxnOp};
 pub use ops::{Op, OpResult, TxnOutcome};
 pub use range::KeyRange;
 pub use reads::{Consistency, Page, SortBy};
-pub use status::{LeaseStatus, Member, Status};
+pub use status::{LeaseStatus, Member, Role, SessionOwner, Status};

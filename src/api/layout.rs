@@ -6,7 +6,6 @@
 //! A log entry with an unknown command does not decode, and stops the node. If the node skipped it, its state would
 //! differ from that of the other members.
 
-use super::level::{Level, read_last_level, write_last_level};
 use super::{
     Applied, Command, Cursor, CursorId, CursorUpdate, Join, MembershipChange, Position, Proposal,
     QUERIES_MAX, Query, Request, RequestOrigin, Response, SessionRenewal, WatchRequest,
@@ -17,7 +16,7 @@ use crate::error::{Error, Reason};
 use crate::types::{
     Changes, Compare, Consistency, DeleteOp, Event, GetOp, KeyRange, KeyValue, LeaseId,
     LeaseStatus, Member, NodeId, Op, OpKind, OpResult, Operand, Page, PutOp, RangeOp, Relation,
-    Revision, Shows, SortBy, Status, TxnOp, TxnOutcome, limits,
+    Revision, Shows, SortBy, TxnOp, TxnOutcome, limits,
 };
 use bytes::Bytes;
 
@@ -129,45 +128,6 @@ impl Layout for WatchRequest {
 layout!(enum WatchResponse { 1 => Step { number, progress, updates }, 2 => UnknownStream });
 layout!(enum CursorUpdate { 1 => Changes { changes, next, fragment }, 2 => Ended(reason) });
 
-/// The encoding omits `format_level` if it is 1, because version 0.1.0 does not know the field.
-impl Layout for Status {
-    fn write(&self, out: &mut Vec<u8>) {
-        self.id.write(out);
-        self.group.write(out);
-        self.leader.write(out);
-        self.term.write(out);
-        self.revision.write(out);
-        self.applied_index.write(out);
-        self.state_hash.write(out);
-        self.bytes_in_use.write(out);
-        self.bytes_on_disk.write(out);
-        self.quota.write(out);
-        self.is_short_of_room.write(out);
-        self.members.write(out);
-        self.states_differ_at.write(out);
-        write_last_level(Level::new(self.format_level), out);
-    }
-
-    fn read(input: &mut Input) -> Result<Self, Malformed> {
-        Ok(Self {
-            id: Layout::read(input)?,
-            group: Layout::read(input)?,
-            leader: Layout::read(input)?,
-            term: Layout::read(input)?,
-            revision: Layout::read(input)?,
-            applied_index: Layout::read(input)?,
-            state_hash: Layout::read(input)?,
-            bytes_in_use: Layout::read(input)?,
-            bytes_on_disk: Layout::read(input)?,
-            quota: Layout::read(input)?,
-            is_short_of_room: Layout::read(input)?,
-            members: Layout::read(input)?,
-            states_differ_at: Layout::read(input)?,
-            format_level: read_last_level(input)?.get(),
-        })
-    }
-}
-
 layout!(struct Member { id, address, is_voter, is_leader, behind, silent_for });
 layout!(struct Join { address, incarnation, name, heartbeat });
 layout!(enum MembershipChange { 1 => Promote(node), 2 => Remove(node), 3 => Replace { old, new } });
@@ -210,6 +170,9 @@ impl Request {
             Self::Queries(_) => 12,
             Self::RenewSessions(_) => 13,
             Self::EndSessions { .. } => 14,
+            Self::MoveLeader { .. } => 15,
+            Self::Events => 16,
+            Self::Backup { .. } => 17,
         }
     }
 
@@ -242,7 +205,9 @@ impl Request {
                 keys.write(out);
                 forwarded.write(out);
             }
-            Self::ReadIndex | Self::Status => {}
+            Self::ReadIndex | Self::Status | Self::Events => {}
+            Self::MoveLeader { to, forwarded } => (*to, *forwarded).write(out),
+            Self::Backup { transfer, offset } => (*transfer, *offset).write(out),
             Self::Bootstrap(message) => message.write(out),
             Self::Join { join, forwarded } => {
                 join.write(out);
@@ -295,6 +260,9 @@ impl Request {
                 connections: read_list(input, limits::BATCH_MAX)?,
                 forwarded: bool::read(input)?,
             },
+            15 => Self::MoveLeader { to: NodeId::read(input)?, forwarded: bool::read(input)? },
+            16 => Self::Events,
+            17 => Self::Backup { transfer: u64::read(input)?, offset: u64::read(input)? },
             _ => return Err(Malformed),
         };
         if input.remaining() == 0 { Ok(request) } else { Err(Malformed) }
@@ -306,6 +274,8 @@ layout!(enum Response {
     5 => Leases { leases, revision }, 6 => ReadIndex(index), 7 => Status(status), 8 => Bootstrap(message),
     9 => Join { node, bootstrap }, 10 => Members(members), 11 => ChangeMembers,
     12 => Queries(outcomes), 13 => EndSessions, 14 => RenewSessions { renewed, term },
+    15 => StaleWatch(response), 16 => MoveLeader, 17 => Events(events), 18 => BackupChunk(chunk),
+    19 => BackupEnd(info),
 });
 
 /// An error is encoded as the flag `may_have_applied`, followed by the reason.
@@ -442,6 +412,8 @@ reasons! {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::level::Level;
+    use crate::types::Status;
     use std::time::Duration;
 
     #[test]
@@ -545,6 +517,7 @@ mod tests {
                 members: Vec::new(),
                 states_differ_at: None,
                 format_level,
+                ..Status::of_first_version()
             };
             Response::Status(Box::new(status))
         };

@@ -17,7 +17,7 @@
 //! | level | first version | adds |
 //! |---|---|---|
 //! | 1 | 0.1.0 | |
-//! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state and in the status, `RenewSessions`, `EndSessions`, `LAST_LEADER` |
+//! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, the second part of the status, `RenewSessions`, `EndSessions`, `LAST_LEADER`, `MoveLeader`, `Events`, `Backup`, `StaleWatch` |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.

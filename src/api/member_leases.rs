@@ -17,7 +17,7 @@
 //! No process uses a lease id twice, because a late request of an old session could otherwise affect a new session. A
 //! restarted member reuses an id of its earlier process with a probability of 1 in 2^31 for each session.
 
-use crate::types::LeaseId;
+use crate::types::{LeaseId, SessionOwner, Status};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const MARK: u64 = 1 << 62;
@@ -52,6 +52,31 @@ impl MemberLeases {
 
     pub(crate) fn contains(self, lease: LeaseId) -> bool {
         lease.get() / NUMBERS == self.0 / NUMBERS
+    }
+}
+
+impl Status {
+    /// Tells from the id of a lease which process has opened it as a session. Returns `None` for a plain lease, and for
+    /// the session of a process with version 0.1.0 or with `detect_exits(false)`.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// let session = node.client().session(std::time::Duration::from_secs(10)).await?;
+    /// let owner = node.status().session_owner(session.lease_id());
+    /// assert_eq!(owner, Some(quorate::SessionOwner::Member(node.id())));
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn session_owner(&self, lease: LeaseId) -> Option<SessionOwner> {
+        if MemberLeases::of_remote_clients(self.group).contains(lease) {
+            return Some(SessionOwner::RemoteClient);
+        }
+        let mut members = self.members.iter().map(|(id, _)| *id);
+        let owner = members.find(|id| MemberLeases::new(self.group, id.get()).contains(lease));
+        owner.map(SessionOwner::Member)
     }
 }
 

@@ -46,6 +46,9 @@ pub(crate) fn check(request: &Request, ttl_floor: Duration) -> Result<(), Reason
         Request::Join { join, .. } => check_join(join),
         Request::ReadIndex
         | Request::Status
+        | Request::Events
+        | Request::Backup { .. }
+        | Request::MoveLeader { .. }
         | Request::Bootstrap(_)
         | Request::Members { .. }
         | Request::ChangeMembers { .. } => Ok(()),

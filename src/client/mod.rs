@@ -41,6 +41,7 @@ mod lease;
 mod map;
 mod members;
 mod namespace;
+mod operator;
 mod pages;
 mod reads;
 mod remote;
@@ -58,6 +59,7 @@ pub use lease::{
 };
 pub use map::Map;
 pub use members::{MemberList, PromoteMember, RemoveMember, ReplaceMember};
+pub use operator::{MoveLeader, RecentEvents};
 pub use reads::{Get, RangeRead, StatusRead};
 pub use remote::ClientBuilder;
 pub(crate) use request_ids::RequestIds;
@@ -65,6 +67,7 @@ pub use session::Session;
 pub(crate) use session::may_open_later;
 pub(crate) use session::state::WorkOutcome;
 pub use value::Codec;
+pub(crate) use watch::staleness::Staleness;
 pub use watch::{Watch, WatchBuilder};
 pub use writes::{Compact, Delete, DeleteIf, DeletePrev, Put, PutIf, PutPrev, Txn};
 
@@ -270,6 +273,11 @@ impl Client {
     fn multiplexer(&self) -> &WatchMultiplexer {
         let tasks = &self.shared.tasks;
         tasks.multiplexer.get_or_init(|| WatchMultiplexer::start(tasks.sender.clone()))
+    }
+
+    /// Tells whether the watches of this client may be missing changes.
+    pub(crate) fn staleness(&self) -> &Arc<Staleness> {
+        &self.multiplexer().staleness
     }
 
     fn keep_alive(&self) -> &KeepAliveTask {

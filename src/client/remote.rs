@@ -90,18 +90,41 @@ pub struct ClientBuilder {
     timeout: Duration,
     security: Security,
     detects_exits: bool,
+    /// Whether the client also uses the addresses that the members advertise.
+    uses_members: bool,
 }
 
 impl ClientBuilder {
     pub(super) fn new() -> Self {
         let (timeout, security) = (TIMEOUT_DEFAULT, Security::default());
-        Self { endpoints: Vec::new(), group: 0, timeout, security, detects_exits: true }
+        Self {
+            endpoints: Vec::new(),
+            group: 0,
+            timeout,
+            security,
+            detects_exits: true,
+            uses_members: true,
+        }
     }
 
     /// Adds endpoints. Each has the form `host:port`, and one text may contain several, separated by commas or spaces.
     /// `http://`, quotes and white space around them are ignored.
     pub fn endpoints<A: Into<String>>(mut self, endpoints: impl IntoIterator<Item = A>) -> Self {
         self.endpoints.extend(endpoints.into_iter().map(Into::into));
+        self
+    }
+
+    /// Makes the client use only the given endpoints, and never the addresses that the members advertise. With a single
+    /// endpoint, every request then goes to that member, as a tool needs it that asks each member for its status.
+    ///
+    /// ```no_run
+    /// # async fn f() -> quorate::Result<()> {
+    /// let member = quorate::Client::builder().endpoints(["127.0.0.1:7402"]).only_endpoints().connect().await?;
+    /// println!("{:?}", member.status().await?.health);
+    /// # Ok(()) }
+    /// ```
+    pub fn only_endpoints(mut self) -> Self {
+        self.uses_members = false;
         self
     }
 
@@ -207,7 +230,7 @@ impl ClientBuilder {
     ///
     /// Dropping the future closes all connections.
     pub async fn connect(self) -> Result<Client> {
-        let Self { endpoints, group, timeout, security, detects_exits } = self;
+        let Self { endpoints, group, timeout, security, detects_exits, uses_members } = self;
         security.check()?;
         let runtime = Handle::try_current().map_err(|error| {
             let detail = "a client needs a tokio runtime to connect".to_owned();
@@ -241,7 +264,13 @@ impl ClientBuilder {
                     drop(asked);
                     let first = (address, stub);
                     let connections = (security.clone(), renewals.clone());
-                    let router = Router::new(&runtime, connections, endpoints, first, &status);
+                    let router = Router::new(
+                        &runtime,
+                        connections,
+                        (endpoints, uses_members),
+                        first,
+                        &status,
+                    );
                     let runtime = match renewals {
                         Some(it) => RuntimeHandle::of_remote_client(runtime, status.group, it),
                         None => RuntimeHandle::new(runtime),

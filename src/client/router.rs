@@ -70,6 +70,8 @@ struct Inner {
     renewals: Option<RenewalConnections>,
     group: u128,
     configured: Vec<String>,
+    /// Whether the addresses that the members advertise become endpoints too.
+    uses_members: bool,
     endpoints: Mutex<Endpoints>,
     /// The endpoint that watches use. A waiting `Watch` call ends when this changes to another endpoint.
     watch_endpoint: watch::Sender<String>,
@@ -107,7 +109,7 @@ impl Router {
     pub(super) fn new(
         runtime: &Handle,
         (security, renewals): (Security, Option<RenewalConnections>),
-        configured: Vec<String>,
+        (configured, uses_members): (Vec<String>, bool),
         (address, stub): (String, RpcClient),
         status: &Status,
     ) -> Self {
@@ -120,6 +122,7 @@ impl Router {
             renewals,
             group: status.group,
             configured,
+            uses_members,
             endpoints: Mutex::new(Endpoints {
                 all,
                 current: 0,
@@ -133,7 +136,9 @@ impl Router {
         router.0.update_members(status, true);
         let refresh = refresh(Arc::downgrade(&router.0), Arc::clone(&router.0.failed));
         lock(&router.0.task).spawn_on(refresh, runtime);
-        if !router.0.configured.iter().any(|address| router.0.is_advertised(address)) {
+        if uses_members
+            && !router.0.configured.iter().any(|address| router.0.is_advertised(address))
+        {
             lock(&router.0.task).spawn_on(notice_proxy(Arc::downgrade(&router.0)), runtime);
         }
         router
@@ -398,6 +403,7 @@ impl Inner {
         let before = all.iter().filter(|_| !is_current).map(|it| it.address.clone());
         let before: Vec<String> = before.take(MEMBERS_MAX).collect();
         let mut wanted: Vec<&String> = Vec::new();
+        let members = members.filter(|_| self.uses_members);
         for address in members.chain(&self.configured).chain([&current_address]).chain(&before) {
             if !wanted.contains(&address) {
                 wanted.push(address);

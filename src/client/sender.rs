@@ -374,7 +374,12 @@ impl RequestSender {
         if self.has_ended() {
             return Err(self.closed());
         }
-        let span = tracing::debug_span!("request", of = request.name(), ?timeout);
+        let span = tracing::debug_span!(
+            "request",
+            of = request.name(),
+            ?timeout,
+            write = request.origin().map(tracing::field::display)
+        );
         let answer = self.service.clone().oneshot(Call { request, timeout });
         // The service is polled inside the runtime as well: a member in this process has timers of its own.
         let answer = self.runtime.poll_inside(async {
@@ -559,7 +564,7 @@ pub(crate) fn unexpected(response: &Response) -> Error {
         Response::Propose(_) => "answer: unexpected or incomplete outcomes of proposals",
         Response::Query(_) => "answer: unexpected outcome of a query",
         Response::Queries(_) => "answer: unexpected outcomes of queries",
-        Response::Watch(_) => "answer: unexpected changes for watches",
+        Response::Watch(_) | Response::StaleWatch(_) => "answer: unexpected changes for watches",
         Response::KeepAlive(_) | Response::RenewSessions { .. } => {
             "answer: unexpected or incomplete renewals of leases"
         }
@@ -570,6 +575,9 @@ pub(crate) fn unexpected(response: &Response) -> Error {
         Response::Join { .. } => "answer: unexpected answer to a joining node",
         Response::Members(_) => "answer: unexpected list of members",
         Response::ChangeMembers => "answer: unexpected confirmation of a change of members",
+        Response::MoveLeader => "answer: unexpected confirmation of a change of the leader",
+        Response::Events(_) => "answer: unexpected list of events",
+        Response::BackupChunk(_) | Response::BackupEnd(_) => "answer: unexpected part of a backup",
         Response::EndSessions => "answer: unexpected confirmation of the end of sessions",
     })
 }

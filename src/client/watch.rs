@@ -19,7 +19,9 @@
 //! neither that task nor other watches.
 
 mod buffer;
+mod messages;
 pub(super) mod multiplexer;
+pub(super) mod staleness;
 
 use super::Client;
 use crate::api;
@@ -28,7 +30,7 @@ use crate::types::{Changes, Event, KeyRange, KeyValue, Revision};
 use buffer::WatchBuffer;
 use futures::Stream;
 use futures::future::{BoxFuture, poll_fn};
-use multiplexer::{WatchId, WatchPlan};
+use messages::{WatchId, WatchPlan};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::IntoFuture;
 use std::pin::Pin;
@@ -277,6 +279,29 @@ impl Watch {
     #[must_use]
     pub fn position(&self) -> Revision {
         self.client.multiplexer().position(&self.buffer)
+    }
+
+    /// Whether the group may have committed changes that cannot reach this watch at the moment. During an outage
+    /// [`recv`](Self::recv) just waits, so use this to tell an outage from a quiet range. It never waits.
+    ///
+    /// A watch is stale while its member is not [ready](crate::Health::is_ready), while the client cannot reach a
+    /// member, and after the watch has ended. The [page on health](crate::_docs::health) says how soon that shows. Only
+    /// a linearizable read proves that data is current.
+    ///
+    /// ```
+    /// # async fn f(mut watch: quorate::Watch) -> quorate::Result<()> {
+    /// match tokio::time::timeout(std::time::Duration::from_secs(5), watch.recv()).await {
+    ///     Ok(changes) => println!("{:?}", changes?),
+    ///     Err(_) if watch.is_stale() => println!("the group is not reached"),
+    ///     Err(_) => println!("nothing has changed"),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        self.client.sender().has_ended()
+            || self.buffer.has_ended()
+            || self.client.staleness().is_stale()
     }
 
     /// How many changes are buffered, and about how many bytes they take.

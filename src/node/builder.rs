@@ -18,6 +18,9 @@ use std::time::Duration;
 /// The default of [`NodeBuilder::patience`].
 const PATIENCE: Duration = Duration::from_secs(300);
 
+/// The default of [`NodeBuilder::slow_request`].
+const SLOW_REQUEST: Duration = Duration::from_millis(300);
+
 /// The three ways to start a node.
 pub(super) enum Start {
     Solo,
@@ -65,6 +68,7 @@ pub struct NodeBuilder {
     pub(super) patience: Duration,
     pub(super) level: LevelOption,
     pub(super) detects_exits: bool,
+    pub(super) slow_request: Duration,
 }
 
 impl Node {
@@ -98,6 +102,7 @@ impl NodeBuilder {
             patience: PATIENCE,
             level: LevelOption::default(),
             detects_exits: true,
+            slow_request: SLOW_REQUEST,
         }
     }
 
@@ -299,6 +304,18 @@ impl NodeBuilder {
     /// ```
     pub fn detect_exits(mut self, detects: bool) -> Self {
         self.detects_exits = detects;
+        self
+    }
+
+    /// The time from which a request counts as slow: 300 ms by default. The member logs a warning with the time of each
+    /// phase of a slow request, at most five times a minute. `Duration::MAX` turns this off.
+    ///
+    /// ```
+    /// let builder = quorate::Node::builder("data").slow_request(std::time::Duration::from_secs(1));
+    /// # let _ = builder;
+    /// ```
+    pub fn slow_request(mut self, from: Duration) -> Self {
+        self.slow_request = from;
         self
     }
 

@@ -16,7 +16,7 @@ use crate::raft::requests::gateway::Gateway;
 use crate::raft::requests::peer_server::PeerServer;
 use crate::wire::{
     ConnectionKind, Endpoint, Handler, Hello, PeerKind, Preamble, PreambleStatus, SilentEnd,
-    Welcome,
+    Traffic, Welcome,
 };
 use bytes::Bytes;
 use futures::FutureExt;
@@ -32,6 +32,7 @@ pub(super) struct NodeHandler {
     phase: Arc<RwLock<Phase>>,
     /// Counts the connections of other members, in every phase.
     pub(super) exits: ProcessExits,
+    pub(super) traffic: Traffic,
 }
 
 #[derive(Clone, Debug)]
@@ -54,7 +55,7 @@ enum Phase {
 impl NodeHandler {
     pub(super) fn new(incarnation: u64) -> Self {
         let phase = Arc::new(RwLock::new(Phase::Joining { incarnation }));
-        Self { phase, exits: ProcessExits::default() }
+        Self { phase, exits: ProcessExits::default(), traffic: Traffic::default() }
     }
 
     pub(super) fn begin_bootstrap(&self, bootstrap: BootstrapState) {
@@ -142,6 +143,10 @@ impl Handler for NodeHandler {
             }
             Phase::Closed => ready(Err(Reason::Closed.into())).boxed(),
         }
+    }
+
+    fn traffic(&self) -> Traffic {
+        self.traffic.clone()
     }
 
     fn connected(&self, from: u64) {

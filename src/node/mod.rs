@@ -18,6 +18,7 @@
 
 mod backup;
 mod builder;
+mod events;
 mod handler;
 mod map_size;
 mod sessions;
@@ -25,6 +26,7 @@ mod start;
 
 pub use backup::Backup;
 pub use builder::NodeBuilder;
+pub use events::GroupEvents;
 
 use crate::api::{Call, Response};
 use crate::client::runtime::{ProcessId, RuntimeHandle};
@@ -32,7 +34,7 @@ use crate::client::{Client, RequestIds};
 use crate::error::{Error, Fault, Reason, Result};
 use crate::lmdb::{self, FolderLock};
 use crate::raft::consensus::context::MemberContext;
-use crate::raft::member::RaftMember;
+use crate::raft::member::{RaftMember, hand_over};
 use crate::raft::requests::gateway::Gateway;
 use crate::raft::run_blocking;
 use crate::raft::state::State;
@@ -214,7 +216,10 @@ impl Node {
                 loop {
                     let done = timeout(limit, caught_up.as_mut()).await;
                     match (done, shared.refused()) {
-                        (Ok(Ok(())), _) => return Ok(()),
+                        (Ok(Ok(())), _) => {
+                            shared.vitals.note_caught_up();
+                            return Ok(());
+                        }
                         (Ok(Err(error)), _) if !error.is_retryable() => return Err(error),
                         (_, Some(refused)) => return Err(refused),
                         (Ok(Err(_)), None) => break,
@@ -369,7 +374,7 @@ impl RunningNode {
             Ok(())
         };
         let _ = unless_failed(member.failed(), cleanups_done).await;
-        member.hand_over().await;
+        hand_over::before_shutdown(&member.context).await;
         // Tell the application that its sessions are lost before closing the port. The other members take a closed port
         // to mean that this process has ended, and end its sessions, so that other clients can take its locks.
         client_runtime.end_sessions();

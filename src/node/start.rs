@@ -146,6 +146,8 @@ impl NodeBuilder {
             level: self.level,
             detects_exits: self.detects_exits,
             exits: handler.exits.clone(),
+            traffic: handler.traffic.clone(),
+            slow_request: self.slow_request,
         };
         let member = RaftMember::start(parts).await?;
         handler.begin_serving(Arc::clone(&member.context));

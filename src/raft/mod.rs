@@ -11,6 +11,7 @@
 //!
 //! | folder | what is in it |
 //! |---|---|
+//! | [`meters`], [`trace`] | the metrics of a member, and the spans and times of a write |
 //! | [`log`] | the Raft log and the vote, in files |
 //! | [`bootstrap`] | how a node gets its identity: it founds a group, or joins one |
 //! | [`state`] | the applied state, the two threads that change it, and what reads from it: watches, leases, backups |
@@ -43,11 +44,13 @@ pub(crate) mod fuzz;
 pub(crate) mod integrity;
 pub(crate) mod log;
 pub(crate) mod member;
+pub(crate) mod meters;
 #[cfg(feature = "sim")]
 #[path = "../testing/peek.rs"]
 pub(crate) mod peek;
 pub(crate) mod requests;
 pub(crate) mod state;
+pub(crate) mod trace;
 
 use crate::api::{Applied, Proposal};
 use crate::codec::layout::{Layout, Malformed};
@@ -61,6 +64,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
+use trace::WriteTrace;
 
 openraft::declare_raft_types!(
     /// The type parameters of openraft.
@@ -211,23 +215,48 @@ pub(crate) fn random_part_of(time: Duration) -> Duration {
 }
 
 /// A proposal together with its bytes, so that it is encoded once and decoded once on each member, however often it is
-/// appended, replicated and applied. Cloning copies two pointers.
-#[derive(Clone, PartialEq)]
+/// appended, replicated and applied. Cloning copies only pointers.
+#[derive(Clone)]
 pub(crate) struct Payload {
     pub(crate) proposal: Arc<Proposal>,
     pub(crate) bytes: Bytes,
+    pub(crate) trace: WriteTrace,
+}
+
+impl PartialEq for Payload {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+/// Begins a span for each entry whose write is traced. `span` gets the id of the parent span and the log index.
+pub(crate) fn trace_entries<'a>(
+    entries: impl Iterator<Item = &'a Entry>,
+    span: impl Fn(tracing::Id, u64) -> tracing::Span,
+) -> Vec<trace::PortableSpan> {
+    let traced = |entry: &Entry| match &entry.payload {
+        EntryPayload::Normal(payload) => {
+            payload.trace.begin(|parent| span(parent, entry.log_id.index))
+        }
+        _ => None,
+    };
+    entries.filter_map(traced).collect()
 }
 
 impl From<Proposal> for Payload {
     fn from(proposal: Proposal) -> Self {
-        Self { bytes: proposal.to_bytes(), proposal: Arc::new(proposal) }
+        Self {
+            bytes: proposal.to_bytes(),
+            proposal: Arc::new(proposal),
+            trace: WriteTrace::default(),
+        }
     }
 }
 
 impl Payload {
     pub(crate) fn from_bytes(bytes: Bytes) -> Result<Self, Malformed> {
         let proposal = Arc::new(Proposal::from_bytes(bytes.clone())?);
-        Ok(Self { proposal, bytes })
+        Ok(Self { proposal, bytes, trace: WriteTrace::default() })
     }
 }
 

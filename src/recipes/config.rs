@@ -197,6 +197,20 @@ impl<T> Config<T> {
         end_of_copy(&self.state, self.client.sender().runtime(), |state| &state.end)
     }
 
+    /// Whether the value may be outdated because changes cannot reach it: its member is not
+    /// [ready](crate::Health::is_ready), the client reaches no member, or the value has [ended](Self::ended). It never
+    /// waits. The [page on health](crate::_docs::health) says how soon an outage shows.
+    ///
+    /// ```
+    /// # fn f(config: quorate::recipes::Config<u64>) {
+    /// let status = if config.is_stale() { 503 } else { 200 };
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        self.ended().is_some() || self.client.staleness().is_stale()
+    }
+
     /// Waits until the value has changed since the last call on this clone, or since the clone was made, and returns
     /// it. Several changes may be reported as one. A stored value that does not decode is not reported.
     ///

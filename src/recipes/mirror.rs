@@ -18,7 +18,7 @@
 use super::range_watch::{RangeUpdate, RangeWatch, end_of_copy, log_end};
 use crate::client::runtime::ForkSafe;
 use crate::client::runtime::RuntimeHandle;
-use crate::client::{Client, Codec, Map};
+use crate::client::{Client, Codec, Map, Staleness};
 use crate::error::{Error, Result};
 use crate::types::{Event, KeyRange, KeyValue, Revision};
 use bytes::Bytes;
@@ -74,6 +74,7 @@ const REST_MAX: Duration = Duration::from_secs(1);
 pub struct Mirror<T> {
     state: watch::Receiver<State<T>>,
     runtime: RuntimeHandle,
+    staleness: Arc<Staleness>,
     /// Owns the task that updates the state.
     _task: Arc<ForkSafe<JoinSet<()>>>,
 }
@@ -113,7 +114,8 @@ impl<T> Clone for Mirror<T> {
         let mut state = self.state.clone();
         // A new clone reports only changes from now on.
         state.mark_unchanged();
-        Self { state, runtime: self.runtime.clone(), _task: self._task.clone() }
+        let staleness = Arc::clone(&self.staleness);
+        Self { state, runtime: self.runtime.clone(), staleness, _task: self._task.clone() }
     }
 }
 
@@ -185,7 +187,8 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Map<T> {
         let mut task = JoinSet::new();
         task.spawn_on(keep_current(range, decoder, sender), client.sender().tokio());
         let runtime = client.sender().runtime().clone();
-        Ok(Mirror { state, runtime, _task: Arc::new(ForkSafe::new(task)) })
+        let staleness = Arc::clone(client.staleness());
+        Ok(Mirror { state, runtime, staleness, _task: Arc::new(ForkSafe::new(task)) })
     }
 }
 
@@ -277,6 +280,20 @@ impl<T> Mirror<T> {
     #[must_use]
     pub fn ended(&self) -> Option<Error> {
         end_of_copy(&self.state, &self.runtime, |state| &state.end)
+    }
+
+    /// Whether the copy may be outdated because changes cannot reach it: its member is not
+    /// [ready](crate::Health::is_ready), the client reaches no member, or the copy has [ended](Self::ended). It never
+    /// waits. The [page on health](crate::_docs::health) says how soon an outage shows.
+    ///
+    /// ```
+    /// # fn f(mirror: quorate::recipes::Mirror<u64>) {
+    /// let status = if mirror.is_stale() { 503 } else { 200 };
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        self.ended().is_some() || self.staleness.is_stale()
     }
 
     /// Waits until the copy has changed since the last call on this clone, or since the clone was made. Several changes

@@ -54,6 +54,7 @@ pub struct BackupInfo {
 /// println!("must be the same on all founders: {:032x}", restored.state_hash);
 /// # Ok(()) }
 /// ```
+#[cfg(feature = "node")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Restored {

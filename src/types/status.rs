@@ -1,6 +1,6 @@
 //! The status of leases, members and nodes.
 
-use super::{LeaseId, NodeId, Revision};
+use super::{Alarm, Health, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -47,8 +47,7 @@ pub struct Status {
     /// The id of the group. It is the same on all members.
     pub group: u128,
     /// The leader of the Raft group, as far as this node knows. It is `None` if a follower has not heard from the
-    /// leader for two election timeouts (ten heartbeats), or the leader has not heard from a majority for as long. A
-    /// readiness probe can use it.
+    /// leader for two election timeouts (ten heartbeats), or the leader has not heard from a majority for as long.
     ///
     /// To choose a leader among the processes of your application, use an [election](crate::recipes::Election) instead
     /// of this field. An election gives its leader a fencing token.
@@ -84,6 +83,131 @@ pub struct Status {
     /// that does not support the new level. A member that runs quorate 0.1.0 always has level 1.
     #[serde(default = "first_level")]
     pub format_level: u16,
+    /// The version of quorate that the node runs. A node of version 0.1.0 does not report the fields below this one:
+    /// they are then `None`, 0 or empty.
+    #[serde(default = "first_version")]
+    pub version: String,
+    /// The role of the node in Raft.
+    #[serde(default)]
+    pub role: Option<Role>,
+    /// The members that have a vote. While the voters change, these are the old and the new ones.
+    #[serde(default)]
+    pub voters: Vec<NodeId>,
+    /// How many voters are a majority. While the voters change, this is the number for the new ones.
+    #[serde(default)]
+    pub quorum: u32,
+    /// The index of the last entry in this node's log.
+    #[serde(default)]
+    pub last_index: Option<u64>,
+    /// The highest log index that this node knows to be committed.
+    #[serde(default)]
+    pub committed_index: Option<u64>,
+    /// The oldest revision that can be read and watched; 0 if the history was never compacted.
+    #[serde(default = "no_revision")]
+    pub compact_revision: Revision,
+    /// How many requests of clients this node has handled since its start, without watches and status requests.
+    #[serde(default)]
+    pub requests: u64,
+    /// The alarms of this node. It checks them with every heartbeat.
+    #[serde(default)]
+    pub alarms: Vec<Alarm>,
+    /// Whether the node can serve requests, and why not.
+    #[serde(default)]
+    pub health: Option<Health>,
+}
+
+impl Status {
+    /// A status with the fields of version 0.1.0 set to 0, and the later fields as such a node leaves them.
+    pub(crate) fn of_first_version() -> Self {
+        Self {
+            id: NodeId::from(0),
+            group: 0,
+            leader: None,
+            term: 0,
+            revision: no_revision(),
+            applied_index: None,
+            state_hash: 0,
+            bytes_in_use: 0,
+            bytes_on_disk: 0,
+            quota: 0,
+            is_short_of_room: false,
+            members: Vec::new(),
+            states_differ_at: None,
+            format_level: first_level(),
+            version: first_version(),
+            role: None,
+            voters: Vec::new(),
+            quorum: 0,
+            last_index: None,
+            committed_index: None,
+            compact_revision: no_revision(),
+            requests: 0,
+            alarms: Vec::new(),
+            health: None,
+        }
+    }
+}
+
+/// The role of a member in Raft.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let folder = tempfile::tempdir()?;
+/// let node = quorate::Node::builder(folder.path()).solo().await?;
+/// assert_eq!(node.status().role, Some(quorate::Role::Leader));
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Role {
+    /// The member leads, and a majority answers it.
+    Leader,
+    /// The member is a voter that follows a leader.
+    Follower,
+    /// The member is a voter that knows no leader.
+    Candidate,
+    /// The member has no vote.
+    Learner,
+}
+
+impl std::fmt::Display for Role {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(match self {
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+            Self::Candidate => "candidate",
+            Self::Learner => "learner",
+        })
+    }
+}
+
+/// The process that has opened a session. Returned by [`Status::session_owner`].
+///
+/// ```
+/// # fn f(status: quorate::Status, lease: quorate::LeaseId) {
+/// if let Some(quorate::SessionOwner::Member(member)) = status.session_owner(lease) {
+///     println!("the process of member {member} renews lease {lease}");
+/// }
+/// # }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum SessionOwner {
+    /// The process of this member.
+    Member(NodeId),
+    /// A client in another process.
+    RemoteClient,
+}
+
+fn first_version() -> String {
+    "0.1.0".to_owned()
+}
+
+fn no_revision() -> Revision {
+    Revision::from(0)
 }
 
 /// The default for `format_level` when deserializing a status of version 0.1.0, which lacks the field.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::any::Any;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::watch;
 use tower::util::BoxCloneSyncService;
 
@@ -41,6 +41,11 @@ pub(crate) trait Handler: Send + Sync + 'static {
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Error>>;
 
+    /// The counter for the bytes of all Rpc connections.
+    fn traffic(&self) -> Traffic {
+        Traffic::default()
+    }
+
     /// The member `from` has opened a connection.
     fn connected(&self, _from: u64) {}
 
@@ -60,6 +65,22 @@ impl SilentEnd {
 
     pub(crate) fn is_set(&self) -> bool {
         self.0.load(Ordering::SeqCst)
+    }
+}
+
+/// Counts the bytes of requests that a server has received, and of the answers that it has sent. Clones share the counts.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Traffic(Arc<[AtomicU64; 2]>);
+
+impl Traffic {
+    pub(super) fn count(&self, received: usize, sent: usize) {
+        self.0[0].fetch_add(received as u64, Ordering::Relaxed);
+        self.0[1].fetch_add(sent as u64, Ordering::Relaxed);
+    }
+
+    /// Returns the bytes that were received and sent since the last call.
+    pub(crate) fn take(&self) -> (u64, u64) {
+        (self.0[0].swap(0, Ordering::Relaxed), self.0[1].swap(0, Ordering::Relaxed))
     }
 }
 

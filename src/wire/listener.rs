@@ -226,7 +226,8 @@ async fn serve_connection(
         ConnectionKind::Rpc => {
             let end = SilentEnd::default();
             let service = context.handler.service(is_member, end.clone());
-            serve_rpc(connection, level, (service, end), &context.limits, shutdown).await;
+            let handler = (service, end, context.handler.traffic());
+            serve_rpc(connection, level, handler, &context.limits, shutdown).await;
         }
         ConnectionKind::Peer(kind) => {
             let stopping = shutdown.clone().stopping();

@@ -69,7 +69,7 @@ mod unsent;
 pub(crate) use dial::{identify, show_life};
 #[cfg(feature = "bench")]
 pub(crate) use frame::{framed, unframed};
-pub(crate) use handler::{Handler, SilentEnd, Welcome};
+pub(crate) use handler::{Handler, SilentEnd, Traffic, Welcome};
 pub(crate) use listener::{Listener, Server, bind, serve};
 pub(crate) use peer::PeerClient;
 pub(crate) use preamble::{

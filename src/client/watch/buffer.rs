@@ -205,6 +205,10 @@ impl WatchBuffer {
         state.next
     }
 
+    pub(super) fn has_ended(&self) -> bool {
+        self.lock().end.is_some()
+    }
+
     /// Ends the watch with an error. The application can still receive what is in the buffer.
     pub(super) fn end(&self, error: Error, progress: Progress) {
         let mut state = self.lock();

@@ -35,6 +35,8 @@
 //! - When the task ends, for whatever reason, every watch ends with [`Reason::Closed`].
 
 use super::buffer::{Progress, QueuedChanges, WatchBuffer, lock};
+use super::messages::{Message, WatchId, WatchPlan};
+use super::staleness::Staleness;
 use crate::api::{
     Cursor, CursorId, CursorUpdate, Position, RANGE_BYTES_MAX, Request, Response, WatchRequest,
     WatchResponse,
@@ -44,7 +46,7 @@ use crate::client::runtime::RuntimeHandle;
 use crate::client::sender::{RequestSender, TIMEOUT_DEFAULT, unexpected};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
-use crate::types::{Changes, KeyRange, Revision, limits};
+use crate::types::{Changes, Revision, limits};
 use futures::future::{Either, select};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::pin::pin;
@@ -56,8 +58,6 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// How long a waiting call waits for changes.
-const WAIT: Duration = Duration::from_secs(20);
 /// The maximum number of watches of a client. A member has the same limit for each client.
 const WATCHES_MAX: usize = 1 << 20;
 /// The maximum total size of the range bounds of a client's watches. It is half of the member's limit, because the
@@ -75,19 +75,6 @@ const ADDED_BYTES_MAX: usize = 256 * 1024;
 /// The longest pause before the next call if a waiting call has returned no changes.
 const EMPTY_ANSWER_PAUSE: Duration = Duration::from_millis(20);
 
-/// Identifies a watch within its client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct WatchId(u64);
-
-/// Which changes a watch receives.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct WatchPlan {
-    pub(super) range: KeyRange,
-    pub(super) puts: bool,
-    pub(super) deletes: bool,
-    pub(super) prev: bool,
-}
-
 /// The handle of the task that receives changes for all watches.
 #[derive(Debug)]
 pub(crate) struct WatchMultiplexer {
@@ -98,18 +85,10 @@ pub(crate) struct WatchMultiplexer {
     range_bytes: AtomicUsize,
     ids: AtomicU64,
     progress: Arc<Mutex<Progress>>,
+    pub(in crate::client) staleness: Arc<Staleness>,
     runtime: RuntimeHandle,
     /// Owns the task, which ends when this is dropped.
     _task: JoinSet<()>,
-}
-
-/// A message to the task.
-#[derive(Debug)]
-enum Message {
-    Open(WatchId, Arc<WatchBuffer>, WatchPlan),
-    /// The buffer of the watch was full, and is empty now. The watch needs a cursor again.
-    Resume(WatchId),
-    Close(WatchId),
 }
 
 impl WatchMultiplexer {
@@ -120,9 +99,10 @@ impl WatchMultiplexer {
         let mut task = JoinSet::new();
         let (tokio, runtime) = (sender.tokio().clone(), sender.runtime().clone());
         let state = MultiplexerLoop::new(sender, received, open.clone(), progress.clone());
+        let staleness = Arc::clone(&state.staleness);
         task.spawn_on(state.run(), &tokio);
         let (range_bytes, ids) = (AtomicUsize::new(0), AtomicU64::new(0));
-        Self { messages, open, range_bytes, ids, progress, runtime, _task: task }
+        Self { messages, open, range_bytes, ids, progress, staleness, runtime, _task: task }
     }
 
     /// Opens a watch that fills `buffer` from its position on.
@@ -206,6 +186,7 @@ struct MultiplexerLoop {
     bytes_max: u32,
     /// How far the stream has come. Only this task writes it; watches read it to compute their positions.
     progress: Arc<Mutex<Progress>>,
+    staleness: Arc<Staleness>,
     backoff: Backoff,
 }
 
@@ -271,6 +252,7 @@ impl MultiplexerLoop {
             cursor_ids: 0,
             bytes_max: ANSWER_BYTES_MAX,
             progress,
+            staleness: Arc::default(),
             backoff: Backoff::outage(),
         }
     }
@@ -411,7 +393,8 @@ impl MultiplexerLoop {
         let Self { stream, call, after, .. } = *self;
         let is_waiting = after > 0 && added.is_empty() && removed.is_empty();
         // The wait is random, so that the clients of a group do not all send their next call at the same time.
-        let wait = if is_waiting { jitter(WAIT) } else { Duration::ZERO };
+        let wait = if is_waiting { jitter(self.staleness.wait()) } else { Duration::ZERO };
+        self.staleness.sent(wait);
         let bytes_max = self.bytes_max;
         let request = WatchRequest { stream, call, after, added, removed, wait, bytes_max };
         WatchCall { sent: Instant::now(), request, joining, is_waiting }
@@ -450,8 +433,12 @@ impl MultiplexerLoop {
         answer: Result<Response>,
     ) -> Result<(), Duration> {
         let after = call.request.after;
+        self.staleness.note(&answer);
         match answer {
-            Ok(Response::Watch(WatchResponse::Step { number, progress, updates })) => {
+            Ok(
+                Response::Watch(WatchResponse::Step { number, progress, updates })
+                | Response::StaleWatch(WatchResponse::Step { number, progress, updates }),
+            ) => {
                 if number <= after {
                     // The member has repeated an answer that was handled before.
                     return self.handle_lost_answer(call);
@@ -475,7 +462,8 @@ impl MultiplexerLoop {
                 // answers such calls at once instead of waiting.
                 if is_empty && call.is_waiting { Err(jitter(EMPTY_ANSWER_PAUSE)) } else { Ok(()) }
             }
-            Ok(Response::Watch(WatchResponse::UnknownStream)) => {
+            Ok(Response::Watch(_) | Response::StaleWatch(_)) => {
+                // The member does not know the stream.
                 self.restart_stream();
                 Err(self.backoff.next())
             }

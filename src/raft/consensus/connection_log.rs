@@ -1,4 +1,4 @@
-//! Logs outages of the connections to other members.
+//! Tracks and logs outages of the connections to other members.
 //!
 //! openraft calls each member several times in every heartbeat, over several connections, and each call to a member
 //! that is down fails. All connections report their results here. One [`LoggedCondition`] for each member turns the
@@ -8,6 +8,8 @@ use super::config::Timing;
 use crate::error::{Error, Reason};
 use crate::logging::{Due, LoggedCondition};
 use crate::raft::Peer;
+use crate::raft::meters::Meters;
+use crate::raft::meters::names::Labelled;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -19,6 +21,7 @@ pub(crate) struct ConnectionLog {
     /// How long calls must fail before an outage is logged, so that one late heartbeat is not an outage.
     tolerance: Duration,
     members: Arc<Mutex<BTreeMap<u64, Link>>>,
+    meters: Meters,
 }
 
 #[derive(Debug)]
@@ -29,13 +32,22 @@ struct Link {
 }
 
 impl ConnectionLog {
-    pub(crate) fn new(own: u64, timing: Timing) -> Self {
-        Self { own, tolerance: timing.election_max(), members: Arc::default() }
+    pub(crate) fn new(own: u64, timing: Timing, meters: Meters) -> Self {
+        Self { own, tolerance: timing.election_max(), members: Arc::default(), meters }
+    }
+
+    /// The members to which no call has succeeded since one failed more than an election timeout ago.
+    pub(crate) fn unreachable(&self) -> Vec<u64> {
+        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        members.iter().filter(|(_, link)| link.down.has_lasted()).map(|(id, _)| *id).collect()
     }
 
     /// Records the result of a call to a member.
     pub(crate) fn called<T>(&self, member: u64, peer: &Peer, answer: &Result<T, Error>) {
         let (node, address) = (self.own, &*peer.address);
+        if answer.is_err() {
+            self.meters.labelled(Labelled::FailedCall { peer: member });
+        }
         match (answer, self.note(member, answer.is_ok(), |link| &mut link.down)) {
             (Err(error), Noted::Due(Due::Begins)) => {
                 tracing::warn!(node, member, address, %error, "a member is not reached");

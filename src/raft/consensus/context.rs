@@ -3,6 +3,7 @@
 use super::client_exits::ClientExits;
 use super::config::{Quota, Timing};
 use super::connection_log::ConnectionLog;
+use super::event_log::EventLog;
 use super::forwarding::Admission;
 use super::group_level::GroupLevel;
 use super::leadership::LeaderTracker;
@@ -10,24 +11,32 @@ use super::network::Refusals;
 use super::process_exits::ProcessExits;
 use super::read_index::ReadIndexQueue;
 use super::runtime::Panic;
+use super::slow_requests::SlowRequests;
 use super::state_machine::Raft;
+use super::vitals::Vitals;
 use crate::error::{Error, Reason};
 use crate::raft::bootstrap::BootstrapState;
 use crate::raft::bootstrap::identity::Identity;
-use crate::raft::log::Health;
+use crate::raft::log::LogHealth;
+use crate::raft::state::client_backups::ClientBackups;
 use crate::raft::state::hash_checkpoints::Verdict;
 use crate::raft::state::rate_limit::RateLimiter;
 use crate::raft::state::{State, StateProgress};
 use crate::raft::{Membership, ended};
-use crate::types::{NodeId, Status};
+use crate::types::{Health, NodeId, Problem, Revision, Role, Status};
 use crate::wire::Security;
 use futures::future::{Either, select};
 use openraft::async_runtime::WatchReceiver;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
+
+/// After this many heartbeats, a flush of the tables counts as stalled, and a member whose threads do not run counts as
+/// dead. A large flush can take seconds on a disk that works.
+const LONG_HEARTBEATS: u32 = 50;
 
 /// The parts of a running member.
 #[derive(Debug)]
@@ -42,7 +51,7 @@ pub(crate) struct MemberContext {
     pub(crate) admission: Admission,
     /// Limits how many long reads (of ranges or of many keys) run at a time for remote clients.
     pub(crate) long_reads: Arc<Semaphore>,
-    pub(crate) disk: Health,
+    pub(crate) disk: LogHealth,
     pub(crate) is_disk_short: AtomicBool,
     pub(crate) leader: Arc<LeaderTracker>,
     pub(crate) refusals: Refusals,
@@ -60,6 +69,12 @@ pub(crate) struct MemberContext {
     pub(crate) client_exits: ClientExits,
     /// The panic of openraft, if there was one.
     pub(crate) panic: Panic,
+    /// Whether another member has reported a different quota.
+    pub(crate) quotas_differ: AtomicBool,
+    pub(crate) vitals: Vitals,
+    pub(crate) events: EventLog,
+    pub(crate) slow_requests: SlowRequests,
+    pub(crate) client_backups: ClientBackups,
 }
 
 impl MemberContext {
@@ -81,14 +96,25 @@ impl MemberContext {
     /// What this member knows about itself and its group.
     pub(crate) fn status(&self) -> Status {
         let leadership = self.leader.current();
-        let members = self.membership();
-        let members = members.nodes().map(|(id, peer)| ((*id).into(), peer.address.clone()));
+        let membership = self.membership();
+        let members = membership.nodes().map(|(id, peer)| ((*id).into(), peer.address.clone()));
         let (progress, state_hash) = self.state.summary();
+        let (own, leader) = (self.identity.node, self.known_leader());
+        let role = match leader {
+            Some(leader) if leader == own => Role::Leader,
+            _ if !membership.voter_ids().any(|voter| voter == own) => Role::Learner,
+            Some(_) => Role::Follower,
+            None => Role::Candidate,
+        };
+        let new_voters = membership.get_joint_config().last().map_or(0, |voters| voters.len());
+        let compacted = self.state.version().map(|version| version.compact_revision());
+        // Read the indexes in this order, so that `applied_index <= committed_index` holds in the status.
+        let committed_index = self.committed_index().max(progress.applied);
+        let last_index = self.raft.metrics().borrow_watched().last_log_index;
         Status {
-            id: NodeId::from(self.identity.node),
+            id: NodeId::from(own),
             group: self.identity.group,
-            // A failed member receives no more messages, so it cannot know the current leader.
-            leader: leadership.leader.filter(|_| self.failed.borrow().is_none()).map(NodeId::from),
+            leader: leader.map(NodeId::from),
             term: leadership.term,
             revision: progress.revision,
             applied_index: progress.applied,
@@ -100,7 +126,69 @@ impl MemberContext {
             members: members.collect(),
             states_differ_at: self.states_differ_at(),
             format_level: self.level.current().get(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            role: Some(role),
+            voters: membership.voter_ids().map(NodeId::from).collect(),
+            quorum: u32::try_from(new_voters / 2 + 1).unwrap_or(u32::MAX),
+            last_index: last_index.max(progress.applied),
+            committed_index,
+            compact_revision: compacted.unwrap_or(Revision::from(0)),
+            requests: self.vitals.requests(),
+            alarms: self.events.alarms().into_iter().collect(),
+            health: Some(self.health()),
         }
+    }
+
+    /// The leader. A failed member receives no more messages, so it knows none.
+    fn known_leader(&self) -> Option<u64> {
+        self.leader.current().leader.filter(|_| self.failed.borrow().is_none())
+    }
+
+    /// The error that has stopped this member, once it was published to the application.
+    pub(crate) fn failure(&self) -> Option<Error> {
+        self.failed.borrow().clone()
+    }
+
+    /// The highest log index that this member knows to be committed. Its own log may end before that index.
+    fn committed_index(&self) -> Option<u64> {
+        let own = self.raft.metrics().borrow_watched().local_committed.map(|id| id.index);
+        own.max(self.vitals.committed())
+    }
+
+    /// If a write to the disk has taken so long that the disk counts as stalled, returns its time so far.
+    pub(crate) fn disk_stall(&self) -> Option<Duration> {
+        let log = self.disk.writing_for().filter(|time| *time > self.timing.election_max());
+        let long = self.timing.heartbeat * LONG_HEARTBEATS;
+        log.max(self.state.flushing_for().filter(|time| *time > long))
+    }
+
+    /// Whether this member can serve requests. Makes no system call except for the clock, and takes only locks that are
+    /// never held during one. So this returns at once, also while the disk or the member's runtime hangs.
+    pub(crate) fn health(&self) -> Health {
+        let (has_leader, timing) = (self.known_leader().is_some(), self.timing);
+        let applied = self.progress().applied;
+        let committed = self.committed_index().max(applied).unwrap_or(0);
+        let entries = applied.map_or(committed.saturating_add(1), |index| committed - index);
+        let (failure, blocked) = (self.failure(), self.vitals.unmonitored_for());
+        let is_alive = failure.is_none() && blocked < timing.heartbeat * LONG_HEARTBEATS;
+        let mut problems = Vec::new();
+        if let Some(error) = failure {
+            problems.push(Problem::Failed { cause: error.to_string() });
+        } else if !has_leader {
+            problems.push(Problem::NoLeader);
+        } else if !self.vitals.is_current(applied, committed, timing) {
+            // Only a member that is behind reports a snapshot: an abandoned transfer is kept for some minutes.
+            problems.push(match self.state.is_receiving() {
+                true => Problem::ReceivingSnapshot,
+                false => Problem::Behind { entries },
+            });
+        }
+        problems.extend(self.disk_stall().map(|lasted| Problem::DiskStalled { lasted }));
+        if blocked > timing.patience() {
+            problems.push(Problem::Blocked { lasted: blocked });
+        }
+        let behind = has_leader.then_some(entries);
+        Health { is_alive, is_ready: problems.is_empty(), has_leader, behind, problems }
     }
 
     /// The log index at which the members have different states and no majority has the same one.

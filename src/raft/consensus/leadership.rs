@@ -156,6 +156,11 @@ impl LeaderTracker {
         self.heard().values().max().unwrap_or(&self.started).elapsed()
     }
 
+    /// Whether `leader` has sent no message for the shortest election timeout.
+    pub(crate) fn is_silent(&self, leader: u64) -> bool {
+        self.heard().get(&leader).is_none_or(|at| at.elapsed() >= self.timing.election_min())
+    }
+
     /// Records a message of the leader of a term.
     pub(crate) fn note_message(&self, leader: u64, term: u64) {
         self.signs.note(term);

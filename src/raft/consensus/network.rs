@@ -29,6 +29,7 @@ use crate::logging::audible;
 use crate::mvcc::SnapshotReader;
 use crate::raft::bootstrap::identity::Identity;
 use crate::raft::format::position;
+use crate::raft::meters::names::{Count, Timed};
 use crate::raft::run_blocking;
 use crate::raft::state::State;
 use crate::raft::state::rate_limit::{CHUNK_BYTES, RateLimiter};
@@ -293,7 +294,12 @@ impl PeerConnection {
         let timeout = (least * self.timeout_factor).min(least + transmission);
         let sent = Instant::now();
         point(Point::PeerCall);
+        let sent_bytes = body.len() as u64;
         let answer = self.client.call(method, body, timeout).await;
+        if let Ok(answer) = &answer {
+            self.source.state.meters.count(Count::PeerSent, sent_bytes);
+            self.source.state.meters.count(Count::PeerReceived, answer.len() as u64);
+        }
         self.timeout_factor = match &answer {
             Err(error) if matches!(error.reason(), Reason::DeadlinePassed { .. }) => {
                 (self.timeout_factor * 2).min(TIMEOUT_FACTOR_MAX)
@@ -374,6 +380,7 @@ impl PeerConnection {
                 chunk.map_err(|fault| self.source.state.report_damage(fault, &[self.own]))?;
             let Some(chunk) = chunk else { break };
             self.send_chunk(transfer, offset, &chunk).await?;
+            self.source.state.meters.count(Count::PeerSent, chunk.len() as u64);
             offset += chunk.len() as u64;
             self.source.rate_limiter.after(chunk.len()).await;
         }
@@ -527,7 +534,12 @@ impl RaftNetworkV2<Types> for PeerConnection {
         let connection_log = self.connection_log.clone();
         let target = self.target;
         let sent = audible(async {
+            let began = Instant::now();
             let sent = self.send(vote, snapshot).await;
+            if sent.is_ok() {
+                self.source.state.meters.count(Count::SnapshotsSent, 1);
+                self.source.state.meters.time(Timed::SnapshotSend, began.elapsed());
+            }
             connection_log.sent_snapshot(target, &sent);
             sent
         });

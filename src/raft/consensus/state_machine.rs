@@ -103,9 +103,13 @@ impl StateMachine {
         point(Point::ApplyCalled);
         self.check_gapless(&batch)?;
         let bytes = batch.iter().map(|(entry, _)| entry_bytes(entry)).sum();
+        self.state.note_committed(last);
+        let span = |parent, index: u64| tracing::debug_span!(parent: parent, "apply", index);
+        let spans = crate::raft::trace_entries(batch.iter().map(|(entry, _)| entry), span);
         let (entries, responders) =
             batch.into_iter().map(|(entry, responder)| (plain(&entry), responder)).unzip();
         self.state.submit(entries, responders, bytes).await?;
+        self.state.end_when_applied(spans);
         point(Point::ApplyHandedIn);
         self.submitted = Some(last);
         Ok(())

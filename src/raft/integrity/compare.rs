@@ -29,6 +29,7 @@ use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
 use crate::raft::consensus::context::MemberContext;
 use crate::raft::consensus::network::{client, method, read_answer};
+use crate::raft::meters::names::Labelled;
 use crate::raft::state::hash_checkpoints::{HashReport, Verdict, judge};
 use crate::raft::{Membership, Peer, random_part_of};
 use crate::wire::{PeerClient, PeerKind};
@@ -36,7 +37,8 @@ use bytes::Bytes;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use tokio::time::timeout;
+use std::sync::atomic::Ordering;
+use tokio::time::{Instant, timeout};
 
 /// How often members compare, in heartbeats: every 4 s with the default.
 const EVERY_HEARTBEATS: u32 = 20;
@@ -62,6 +64,8 @@ pub(crate) async fn compare(context: Arc<MemberContext>) {
                 "members have different quotas: the quota of the current leader applies"
             );
         }
+        quotas.retain(|node, _| membership.get_node(node).is_some());
+        context.quotas_differ.store(!quotas.is_empty(), Ordering::Relaxed);
         // Take this member's report after the others have answered. This member may have applied more entries
         // meanwhile, and so has more checkpoint indexes in common with them.
         let own = context.report();
@@ -181,7 +185,15 @@ impl Peers {
         self.follow(context, membership);
         let patience = context.timing.election_max();
         let asked = self.0.iter_mut().map(|(node, (peer, client))| async move {
+            let sent = Instant::now();
             let answer = client.call(method::HASH_CHECKPOINTS, Bytes::new(), patience).await;
+            // This call measures the network better than a heartbeat does, because its answer waits for no disk.
+            if answer.is_ok() {
+                context
+                    .state
+                    .meters
+                    .labelled(Labelled::RoundTrip { peer: *node, took: sent.elapsed() });
+            }
             // Record a refusal, because it may say that this member was removed. A voter finds that out when it asks
             // for votes, but a learner never asks for votes.
             context.refusals.note(*node, &answer);

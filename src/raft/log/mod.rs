@@ -35,7 +35,9 @@ pub(crate) mod tests;
 mod writer;
 
 use super::format::{entry_bytes, memory_bytes};
-use super::{Entry, LogId, Types, Vote};
+use super::meters::Meters;
+use super::trace::Timeline;
+use super::{Entry, LogId, Types, Vote, trace_entries};
 use crate::api::level::Level;
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
@@ -53,7 +55,7 @@ use std::io;
 use std::mem;
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, mpsc};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -101,14 +103,31 @@ impl Debug for SharedLog {
     }
 }
 
-/// Reports a failure of the log. It does not keep the log open.
+/// Reports how the writes of the log fare. It does not keep the log open.
 #[derive(Clone, Debug)]
-pub(crate) struct Health(watch::Receiver<Flushed>);
+pub(crate) struct LogHealth {
+    flushed: watch::Receiver<Flushed>,
+    shared: Weak<Mutex<SharedLog>>,
+}
 
-impl Health {
+impl LogHealth {
     /// The fault that stopped the log, if there is one.
     pub(crate) fn fault(&self) -> Option<Fault> {
-        self.0.borrow().failed.clone()
+        self.flushed.borrow().failed.clone()
+    }
+
+    /// For how long the writer thread has been writing its current batch. `None` if it is idle.
+    pub(crate) fn writing_for(&self) -> Option<Duration> {
+        self.read(|shared| shared.writing_since).map(|since| since.elapsed())
+    }
+
+    /// When the entry at `index` was synced, if that was recently.
+    pub(crate) fn synced_at(&self, index: u64) -> Option<Instant> {
+        self.read(|shared| shared.synced.time_of(index))
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&SharedLog) -> Option<T>) -> Option<T> {
+        read(&*self.shared.upgrade()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -128,6 +147,10 @@ struct SharedLog {
     staged_bytes: usize,
     /// The longest time that an append has waited for the disk, since `slowest_flush` was last called.
     slowest: Duration,
+    /// When the writer thread began its current batch.
+    writing_since: Option<Instant>,
+    synced: Timeline,
+    meters: Meters,
     /// Callbacks, each with the number of the append that it waits for.
     waiting: Vec<(u64, Waiter)>,
     failed: Option<Fault>,
@@ -189,8 +212,16 @@ impl LogStore {
         self.inner.level
     }
 
-    pub(crate) fn health(&self) -> Health {
-        Health(self.inner.flushed.clone())
+    pub(crate) fn health(&self) -> LogHealth {
+        LogHealth {
+            flushed: self.inner.flushed.clone(),
+            shared: Arc::downgrade(&self.inner.shared),
+        }
+    }
+
+    /// From now on, records the time of each sync in `meters`.
+    pub(super) fn measure_with(&self, meters: Meters) {
+        self.shared().meters = meters;
     }
 
     /// The folder of the log's files.
@@ -483,6 +514,10 @@ impl SharedLog {
     /// many.
     fn settle(&mut self, job: u64) {
         let written = self.pending.partition_point(|append| append.job <= job);
+        let mut indexes = self.pending.range(..written).map(|append| append.indexes.clone());
+        if let Some(last) = indexes.rfind(|indexes| !indexes.is_empty()) {
+            self.synced.note(last.end - 1);
+        }
         for append in self.pending.drain(..written) {
             self.staged_bytes -= append.bytes;
             self.slowest = self.slowest.max(append.since.elapsed());
@@ -594,13 +629,15 @@ impl RaftLogStorage<Types> for LogStore {
     {
         point(Point::LogAppend);
         let entries: Vec<Entry> = entries.into_iter().collect();
+        let span = |parent, index: u64| tracing::debug_span!(parent: parent, "log", index);
+        let _spans = trace_entries(entries.iter(), span);
         // A stalled disk must not fill the memory.
         let below_limit = self.wait_until(|_, shared| shared.staged_bytes < STAGED_BYTES_MAX).await;
         below_limit.map_err(io_error)?;
         let mut shared = self.shared();
         let job = shared.submitted + 1;
         shared.stage(&entries, job).map_err(io_error)?;
-        self.submit(&mut shared, |job| LogJob::Append { job, entries, flushed })
+        self.submit(&mut shared, |job| LogJob::Append { job, entries, flushed, _spans })
             .map_err(io_error)?;
         drop(shared);
         point(Point::LogAppended);

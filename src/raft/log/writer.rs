@@ -16,6 +16,8 @@ use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb;
 use crate::logging::{Library, quiet};
+use crate::raft::meters::names::Timed;
+use crate::raft::trace::PortableSpan;
 use crate::raft::{Entry, LogId, Types, Vote};
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
@@ -24,6 +26,7 @@ use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 
 /// How many jobs without a waiting caller may be queued before they are written anyway.
 const DEFERRED_MAX: usize = 1024;
@@ -40,6 +43,8 @@ pub(super) enum LogJob {
         job: u64,
         entries: Vec<Entry>,
         flushed: IOFlushed<Types>,
+        /// The spans of the traced entries. They end with the job.
+        _spans: Vec<PortableSpan>,
     },
     Truncate {
         from: u64,
@@ -193,7 +198,7 @@ fn write(disk: &mut Disk, shared: &Mutex<SharedLog>, jobs: &[LogJob]) -> Result<
                 continue;
             }
             let values = writing.values().clone();
-            let steps = disk.write(mem::take(&mut writing))?;
+            let steps = timed(shared, || disk.write(mem::take(&mut writing)))?;
             let released = lock(shared).written(steps, values, last_append(&jobs[begin..end]))?;
             disk.remove(released)?;
             begin = end;
@@ -202,6 +207,17 @@ fn write(disk: &mut Disk, shared: &Mutex<SharedLog>, jobs: &[LogJob]) -> Result<
     };
     catch_unwind(AssertUnwindSafe(write))
         .unwrap_or_else(|panic| Err(Fault::assertion(lmdb::panic_text(&*panic))))
+}
+
+/// Runs one write to the disk. Meanwhile other threads can see since when it runs, and so notice a stalled disk.
+fn timed<T>(shared: &Mutex<SharedLog>, write: impl FnOnce() -> T) -> T {
+    let began = Instant::now();
+    lock(shared).writing_since = Some(began);
+    let written = write();
+    let mut shared = lock(shared);
+    shared.writing_since = None;
+    shared.meters.time(Timed::LogSync, began.elapsed());
+    written
 }
 
 /// Answers all callers. Of the `IOFlushed::Notify` callbacks only the newest is called, because openraft concludes from

@@ -2,7 +2,7 @@
 //!
 //! A follower answers only after it has synced its log, and the leader counts towards the quorum only after it has
 //! synced its own. So a sync that takes as long as an election timeout slows down all writes, or costs the leader its
-//! leadership. Without the warning of `watch_disk`, an operator would not see that the disk is the cause.
+//! leadership. Without the warning of `DiskSpeed`, an operator would not see that the disk is the cause.
 
 use crate::logging::{Due, Library, LoggedCondition, quietly};
 use crate::raft::Types;
@@ -11,11 +11,10 @@ use crate::raft::consensus::context::MemberContext;
 use crate::raft::log::LogStore;
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// How often the size of the log is checked.
 const LOG_CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -102,29 +101,36 @@ pub(crate) async fn cut_log(context: &MemberContext) -> Option<u64> {
 }
 
 /// Warns when syncs of the log take too long, and when they are fast again.
-pub(crate) async fn watch_disk(context: Arc<MemberContext>, log: LogStore) {
-    let limit = context.timing.election_max() / 2;
-    let node = context.identity.node;
-    let folder: PathBuf = log.folder().to_owned();
-    let folder = folder.display();
-    let mut slow = LoggedCondition::new(Duration::ZERO);
-    let mut last = Instant::now();
-    loop {
-        sleep(context.timing.heartbeat).await;
+#[derive(Debug)]
+pub(super) struct DiskSpeed {
+    slow: LoggedCondition,
+    /// When a slow sync was last seen.
+    last: Option<Instant>,
+}
+
+impl DiskSpeed {
+    pub(super) fn new() -> Self {
+        Self { slow: LoggedCondition::new(Duration::ZERO), last: None }
+    }
+
+    /// Returns whether the disk counts as slow. Call this with every heartbeat.
+    pub(super) fn check(&mut self, context: &MemberContext, log: &LogStore) -> bool {
+        let (node, folder) = (context.identity.node, log.folder().display());
         let took = log.slowest_flush();
-        if took < limit {
-            if last.elapsed() >= RECOVERED_AFTER && slow.ends().is_some() {
+        if took < context.timing.election_max() / 2 {
+            let was_slow = self.last.is_some_and(|last| last.elapsed() < RECOVERED_AFTER);
+            if !was_slow && self.slow.ends().is_some() {
                 tracing::warn!(node, %folder, "the disk is fast enough again");
             }
-            continue;
+            return was_slow;
         }
-        last = Instant::now();
+        self.last = Some(Instant::now());
         let effect = if context.leader.current().is_me {
             "writes wait for it, and another member may take the lead"
         } else {
             "this member answers its leader late, and writes may wait for it"
         };
-        match slow.holds() {
+        match self.slow.holds() {
             Some(Due::Begins) => {
                 tracing::warn!(node, %folder, ?took, "the disk is slow to flush the log: {effect}");
             }
@@ -133,5 +139,6 @@ pub(crate) async fn watch_disk(context: Arc<MemberContext>, log: LogStore) {
             }
             None => {}
         }
+        true
     }
 }

@@ -13,9 +13,11 @@ pub(crate) mod backup;
 mod earlier_renewals;
 mod early_elections;
 mod flushes;
+pub(crate) mod hand_over;
 mod leader_tasks;
 pub(crate) mod log_limits;
 pub(crate) mod membership;
+mod monitor;
 mod process_exits;
 pub(crate) mod quota;
 mod raise_level;
@@ -27,6 +29,7 @@ use super::consensus::client_exits::ClientExits;
 use super::consensus::config::{History, Quota, Retention, Timing, config};
 use super::consensus::connection_log::ConnectionLog;
 use super::consensus::context::MemberContext;
+use super::consensus::event_log::EventLog;
 use super::consensus::forwarding::Admission;
 use super::consensus::group_level::{GroupLevel, LevelOption};
 use super::consensus::leadership::{LeaderTracker, follow_leadership};
@@ -34,22 +37,25 @@ use super::consensus::network::{Network, Refusals, SnapshotSource};
 use super::consensus::process_exits::ProcessExits;
 use super::consensus::read_index::{ReadIndexContext, ReadIndexQueue, answer_read_index};
 use super::consensus::runtime::Panic;
+use super::consensus::slow_requests::SlowRequests;
 use super::consensus::state_machine::{Raft, StateMachine};
+use super::consensus::vitals::Vitals;
 use super::integrity::compare;
 use super::integrity::full_scan::scan_periodically;
 use super::integrity::repair;
 use super::log::LogStore;
 use super::state::State;
+use super::state::client_backups::ClientBackups;
 use super::state::compaction::compact_in_steps;
 use super::state::defragmentation::defragment_when_needed;
 use super::state::hash_checkpoints::Verdict;
 use super::state::rate_limit::RateLimiter;
 use crate::error::{Error, Fault, Reason};
 use crate::logging::{Library, quietly};
-use crate::wire::Security;
+use crate::wire::{Security, Traffic};
 use futures::future::{Either, select};
-use log_limits::{bound_log, watch_disk};
-use openraft::Instant as _;
+use log_limits::bound_log;
+use monitor::Monitor;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use std::collections::BTreeMap;
@@ -61,7 +67,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 /// If openraft's core processes no message for this number of heartbeats, it is probably waiting for the disk.
 const WAITS_HEARTBEATS: u32 = if cfg!(test) { 20 } else { 600 };
@@ -75,14 +81,6 @@ pub(crate) struct RaftMember {
     pub(crate) context: Arc<MemberContext>,
     log: LogStore,
     tasks: JoinSet<()>,
-}
-
-/// The result of the search for a voter to which this leader can transfer the leadership.
-enum Successor {
-    Ready(u64),
-    /// At least one voter answers, but none has all entries yet.
-    Behind,
-    Missing,
 }
 
 /// The parts of a new member.
@@ -103,6 +101,9 @@ pub(crate) struct MemberParts {
     /// Whether to react to the end of other members' processes at once.
     pub(crate) detects_exits: bool,
     pub(crate) exits: ProcessExits,
+    pub(crate) traffic: Traffic,
+    /// The time from which a request is logged as slow.
+    pub(crate) slow_request: Duration,
 }
 
 impl RaftMember {
@@ -116,13 +117,18 @@ impl RaftMember {
         let MemberParts { identity, timing, quota, history, retention, snapshot_rate, .. } = parts;
         let MemberParts { log, state, bootstrap, security, level, detects_exits, exits, .. } =
             parts;
+        let MemberParts { traffic, slow_request, .. } = parts;
+        let name = Some(bootstrap.name()).filter(|name| !name.is_empty());
+        let name = name.unwrap_or_else(|| format!("{:032x}", identity.group));
+        state.meters.register(&name, identity.node);
+        log.measure_with(state.meters.clone());
         let level = GroupLevel::new(Arc::clone(&state), level);
         let last = log.ends().1.map(|last| last.index);
         let refusals = Refusals::default();
         let rate_limiter = RateLimiter::new(snapshot_rate);
         let source =
             SnapshotSource { rate_limiter: rate_limiter.clone(), state: Arc::clone(&state) };
-        let connection_log = ConnectionLog::new(identity.node, timing);
+        let connection_log = ConnectionLog::new(identity.node, timing, state.meters.clone());
         let panic = Panic::default();
         let observers = (refusals.clone(), connection_log.clone(), level.clone(), exits.clone());
         let network = Network::new(identity, timing, security.clone(), observers, source);
@@ -163,6 +169,11 @@ impl RaftMember {
             exits,
             client_exits: ClientExits::new(random_u64()),
             panic,
+            quotas_differ: AtomicBool::new(false),
+            vitals: Vitals::new(),
+            events: EventLog::new(),
+            slow_requests: SlowRequests::new(slow_request),
+            client_backups: ClientBackups::default(),
         });
         let mut tasks = JoinSet::new();
         let (leader, raft) = (Arc::clone(&context.leader), context.raft.clone());
@@ -198,7 +209,7 @@ impl RaftMember {
         tasks.spawn(watch_health(Arc::clone(&context), failed));
         tasks.spawn(bound_log(Arc::clone(&context), log.clone(), retention));
         tasks.spawn(stop_clock_while_core_waits(Arc::clone(&context)));
-        tasks.spawn(watch_disk(Arc::clone(&context), log.clone()));
+        tasks.spawn(Monitor::new(Arc::clone(&context), log.clone(), traffic).run());
         Ok(Self { context, log, tasks })
     }
 
@@ -233,58 +244,6 @@ impl RaftMember {
     /// A channel that holds the cause once the member has failed.
     pub(crate) fn failed(&self) -> watch::Receiver<Option<Error>> {
         self.context.failed.clone()
-    }
-
-    /// Transfers the leadership to another voter. Does nothing if this member does not lead, or if no other voter
-    /// answers.
-    ///
-    /// First refuses new writes, and waits for the running ones. A transfer cannot be cancelled, and an entry that is
-    /// not committed before the transfer would have an unknown outcome.
-    pub(crate) async fn hand_over(&self) {
-        let limit = self.context.timing.patience();
-        self.context.admission.end(limit).await;
-        let mut leadership = self.context.leader.changes();
-        let until = Instant::now() + limit;
-        while self.context.leader.current().is_me && Instant::now() < until {
-            match self.successor() {
-                Successor::Ready(node) => {
-                    let transfer = self.context.raft.trigger();
-                    let transfer = transfer.transfer_leader(node);
-                    if quietly(Library::Openraft, transfer).await.is_ok() {
-                        let _ = timeout(limit, leadership.wait_for(|now| !now.is_me)).await;
-                    }
-                    return;
-                }
-                // Check again soon: all writes wait meanwhile, and a follower usually catches up within a round trip.
-                Successor::Behind => tokio::time::sleep(self.context.timing.heartbeat / 50).await,
-                Successor::Missing => return,
-            }
-        }
-    }
-
-    /// Looks for a voter that has answered recently and has all entries of this leader.
-    fn successor(&self) -> Successor {
-        let metrics = self.context.raft.metrics().borrow_watched().clone();
-        let (Some(matched), Some(heard)) = (metrics.replication, metrics.heartbeat) else {
-            return Successor::Missing;
-        };
-        let patience = self.context.timing.patience();
-        let voters = metrics.membership_config.membership().voter_ids();
-        let mut alive = voters.filter(|id| {
-            let heard = heard.get(id).and_then(|at| at.as_ref());
-            *id != self.context.identity.node && heard.is_some_and(|at| at.elapsed() < patience)
-        });
-        let mut is_any_alive = false;
-        let ready = alive.find(|id| {
-            is_any_alive = true;
-            let matched = matched.get(id).and_then(|matched| matched.as_ref());
-            matched.map(|id| id.index) >= metrics.last_log_index
-        });
-        match ready {
-            Some(node) => Successor::Ready(node),
-            None if is_any_alive => Successor::Behind,
-            None => Successor::Missing,
-        }
     }
 
     /// Ends openraft and all tasks. The data files close when their last reader is dropped. Waits at most `grace` for

@@ -14,14 +14,19 @@
 //! up to the timeout of the request.
 //!
 //! Invariants
-//! - A request that was certainly not appended to the log is retried until its deadline. One that may have been
-//!   appended is never retried, and its error says so.
+//! - The gateway never repeats a write that may have been appended to the log, and the write's error says so. It repeats
+//!   a write that no leader has taken, until the deadline. The requests in `on_leader` are idempotent, so it repeats
+//!   them whatever their outcome was.
 //! - A forwarded request is not forwarded again.
 //! - No request is kept after its deadline, and [`Admission`](crate::raft::consensus::forwarding::Admission) limits the
 //!   bytes of all running writes.
 //! - If a caller in this process stops polling a request, no other request is blocked.
 
-use crate::api::{self, Applied, Call, Command, Proposal, Request, Response};
+use super::record::{
+    RequestRecord, RequestTimes, WriteProgress, WriteRecord, kind_at_leader, kind_of_txn,
+    record_immediate, record_invalid,
+};
+use crate::api::{self, Applied, Call, Command, Proposal, Request, Response, WatchRequest};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::{Library, quietly};
@@ -30,7 +35,8 @@ use crate::raft::consensus::client_exits::ClientConnection;
 use crate::raft::consensus::context::MemberContext;
 use crate::raft::consensus::forwarding::{self, Attempt, run_in_task};
 use crate::raft::consensus::leadership::LeadershipTerm;
-use crate::raft::member::membership;
+use crate::raft::member::{hand_over, membership};
+use crate::raft::meters::names::RequestKind;
 use crate::raft::state::watches::WatchStreams;
 use crate::types::{Consistency, LeaseId, NodeId, OpKind, TxnOp, limits};
 use crate::wire::SilentEnd;
@@ -74,11 +80,19 @@ impl tower::Service<Call> for Gateway {
             return ready(answer).boxed();
         }
         let Call { request, timeout } = call;
-        let deadline = Instant::now() + timeout.min(limits::CALL_TIMEOUT_MAX);
-        match api::check(&request, self.context.timing.ttl_floor()) {
-            Ok(()) => self.clone().answer(request, deadline),
-            Err(reason) => ready(Err(reason.into())).boxed(),
+        let arrived = Instant::now();
+        let times =
+            RequestTimes { arrived, deadline: arrived + timeout.min(limits::CALL_TIMEOUT_MAX) };
+        if let Err(reason) = api::check(&request, self.context.timing.ttl_floor()) {
+            record_invalid(&self.context, &request);
+            return ready(Err(reason.into())).boxed();
         }
+        // `answer` records reads and writes itself, because they have phases.
+        let Some(kind) = kind_at_leader(&request) else {
+            return self.clone().answer(request, times);
+        };
+        let (context, answer) = (Arc::clone(&self.context), self.clone().answer(request, times));
+        Box::pin(async move { RequestRecord::begin(&context, kind, times).end(answer.await) })
     }
 }
 
@@ -111,30 +125,34 @@ impl Gateway {
         if query.consistency != Consistency::Serializable || is_long || !has_revision() {
             return None;
         }
-        let checked = api::check(request, self.context.timing.ttl_floor());
-        let read = checked.map_err(Error::from).and_then(|()| self.read(query));
+        let read = record_immediate(&self.context, &query.txn, || {
+            api::check(request, self.context.timing.ttl_floor())?;
+            self.read(query)
+        });
         Some(read.map(Response::Query))
     }
 
     /// Handles a request. Each kind has a boxed future of its own. One common future would be as large as the largest
     /// of them, so frequent requests would pay for rare ones.
-    fn answer(self, request: Request, deadline: Instant) -> ResponseFuture {
+    fn answer(self, request: Request, times: RequestTimes) -> ResponseFuture {
+        let deadline = times.deadline;
         match request {
             Request::Propose { proposals, forwarded } => Box::pin(async move {
-                let outcomes = self.propose(proposals, forwarded, deadline).await?;
-                Ok(Response::Propose(outcomes))
+                self.propose(proposals, forwarded, times).await.map(Response::Propose)
             }),
-            Request::Query(query) => {
-                Box::pin(async move { self.query(query, deadline).await.map(Response::Query) })
-            }
-            Request::Queries(queries) => {
-                Box::pin(
-                    async move { self.queries(queries, deadline).await.map(Response::Queries) },
-                )
-            }
-            Request::Watch(watch) => {
-                Box::pin(async move { self.watch_streams.follow(watch).await.map(Response::Watch) })
-            }
+            Request::Query(query) => Box::pin(async move {
+                let mut record =
+                    RequestRecord::begin(&self.context, (kind_of_txn(&query.txn), 1), times);
+                let outcome = self.query(query, &mut record).await;
+                record.end(outcome).map(Response::Query)
+            }),
+            Request::Queries(queries) => Box::pin(async move {
+                let mut record =
+                    RequestRecord::begin(&self.context, (RequestKind::Get, queries.len()), times);
+                let outcomes = self.queries(queries, &mut record).await;
+                record.end(outcomes).map(Response::Queries)
+            }),
+            Request::Watch(watch) => Box::pin(async move { self.watch(watch).await }),
             Request::KeepAlive { leases, forwarded } => {
                 Box::pin(async move { self.keep_alive(leases, forwarded, deadline).await })
             }
@@ -172,7 +190,31 @@ impl Gateway {
                 let own = || within(deadline, membership::change(&self.context, change));
                 self.on_leader(own, to_leader, forwarded, deadline).await
             }),
+            Request::MoveLeader { to, forwarded } => Box::pin(async move {
+                let to_leader = Request::MoveLeader { to, forwarded: true };
+                let own = || within(deadline, hand_over::move_leader(&self.context, to));
+                self.on_leader(own, to_leader, forwarded, deadline).await
+            }),
+            Request::Events => ready(Ok(Response::Events(self.context.events.recent()))).boxed(),
+            Request::Backup { transfer, offset } => {
+                Box::pin(async move { self.backup(transfer, offset).await })
+            }
         }
+    }
+
+    /// Answers a call for the changes of watches, and tells the caller whether this member may lack some.
+    async fn watch(&self, watch: WatchRequest) -> Result<Response, Error> {
+        let response = self.watch_streams.follow(watch).await?;
+        // The monitor task clears the flag only with the next heartbeat. A watch that is opened right after
+        // `Node::ready` must not be stale until then.
+        let watches = &self.context.state.watches;
+        if watches.is_stale() && self.context.health().is_ready {
+            watches.set_stale(false);
+        }
+        Ok(match self.watch_streams.tell_stale() {
+            true => Response::StaleWatch(response),
+            false => Response::Watch(response),
+        })
     }
 
     // ------------------------------------------------------------------------------------------------ writes
@@ -182,7 +224,7 @@ impl Gateway {
         &self,
         proposals: Vec<Proposal>,
         forwarded: bool,
-        deadline: Instant,
+        times: RequestTimes,
     ) -> Result<Vec<Result<Applied, Error>>, Error> {
         // The leader issues commands such as `Expire` by its own clock and in its own term, so no client may send them.
         if proposals.iter().any(|it| it.command.is_leader_only()) && !bug(Bug::ExpireOutlivesTerm) {
@@ -191,33 +233,38 @@ impl Gateway {
             }
             .into());
         }
-        let payloads: Vec<Payload> = proposals.into_iter().map(Payload::from).collect();
-        if let Some(_admitted) = self.context.admission.at_once(&payloads) {
-            return Ok(self.write_until_deadline(&payloads, forwarded, deadline).await);
+        let mut writes = WriteRecord::begin(Arc::clone(&self.context), proposals, forwarded, times);
+        if let Some(_admitted) = self.context.admission.at_once(&writes.payloads) {
+            let outcomes = Ok(self.write_until_deadline(&mut writes).await);
+            writes.end(&outcomes);
+            return outcomes;
         }
         let gateway = self.clone();
         Box::pin(run_in_task(async move {
-            let _admitted = gateway.context.admission.wait(&payloads, deadline).await?;
-            Ok(gateway.write_until_deadline(&payloads, forwarded, deadline).await)
+            let outcomes =
+                match gateway.context.admission.wait(&writes.payloads, times.deadline).await {
+                    Ok(_admitted) => Ok(gateway.write_until_deadline(&mut writes).await),
+                    Err(error) => Err(error),
+                };
+            writes.end(&outcomes);
+            outcomes
         }))
         .await
     }
 
     /// Writes each proposal, here or through the leader, and retries those that were not appended.
-    async fn write_until_deadline(
-        &self,
-        payloads: &[Payload],
-        forwarded: bool,
-        deadline: Instant,
-    ) -> Vec<Result<Applied, Error>> {
-        let started = Instant::now();
+    async fn write_until_deadline(&self, writes: &mut WriteRecord) -> Vec<Result<Applied, Error>> {
+        let (payloads, progress) = (&writes.payloads, &mut writes.progress);
+        let (forwarded, RequestTimes { arrived: started, deadline }) =
+            (writes.forwarded, writes.times);
         let mut outcomes = self.refuse_without_space(payloads);
         let mut waiting: Vec<usize> = (0..payloads.len()).collect();
         waiting.retain(|index| outcomes[*index].is_none());
         while !waiting.is_empty() {
             let leadership = self.context.leader.current();
             let batch: Vec<&Payload> = waiting.iter().map(|index| &payloads[*index]).collect();
-            let tried = self.try_once(&leadership, &batch, forwarded, deadline).await;
+            (progress.attempt, progress.is_at_leader) = (Some(Instant::now()), !leadership.is_me);
+            let tried = self.try_once(&leadership, &batch, forwarded, deadline, progress).await;
             let mut not_appended = None;
             let mut retried = Vec::new();
             for (index, tried) in waiting.into_iter().zip(tried) {
@@ -231,6 +278,7 @@ impl Gateway {
             }
             waiting = retried;
             let Some(error) = not_appended else { break };
+            progress.attempt = None;
             if forwarded || !self.wait_for_change(&leadership, deadline).await {
                 // None of the waiting proposals was appended, so the error does not say that the outcome is unknown.
                 let error = if forwarded { error } else { out_of_time(&error, started) };
@@ -260,13 +308,14 @@ impl Gateway {
         batch: &[&Payload],
         forwarded: bool,
         deadline: Instant,
+        progress: &mut WriteProgress,
     ) -> Vec<Attempt> {
         let refuse = |reason: Reason| {
             let error = Error::from(reason);
             batch.iter().map(|_| Attempt::NotAppended(error.clone())).collect()
         };
         if leadership.is_me {
-            return self.append(batch, forwarded, deadline).await;
+            return self.append(batch, forwarded, deadline, progress).await;
         }
         let leader = leadership.leader.map(NodeId::from);
         match self.context.leader.client(leadership) {
@@ -292,7 +341,13 @@ impl Gateway {
     }
 
     /// Appends proposals to this leader's log and waits until they are applied.
-    async fn append(&self, batch: &[&Payload], forwarded: bool, deadline: Instant) -> Vec<Attempt> {
+    async fn append(
+        &self,
+        batch: &[&Payload],
+        forwarded: bool,
+        deadline: Instant,
+        progress: &mut WriteProgress,
+    ) -> Vec<Attempt> {
         let started = Instant::now();
         for payload in batch {
             self.wait_for_expiry(&payload.proposal, deadline).await;
@@ -328,10 +383,13 @@ impl Gateway {
         for _ in batch {
             point(Point::ProposalApplied);
             tried.push(match timeout_at(deadline, answers.next()).await {
-                Ok(Some(Ok(Ok(written)))) => Attempt::Answered(written.response.map_or_else(
-                    || Err(Reason::Malformed { what: "command".to_owned() }.into()),
-                    |outcome| outcome.map_err(Error::from),
-                )),
+                Ok(Some(Ok(Ok(written)))) => {
+                    progress.index = Some(written.log_id.index);
+                    Attempt::Answered(written.response.map_or_else(
+                        || Err(Reason::Malformed { what: "command".to_owned() }.into()),
+                        |outcome| outcome.map_err(Error::from),
+                    ))
+                }
                 Ok(Some(Ok(Err(error)))) => refused(&self.context, &error),
                 Ok(Some(Err(_)) | None) => stopped(),
                 Err(_) => late(),
@@ -434,7 +492,8 @@ fn refused(context: &MemberContext, error: &ClientWriteError<crate::raft::Types>
     }
 }
 
-/// Waits for a membership request until the deadline. A change that was begun continues after the deadline.
+/// Waits for the result of a change until the deadline. If openraft has begun the change by then, it may still complete
+/// it, so the error says that the outcome is unknown.
 async fn within<T>(
     deadline: Instant,
     change: impl Future<Output = Result<T, Error>>,

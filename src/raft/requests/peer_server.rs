@@ -22,6 +22,7 @@ use crate::raft::consensus::context::MemberContext;
 use crate::raft::consensus::network::{CHUNK_TIMEOUT, DAMAGED, method};
 use crate::raft::consensus::state_machine::{SnapshotData, SnapshotMetaOf, SnapshotOf, meta};
 use crate::raft::member::quota::RESERVE_MIN;
+use crate::raft::meters::names::Count;
 use crate::raft::state::draft::{Draft, Loaded};
 use crate::raft::state::hash_checkpoints::Verdict;
 use crate::raft::{EntryPayload, LogId, Types, Vote, drop_in_background, run_blocking};
@@ -110,7 +111,9 @@ impl PeerServer {
         if kind == PeerKind::Snapshot {
             self.context.leader.note_snapshot();
         }
-        match (kind, number) {
+        let meters = &self.context.state.meters;
+        meters.count(Count::PeerReceived, body.len() as u64);
+        let answer = match (kind, number) {
             (PeerKind::Raft, method::APPEND) => self.append(from, body).await,
             (PeerKind::Raft, method::VOTE) => self.vote(from, body, false).await,
             (PeerKind::Raft, method::PRE_VOTE) => self.vote(from, body, true).await,
@@ -126,13 +129,17 @@ impl PeerServer {
             (PeerKind::Snapshot, method::SNAPSHOT_RESUME) => self.resume(from, body).await,
             (PeerKind::Snapshot, method::SNAPSHOT_END) => self.end(from, body).await,
             _ => Err(malformed("method")),
-        }
+        };
+        answer.inspect(|answer| meters.count(Count::PeerSent, answer.len() as u64))
     }
 
     async fn append(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {
         let request: AppendEntriesRequest<Types> = read(body)?;
         speaks_for(from, &request.vote)?;
         self.check_levels(&request)?;
+        if let Some(committed) = request.leader_commit {
+            self.context.vitals.note_committed(committed.index);
+        }
         if self.needs_snapshot && request.prev_log_id.is_none() && !request.entries.is_empty() {
             return Err(Reason::Starting.into());
         }
@@ -182,6 +189,10 @@ impl PeerServer {
         if self.context.is_removed(from) {
             return Err(Reason::MemberRemoved { node: from.into() }.into());
         }
+        // The successor's request can arrive before the old leader's announcement of the hand-over.
+        if request.leadership_transfer {
+            self.context.vitals.note_hand_over(request.vote.leader_id.term.saturating_sub(1));
+        }
         let raft = &self.context.raft;
         let answer = quietly(Library::Openraft, async {
             if pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await }
@@ -193,6 +204,7 @@ impl PeerServer {
     async fn transfer(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {
         let request: TransferLeaderRequest<Types> = read(body)?;
         speaks_for(from, request.from_leader())?;
+        self.context.vitals.note_hand_over(request.from_leader().leader_id.term);
         let answer = self.context.raft.handle_transfer_leader(request);
         let answer = quietly(Library::Openraft, answer).await;
         answer.map(|accepted| accepted.is_ok().to_bytes()).map_err(|_| self.context.stopped())
@@ -358,6 +370,7 @@ impl PeerServer {
             return Err(malformed("snapshot: its last entry is of a later leader than its sender"));
         }
         point(Point::SnapshotValid);
+        self.context.state.meters.count(Count::SnapshotsReceived, 1);
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Loaded(loaded) };
         let answer = self.install(vote, snapshot).await;
         answer.map(|vote| vote.to_bytes()).map_err(|_| self.context.stopped())

@@ -5,6 +5,7 @@
 //! range or many keys. Long reads of remote clients run on threads of their own, so that they do not delay heartbeats.
 
 use super::gateway::{Gateway, late, out_of_time};
+use super::record::RequestRecord;
 use crate::api::{Query, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
@@ -28,8 +29,13 @@ const SHORT_READ_KEYS: usize = 8;
 const QUERIES_PER_POLL: usize = 32;
 
 impl Gateway {
-    pub(super) async fn query(&self, query: Query, deadline: Instant) -> Result<TxnOutcome, Error> {
-        self.wait_until_applied(query.consistency, query.revision_min, deadline).await?;
+    pub(super) async fn query(
+        &self,
+        query: Query,
+        record: &mut RequestRecord<'_>,
+    ) -> Result<TxnOutcome, Error> {
+        let deadline = record.times.deadline;
+        self.wait_until_applied(query.consistency, query.revision_min, record).await?;
         if self.is_long_read(&query) {
             let gateway = self.clone();
             return self.run_long_read(move || gateway.read(&query), deadline).await?;
@@ -42,7 +48,7 @@ impl Gateway {
     pub(super) async fn queries(
         &self,
         queries: Vec<Query>,
-        deadline: Instant,
+        record: &mut RequestRecord<'_>,
     ) -> Result<Vec<Result<TxnOutcome, Error>>, Error> {
         let is_local = |query: &Query| query.consistency == Consistency::Serializable;
         let consistency = match queries.iter().all(is_local) {
@@ -50,7 +56,7 @@ impl Gateway {
             false => Consistency::Linearizable,
         };
         let revision_min = queries.iter().filter_map(|query| query.revision_min).max();
-        self.wait_until_applied(consistency, revision_min, deadline).await?;
+        self.wait_until_applied(consistency, revision_min, record).await?;
         let mut outcomes = Vec::with_capacity(queries.len());
         let mut bytes = 0;
         for (number, query) in queries.iter().enumerate() {
@@ -80,20 +86,23 @@ impl Gateway {
         &self,
         consistency: Consistency,
         revision_min: Option<Revision>,
-        deadline: Instant,
+        record: &mut RequestRecord<'_>,
     ) -> Result<(), Error> {
-        let started = Instant::now();
+        let (started, deadline) = (record.times.arrived, record.times.deadline);
         if consistency == Consistency::Linearizable && !bug(Bug::ReadWithoutIndex) {
             point(Point::ReadRound);
             let position = self.confirm_leader(deadline).await?;
             point(Point::ReadConfirmed);
+            record.confirmed = Some(Instant::now());
             self.applied(position.index, deadline).await?;
             point(Point::ReadApplied);
         }
+        record.confirmed.get_or_insert(started);
         if let Some(revision) = revision_min {
             let reached = self.context.reached(|progress| progress.revision >= revision);
             timeout_at(deadline, reached).await.map_err(|_| late(started))??;
         }
+        record.applied = Some(Instant::now());
         Ok(())
     }
 

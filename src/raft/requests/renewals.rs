@@ -9,6 +9,7 @@ use crate::api::level::Level;
 use crate::api::{Request, Response, SessionRenewal};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
+use crate::raft::meters::names::Count;
 use crate::raft::state::leases::Binding;
 use crate::types::LeaseId;
 use tokio::time::Instant;
@@ -104,6 +105,8 @@ impl Gateway {
         point(Point::LeaseConfirmed);
         let renewed = self.context.state.lessor.renew(confirmed.term, leases, binding);
         point(Point::LeaseRenewed);
+        let accepted = renewed.iter().flatten().filter(|renewal| renewal.is_ok()).count();
+        self.context.state.meters.count(Count::LeasesRenewed, accepted as u64);
         renewed.map(Response::KeepAlive).ok_or_else(|| Reason::NoLeader.into())
     }
 

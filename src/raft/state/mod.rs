@@ -24,6 +24,7 @@
 //! - After a failure nothing more is applied, and the cause is stored before any waiting caller gets an error.
 //! - The queue holds at most [`QUEUE_UNITS`] kilobytes of entries, or one batch that is larger than that.
 
+pub(crate) mod client_backups;
 pub(crate) mod compaction;
 mod damage;
 pub(crate) mod defragmentation;
@@ -42,6 +43,8 @@ use super::LogId;
 use super::bootstrap::identity::Base;
 use super::format::log_id;
 use super::log::LogStore;
+use super::meters::Meters;
+use super::trace::Timeline;
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock, ScanMarker, Worker};
@@ -66,6 +69,7 @@ use std::time::Duration;
 pub(crate) use threads::FLUSH_BYTES;
 use threads::{Applier, ApplyJob, FlushJob, flush, replying};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use tokio::time::Instant;
 use watches::{WatchRegistry, WatchStreams, WatchedState};
 
 /// The size of the queue of entries that wait to be applied, in kilobytes.
@@ -153,6 +157,11 @@ pub(crate) struct State {
     /// The hashes of the state at earlier log indexes.
     hash_checkpoints: Mutex<HashCheckpoints>,
     pub(crate) sending: Counter,
+    pub(crate) meters: Meters,
+    /// When the latest entries were committed.
+    committed: Mutex<Timeline>,
+    /// When the flush thread began its current flush.
+    flushing_since: Mutex<Option<Instant>>,
     fault: watch::Sender<Option<Error>>,
     /// The first fault, with the details that `fault` does not have.
     first: OnceLock<Fault>,
@@ -219,6 +228,9 @@ impl State {
             backups: Backups::default(),
             hash_checkpoints: Mutex::default(),
             sending: Counter::default(),
+            meters: Meters::default(),
+            committed: Mutex::default(),
+            flushing_since: Mutex::default(),
             fault: watch::Sender::new(None),
             first: OnceLock::new(),
             #[cfg(feature = "sim")]
@@ -539,6 +551,27 @@ impl State {
         let under_way = self.transfer(&reader)?;
         self.repair_sources.begin(to, transfer, reader, under_way, self.sending.begin())?;
         Ok(Some(at))
+    }
+
+    /// Whether a snapshot has begun to arrive, and was neither installed nor dropped yet.
+    pub(crate) fn is_receiving(&self) -> bool {
+        self.flush_recorder.receiving.is_any()
+    }
+
+    /// For how long the flush thread has been writing its current flush. `None` if it is idle.
+    pub(crate) fn flushing_for(&self) -> Option<Duration> {
+        let since = *self.flushing_since.lock().unwrap_or_else(PoisonError::into_inner);
+        since.map(|since| since.elapsed())
+    }
+
+    /// Records that the entries up to `last` are committed now.
+    pub(crate) fn note_committed(&self, last: u64) {
+        self.committed.lock().unwrap_or_else(PoisonError::into_inner).note(last);
+    }
+
+    /// When the entry at `index` was committed, if that was recently.
+    pub(crate) fn committed_at(&self, index: u64) -> Option<Instant> {
+        self.committed.lock().unwrap_or_else(PoisonError::into_inner).time_of(index)
     }
 
     /// Whether the tables may still contain compacted history.

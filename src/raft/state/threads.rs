@@ -22,17 +22,22 @@
 use super::draft::Loaded;
 use super::flush_recorder::DefragmentError;
 use super::{QUEUE_UNITS, State};
+use crate::api::Applied;
 use crate::error::{Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock, Inbox};
 use crate::logging::{Library, quiet};
 use crate::mvcc::{self, Core, RecentFlushes, Store, View};
-use crate::raft::Types;
+use crate::raft::meters::Meters;
+use crate::raft::meters::names::{Count, Timed};
+use crate::raft::trace::PortableSpan;
+use crate::raft::{ApplyResult, Types};
 use openraft::storage::ApplyResponder;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, PoisonError};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::time::Instant;
 
 /// The size at which a memtable is flushed, in bytes.
 pub(crate) const FLUSH_BYTES: usize = 32 << 20;
@@ -222,6 +227,14 @@ impl State {
             bytes,
             permit: Some(permit),
         }))
+    }
+
+    /// Ends the spans after all entries that were submitted before are applied.
+    pub(crate) fn end_when_applied(self: &Arc<Self>, spans: Vec<PortableSpan>) {
+        if !spans.is_empty() {
+            // If the apply thread has ended, the spans end at once.
+            let _ = self.send(ApplyJob::Look(Arc::clone(self), Box::new(|_| drop(spans))));
+        }
     }
 
     /// Submits entries, and blocks until they are applied.
@@ -414,6 +427,7 @@ impl Applier {
         let batch = self.core.apply(&entries)?;
         point(Point::StateApplied);
         state.lessor.note(&batch.leases);
+        count_leases(&state.meters, &batch.leases, &batch.outcomes);
         state.hash_checkpoints().note(&batch.checkpoints);
         state.show(self.core.state_version());
         point(Point::StateShown);
@@ -585,7 +599,8 @@ pub(super) fn flush(jobs: Vec<FlushJob>) {
     for job in jobs {
         match job {
             FlushJob::Flush(state, mut flush, generation) => unless_it_panics(&state, || {
-                match state.check().and_then(|()| flush.write()).and_then(|()| state.measure()) {
+                let written = state.check().and_then(|()| timed(&state, || flush.write()));
+                match written.and_then(|()| state.measure()) {
                     Ok(()) => {
                         let recent = flush.take_recent();
                         state.flush_recorder.note(flush);
@@ -599,6 +614,35 @@ pub(super) fn flush(jobs: Vec<FlushJob>) {
             FlushJob::Free(lock) => drop(lock),
         }
     }
+}
+
+/// Runs one flush. Meanwhile other threads can see since when it runs, and so notice a stalled disk.
+fn timed<T>(state: &State, flush: impl FnOnce() -> T) -> T {
+    let set = |since| *state.flushing_since.lock().unwrap_or_else(PoisonError::into_inner) = since;
+    let began = Instant::now();
+    set(Some(began));
+    let flushed = flush();
+    set(None);
+    state.meters.time(Timed::TableFlush, began.elapsed());
+    flushed
+}
+
+/// Counts the leases that a batch has granted, revoked and expired.
+fn count_leases(meters: &Meters, changes: &[mvcc::LeaseChange], outcomes: &[ApplyResult]) {
+    if !Meters::ARE_ON || changes.is_empty() {
+        return;
+    }
+    let is_grant =
+        |change: &&mvcc::LeaseChange| matches!(change, mvcc::LeaseChange::Granted { .. });
+    let granted = changes.iter().filter(is_grant).count();
+    let expired = outcomes.iter().map(|outcome| match outcome {
+        Some(Ok(Applied::Expired { leases, .. })) => leases.len(),
+        _ => 0,
+    });
+    let expired: usize = expired.sum();
+    meters.count(Count::LeasesGranted, granted as u64);
+    meters.count(Count::LeasesExpired, expired as u64);
+    meters.count(Count::LeasesRevoked, (changes.len() - granted).saturating_sub(expired) as u64);
 }
 
 /// Stores the fault of a failed flush. Then the apply thread passes the fault to the callbacks that wait for a flush.
@@ -617,35 +661,4 @@ fn unless_it_panics(state: &Arc<State>, work: impl FnOnce()) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::api::Command;
-    use crate::mvcc::{CommittedEntry, EntryBody, LogPosition};
-    use crate::types::{LeaseId, Op, OpKind, TxnOp};
-
-    #[test]
-    fn an_entry_that_can_change_any_number_of_keys_is_the_last_of_its_group() {
-        let entry = |command: Command| {
-            let position = LogPosition { term: 1, node: 1, index: 1 };
-            CommittedEntry { position, body: EntryBody::Command(Arc::new(command.into())) }
-        };
-        let one = |op: Op| entry(Command::Txn(TxnOp::single(op.0)));
-        let put = || one(Op::put("k", "v"));
-        let nested = TxnOp { otherwise: vec![Op::delete("a".."b")], ..TxnOp::default() };
-        let leases = vec![LeaseId::from(1)];
-        let wide = [
-            one(Op::delete("a".."b")),
-            one(Op(OpKind::Txn(nested))),
-            entry(Command::Revoke(LeaseId::from(1))),
-            entry(Command::Expire { deciding_term: 1, leases }),
-        ];
-        for wide in wide {
-            let entries = [put(), wide, put(), put()];
-            assert_eq!(fill(&entries, 100), (2, 0));
-            assert_eq!(fill(&entries, 1), (1, 0));
-            assert_eq!(fill(&entries[2..], 100), (2, 98));
-            assert_eq!(fill(&[], 100), (0, 100));
-        }
-        assert_eq!(fill(&[one(Op::delete("k")), one(Op::range(..)), put()], 3), (3, 0));
-    }
-}
+mod tests;

@@ -208,15 +208,7 @@ impl Fake {
             leader: Some(NodeId::from(1)),
             term: 1,
             revision: Revision::from(revision),
-            applied_index: None,
-            state_hash: 0,
-            bytes_in_use: 0,
-            bytes_on_disk: 0,
-            quota: 0,
-            is_short_of_room: false,
-            members: Vec::new(),
-            states_differ_at: None,
-            format_level: 1,
+            ..Status::of_first_version()
         }
     }
 
@@ -415,6 +407,9 @@ impl Fake {
             | Request::Bootstrap(_)
             | Request::Join { .. }
             | Request::Members { .. }
+            | Request::MoveLeader { .. }
+            | Request::Events
+            | Request::Backup { .. }
             | Request::ChangeMembers { .. } => {
                 return Err(Error::new(Reason::Closed));
             }

@@ -378,6 +378,7 @@ fn responses() -> Seeds {
         members: vec![(NodeId::from(1), "a:1".into())],
         states_differ_at: Some(9),
         format_level: 2,
+        ..Status::of_first_version()
     };
     let member = Member {
         id: NodeId::from(1030),

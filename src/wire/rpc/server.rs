@@ -17,7 +17,7 @@ use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quiet};
 use crate::wire::connection::{Connection, ConnectionError};
-use crate::wire::handler::{ShutdownSignal, SilentEnd, panicked};
+use crate::wire::handler::{ShutdownSignal, SilentEnd, Traffic, panicked};
 use crate::wire::limits::{RPC_RESPONSE_BYTES_MAX, ServerLimits};
 use crate::wire::transport::{IncomingCall, OutgoingReply, ServerTransport, cause, is_silence};
 use bytes::Bytes;
@@ -86,6 +86,7 @@ struct ConnectionContext {
     backlog: Budget,
     calls: Semaphore,
     follows: Semaphore,
+    traffic: Traffic,
 }
 
 /// Serves the calls of one connection until either side closes it.
@@ -95,7 +96,7 @@ struct ConnectionContext {
 pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>(
     connection: Connection<S>,
     level: Level,
-    (service, end): (Service, SilentEnd),
+    (service, end, traffic): (Service, SilentEnd, Traffic),
     bounds: &ServerLimits,
     shutdown: ShutdownSignal,
 ) {
@@ -113,6 +114,7 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
         backlog: Budget::new(bounds.bytes_in_flight),
         calls: Semaphore::new(bounds.calls),
         follows: Semaphore::new(bounds.follows),
+        traffic,
     });
     let mut requests = pin!(requests);
     let mut stopping = pin!(shutdown.stopping());
@@ -172,7 +174,9 @@ struct Admitted<'a> {
 
 impl ConnectionContext {
     async fn reply(&self, incoming: IncomingCall) -> OutgoingReply {
+        let received = incoming.body.len();
         let (is_write, mut payload) = self.payload(incoming).await;
+        self.traffic.count(received, payload.len());
         // The request has released its part of the budget by now, so waiting for the budget below cannot deadlock.
         if let Some(memory) = self.budget.try_take(payload.len()) {
             return OutgoingReply { payload, _memory: Some(memory) };

@@ -162,7 +162,7 @@ async fn kit(then: &[(usize, Then)], bytes_per_second: u64) -> Kit {
     let level = GroupLevel::new(Arc::clone(&state), LevelOption::default());
     let source = SnapshotSource { rate_limiter, state };
     let timing = Timing { heartbeat: BEATS };
-    let log = ConnectionLog::new(identity.node, timing);
+    let log = ConnectionLog::new(identity.node, timing, Default::default());
     let said = (Refusals::default(), log, level, ProcessExits::default());
     let network = Network::new(identity, timing, Security::Plaintext, said, source);
     let peer = super::Peer { address, ..super::Peer::default() };

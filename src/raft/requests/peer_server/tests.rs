@@ -47,6 +47,8 @@ async fn member_at(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
     let quota = Quota::default();
     let security = Security::Plaintext;
     let parts = MemberParts {
+        traffic: Default::default(),
+        slow_request: Duration::MAX,
         identity,
         timing,
         quota,

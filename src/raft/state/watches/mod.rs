@@ -80,10 +80,20 @@ pub(crate) struct WatchRegistry {
     next_stream: AtomicU64,
     /// Has a single permit, so that callers whose cursors need more than one read to catch up take turns.
     catching_up: Semaphore,
+    /// The member is not ready, so it may lack committed changes.
+    is_stale: AtomicBool,
     /// The member is shutting down: no call may wait.
     closed: AtomicBool,
     /// The reason why no more events will come, if the member has failed or was removed.
     ended: OnceLock<Error>,
+}
+
+/// The number of all cursors, of those with unread events, and of the revisions by which the slowest one is behind.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WatchLoad {
+    pub(crate) all: u64,
+    pub(crate) behind: u64,
+    pub(crate) lag: u64,
 }
 
 #[derive(Debug, Default)]
@@ -99,6 +109,7 @@ impl WatchRegistry {
             woken: AtomicU64::new(head.get()),
             next_stream: AtomicU64::new(1),
             catching_up: Semaphore::new(1),
+            is_stale: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             ended: OnceLock::new(),
         }
@@ -146,6 +157,33 @@ impl WatchRegistry {
     pub(crate) fn end(&self, cause: Error) {
         let _ = self.ended.set(cause);
         self.wake_calls();
+    }
+
+    /// Records whether this member may lack committed changes. A change ends all waiting calls, so that their callers
+    /// learn of it.
+    pub(crate) fn set_stale(&self, is_stale: bool) {
+        if self.is_stale.swap(is_stale, Ordering::AcqRel) != is_stale {
+            self.wake_calls();
+        }
+    }
+
+    pub(crate) fn is_stale(&self) -> bool {
+        self.is_stale.load(Ordering::Acquire)
+    }
+
+    /// Counts the cursors. To hold the locks only briefly, `lag` considers at most `CURSORS_AT_ONCE` of each stream.
+    pub(crate) fn load(&self) -> WatchLoad {
+        let streams: Vec<Arc<Stream>> = self.ranges().streams.values().cloned().collect();
+        let (mut load, next) = (WatchLoad::default(), self.woken().get() + 1);
+        for stream in streams {
+            let cursors = stream.cursors();
+            let ready = cursors.ready.iter().take(CURSORS_AT_ONCE);
+            let oldest = ready.filter_map(|id| Some(cursors.waiting.get(id)?.next.revision)).min();
+            load.all += cursors.waiting.len() as u64;
+            load.behind += cursors.ready.len() as u64;
+            load.lag = load.lag.max(oldest.map_or(0, |oldest| next.saturating_sub(oldest.get())));
+        }
+        load
     }
 
     fn wake_calls(&self) {
@@ -227,15 +265,24 @@ pub(crate) struct WatchStreams {
     state: Arc<dyn WatchedState>,
     /// The key is the number that the caller gave the stream. The value has the stream's number in the registry.
     streams: Mutex<HashMap<u64, (u64, Arc<Stream>)>>,
+    /// Whether the last answer has told the caller that this member is stale.
+    told_stale: AtomicBool,
 }
 
 impl WatchStreams {
     pub(crate) fn new(watches: Arc<WatchRegistry>, state: Arc<dyn WatchedState>) -> Self {
-        Self { watches, state, streams: Mutex::default() }
+        Self { watches, state, streams: Mutex::default(), told_stale: AtomicBool::new(false) }
     }
 
-    /// Handles one call of a stream: adds and removes cursors as the call asks, then waits until there are events or
-    /// the time is up.
+    /// Returns whether this member is stale. Call it for each answer, and send the result with that answer.
+    pub(crate) fn tell_stale(&self) -> bool {
+        let is_stale = self.watches.is_stale();
+        self.told_stale.store(is_stale, Ordering::Release);
+        is_stale
+    }
+
+    /// Handles one call of a stream: adds and removes cursors as the call asks, then waits until there are events, the
+    /// time is up, or this member has become stale or has ceased to be.
     ///
     /// # Cancel safety
     /// If this is dropped before it answers, the caller repeats the call with the number of the last answer that it has
@@ -271,7 +318,8 @@ impl WatchStreams {
             if let Some(cause) = self.watches.ended.get() {
                 return Err(cause.clone());
             }
-            let is_idle = timeout_at(deadline, woken).await.is_err();
+            let has_news = self.told_stale.load(Ordering::Acquire) != self.watches.is_stale();
+            let is_idle = has_news || timeout_at(deadline, woken).await.is_err();
             point(Point::WatchWoken);
             if is_idle {
                 let answer = self.answer(number, &stream, call, bytes_max, true)?;

@@ -1,0 +1,3 @@
+//! A small service with probes and metrics.
+
+fn main() {}

@@ -1,0 +1,177 @@
+//! The encoding of what a member reports about itself: its status, health and events, and the summary of a backup.
+//!
+//! Never change or reuse the number of a variant: other versions depend on it.
+
+use super::level::{Level, write_last_level};
+use crate::codec::layout::{Input, Layout, Malformed, layout};
+use crate::types::{
+    Alarm, BackupInfo, GroupEvent, Health, LeaderLoss, Problem, RecentEvent, Role, Status,
+};
+
+layout!(enum Role { 1 => Leader, 2 => Follower, 3 => Candidate, 4 => Learner });
+layout!(enum Alarm {
+    1 => NoSpace, 2 => QuotaNearlyUsed { percent }, 3 => QuotasDiffer, 4 => DiskNearlyFull, 5 => SlowDisk,
+    6 => StatesDiffer, 7 => Diverged { member }, 8 => Unreachable { member },
+});
+layout!(enum Problem {
+    1 => Failed { cause }, 2 => Blocked { lasted }, 3 => NoLeader, 4 => DiskStalled { lasted },
+    5 => ReceivingSnapshot, 6 => Behind { entries },
+});
+layout!(struct Health { is_alive, is_ready, has_leader, behind, problems });
+layout!(enum LeaderLoss {
+    1 => HandedOver, 2 => ProcessEnded, 3 => Silent, 4 => NoMajority, 5 => Removed, 6 => LaterTerm,
+});
+layout!(enum GroupEvent {
+    1 => LeaderFound { leader, term }, 2 => LeaderLost { leader, cause }, 3 => MemberJoined { member, address },
+    4 => MemberPromoted { member }, 5 => MemberRemoved { member }, 6 => AlarmRaised { alarm },
+    7 => AlarmCleared { alarm }, 8 => Failed { cause }, 9 => Missed { events },
+});
+layout!(struct RecentEvent { number, age, event });
+layout!(struct BackupInfo { group_name, group, revision, compact_revision, keys, leases, bytes, state_hash });
+
+/// Version 0.1.0 knows only the fields up to `states_differ_at`. So the encoding ends there if the status has no
+/// `health` and its `format_level` is 1.
+impl Layout for Status {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.id.write(out);
+        self.group.write(out);
+        self.leader.write(out);
+        self.term.write(out);
+        self.revision.write(out);
+        self.applied_index.write(out);
+        self.state_hash.write(out);
+        self.bytes_in_use.write(out);
+        self.bytes_on_disk.write(out);
+        self.quota.write(out);
+        self.is_short_of_room.write(out);
+        self.members.write(out);
+        self.states_differ_at.write(out);
+        let Some(health) = &self.health else {
+            return write_last_level(Level::new(self.format_level), out);
+        };
+        self.format_level.write(out);
+        self.version.write(out);
+        self.role.write(out);
+        self.voters.write(out);
+        self.quorum.write(out);
+        self.last_index.write(out);
+        self.committed_index.write(out);
+        self.compact_revision.write(out);
+        self.requests.write(out);
+        self.alarms.write(out);
+        health.write(out);
+    }
+
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        let mut status = Self {
+            id: Layout::read(input)?,
+            group: Layout::read(input)?,
+            leader: Layout::read(input)?,
+            term: Layout::read(input)?,
+            revision: Layout::read(input)?,
+            applied_index: Layout::read(input)?,
+            state_hash: Layout::read(input)?,
+            bytes_in_use: Layout::read(input)?,
+            bytes_on_disk: Layout::read(input)?,
+            quota: Layout::read(input)?,
+            is_short_of_room: Layout::read(input)?,
+            members: Layout::read(input)?,
+            states_differ_at: Layout::read(input)?,
+            ..Self::of_first_version()
+        };
+        if input.remaining() > 0 {
+            status.format_level = Layout::read(input)?;
+        }
+        if input.remaining() == 0 {
+            return Ok(status);
+        }
+        Ok(Self {
+            version: Layout::read(input)?,
+            role: Layout::read(input)?,
+            voters: Layout::read(input)?,
+            quorum: Layout::read(input)?,
+            last_index: Layout::read(input)?,
+            committed_index: Layout::read(input)?,
+            compact_revision: Layout::read(input)?,
+            requests: Layout::read(input)?,
+            alarms: Layout::read(input)?,
+            health: Some(Layout::read(input)?),
+            ..status
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::{Request, Response, WatchResponse};
+    use std::time::Duration;
+
+    fn number(number: u8) -> [u8; 8] {
+        u64::from(number).to_be_bytes()
+    }
+
+    #[test]
+    fn the_bytes_of_a_status_are_golden_and_a_caller_at_the_first_level_gets_its_first_part() {
+        let problems = vec![Problem::NoLeader];
+        let health =
+            Health { is_alive: true, is_ready: false, has_leader: false, behind: None, problems };
+        let status = Status {
+            version: "9".to_owned(),
+            role: Some(Role::Candidate),
+            voters: vec![1.into()],
+            quorum: 1,
+            last_index: Some(5),
+            compact_revision: 6.into(),
+            requests: 7,
+            alarms: vec![Alarm::QuotaNearlyUsed { percent: 80 }],
+            health: Some(health),
+            ..Status::of_first_version()
+        };
+        let later: [&[u8]; 9] = [
+            &[0, 1, 0, 0, 0, 1, b'9', 1, 3], // level, version, role
+            &[0, 0, 0, 1],                   // one voter
+            &number(1),
+            &[0, 0, 0, 1, 1], // quorum, a last index
+            &number(5),
+            &[0], // no committed index
+            &number(6),
+            &number(7),
+            &[0, 0, 0, 1, 2, 80, 1, 0, 0, 0, 0, 0, 0, 1, 3], // one alarm, health with one problem
+        ];
+        let first = Status::of_first_version().to_bytes();
+        assert_eq!(status.to_bytes(), [&first[..], &later.concat()].concat());
+        assert_eq!(Status::from_bytes(status.to_bytes()), Ok(status.clone()));
+        assert_eq!(Status::from_bytes(first.clone()), Ok(Status::of_first_version()));
+        let answer = Response::Status(Box::new(status)).at_level(Level::FIRST);
+        assert_eq!(answer.to_bytes()[1..], first);
+    }
+
+    #[test]
+    fn the_bytes_of_the_requests_of_an_operator_are_golden() {
+        let body = |request: Request| {
+            let mut body = Vec::new();
+            request.write_body(&mut body);
+            assert_eq!(
+                Request::read_body(request.method(), body.clone().into()),
+                Ok(request.clone())
+            );
+            (request.method(), body)
+        };
+        let move_leader = Request::MoveLeader { to: 3.into(), forwarded: true };
+        assert_eq!(body(move_leader), (15, [&number(3)[..], &[1]].concat()));
+        assert_eq!(body(Request::Events), (16, Vec::new()));
+        let backup = Request::Backup { transfer: 4, offset: 5 };
+        assert_eq!(body(backup), (17, [number(4), number(5)].concat()));
+
+        let event = GroupEvent::LeaderLost { leader: 3.into(), cause: LeaderLoss::Silent };
+        let recent = RecentEvent { number: 1, age: Duration::from_millis(2), event };
+        let golden = [&[17, 0, 0, 0, 1][..], &number(1), &number(2), &[2], &number(3), &[3]];
+        assert_eq!(Response::Events(vec![recent]).to_bytes(), golden.concat());
+        assert_eq!(Response::MoveLeader.to_bytes()[..], [16]);
+        assert_eq!(Response::BackupChunk("x".into()).to_bytes()[..], [18, 0, 0, 0, 1, b'x']);
+        let stale = || Response::StaleWatch(WatchResponse::UnknownStream);
+        assert_eq!(stale().to_bytes()[..], [15, 2]);
+        assert_eq!(stale().at_level(Level::FIRST).to_bytes()[..], [3, 2]);
+    }
+}

@@ -1,0 +1,162 @@
+//! Requests of an operator: the events of a member, a change of the leader, and a backup.
+
+use super::Client;
+use super::backoff::random;
+use super::sender::{malformed, request, unexpected};
+use crate::api::{Request, Response};
+use crate::error::{Error, Reason, Result};
+use crate::types::{BackupInfo, NodeId, RecentEvent};
+use std::time::Duration;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+
+impl Client {
+    /// Lists the latest 256 events of the member that answers, the oldest first. This needs no majority. A member keeps
+    /// its events in memory, so they begin with its start.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// if let Some(last) = client.recent_events().await?.pop() {
+    ///     println!("{:.0?} ago: {}", last.age, last.event);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn recent_events(&self) -> RecentEvents<'_> {
+        RecentEvents { client: self, timeout: None }
+    }
+
+    /// Makes a voter the leader of the Raft group, and waits until it leads. Writes wait for the few milliseconds of
+    /// the election. Sessions, locks and watches go on.
+    ///
+    /// # Errors
+    ///
+    /// - [`Reason::NotCaughtUp`] if the member does not answer the leader, or has not caught up before the timeout.
+    /// - [`Reason::MemberNotFound`] if there is no member with this id, and [`Reason::BadMembers`] if it is a learner.
+    /// - If the leader has version 0.1.0, which does not know this request.
+    ///
+    /// After a timeout the leadership may still move. The call can be repeated.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// node.client().move_leader(node.id()).await?;
+    /// assert_eq!(node.status().leader, Some(node.id()));
+    /// # Ok(()) }
+    /// ```
+    pub fn move_leader(&self, to: impl Into<NodeId>) -> MoveLeader<'_> {
+        MoveLeader { client: self, to: to.into(), timeout: None }
+    }
+
+    /// Writes a backup of the state of the member that answers: all keys, leases and history of one revision, whatever
+    /// the namespace of this client is. The backup is the same as that of `Node::backup`.
+    ///
+    /// This needs no majority. Make a linearizable read first if the backup has to contain every write that was
+    /// acknowledged until now. The member sends at its `snapshot_rate`. The writer is flushed at the end, but not
+    /// synced.
+    ///
+    /// # Errors
+    ///
+    /// - [`Reason::DiskFailed`] if `writer` fails. Its error is the source of the returned error.
+    /// - [`Reason::TooManyRequests`] if the member is already sending four backups.
+    /// - A retryable error if the connection breaks, or if `writer` takes more than 30 s for half a mebibyte.
+    ///
+    /// After an error, the written backup is incomplete and cannot be restored. Begin again with an empty writer.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves an incomplete backup. The member releases its side after 30 s.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path().join("data")).solo().await?;
+    /// # let (client, path) = (node.client(), folder.path().join("backup"));
+    /// client.put("greeting", "hello").await?;
+    ///
+    /// let mut file = tokio::fs::File::create(&path).await?;
+    /// let info = client.backup(&mut file).await?;
+    /// file.sync_all().await?;
+    /// assert_eq!(quorate::Backup::inspect(&path).await?, info);
+    /// # Ok(()) }
+    /// ```
+    pub async fn backup(&self, mut writer: impl AsyncWrite + Unpin + Send) -> Result<BackupInfo> {
+        let (transfer, mut offset) = (random(), 0);
+        loop {
+            let request = Request::Backup { transfer, offset };
+            // Only the first request can be repeated, because the member hands out each chunk once.
+            let answer = match offset {
+                0 => self.sender().call_with_retry(request, None).await?,
+                _ => self.sender().call(request, None).await?,
+            };
+            match answer {
+                Response::BackupChunk(chunk) if !chunk.is_empty() => {
+                    writer.write_all(&chunk).await.map_err(not_written)?;
+                    offset += chunk.len() as u64;
+                }
+                Response::BackupEnd(info) if info.bytes == offset => {
+                    writer.flush().await.map_err(not_written)?;
+                    return Ok(*info);
+                }
+                Response::BackupEnd(_) => return Err(malformed("backup: its length is wrong")),
+                other => return Err(unexpected(&other)),
+            }
+        }
+    }
+}
+
+fn not_written(error: std::io::Error) -> Error {
+    Error::new(Reason::DiskFailed { detail: format!("cannot write the backup: {error}") })
+        .because(error)
+}
+
+/// Lists the latest events of a member. Returned by [`Client::recent_events`].
+///
+/// ```
+/// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+/// let events = client.recent_events().timeout(std::time::Duration::from_secs(1)).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct RecentEvents<'a> {
+    client: &'a Client,
+    timeout: Option<Duration>,
+}
+request!(RecentEvents -> Vec<RecentEvent>);
+
+impl RecentEvents<'_> {
+    async fn send(self) -> Result<Vec<RecentEvent>> {
+        match self.client.sender().call_with_retry(Request::Events, self.timeout).await? {
+            Response::Events(events) => Ok(events),
+            other => Err(unexpected(&other)),
+        }
+    }
+}
+
+/// Makes a voter the leader. Returned by [`Client::move_leader`].
+///
+/// ```
+/// # async fn f(client: quorate::Client, id: quorate::NodeId) -> quorate::Result<()> {
+/// client.move_leader(id).timeout(std::time::Duration::from_secs(3)).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct MoveLeader<'a> {
+    client: &'a Client,
+    to: NodeId,
+    timeout: Option<Duration>,
+}
+request!(MoveLeader -> ());
+
+impl MoveLeader<'_> {
+    async fn send(self) -> Result<()> {
+        let request = Request::MoveLeader { to: self.to, forwarded: false };
+        match self.client.sender().call_with_retry(request, self.timeout).await? {
+            Response::MoveLeader => Ok(()),
+            other => Err(unexpected(&other)),
+        }
+    }
+}

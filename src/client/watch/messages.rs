@@ -1,0 +1,27 @@
+//! The messages from the watches of a client to the background task that receives their changes.
+
+use super::buffer::WatchBuffer;
+use crate::types::KeyRange;
+use std::sync::Arc;
+
+/// Identifies a watch within its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct WatchId(pub(super) u64);
+
+/// Which changes a watch receives.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct WatchPlan {
+    pub(super) range: KeyRange,
+    pub(super) puts: bool,
+    pub(super) deletes: bool,
+    pub(super) prev: bool,
+}
+
+/// A message to the task.
+#[derive(Debug)]
+pub(super) enum Message {
+    Open(WatchId, Arc<WatchBuffer>, WatchPlan),
+    /// The buffer of the watch was full, and is empty now. The watch needs a cursor again.
+    Resume(WatchId),
+    Close(WatchId),
+}

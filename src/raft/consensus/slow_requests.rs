@@ -1,0 +1,58 @@
+//! Decides which requests are slow, and limits how many of them are logged.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// At most `LOGGED_MAX` slow requests are logged in each `PERIOD`. When a disk stalls, all requests are slow at once.
+const LOGGED_MAX: u32 = 5;
+const PERIOD: Duration = Duration::from_secs(60);
+
+/// The threshold of a member, and the count of its records.
+#[derive(Debug)]
+pub(crate) struct SlowRequests {
+    /// A request is slow if it takes at least this long.
+    pub(crate) from: Duration,
+    period: Mutex<Period>,
+}
+
+#[derive(Debug, Default)]
+struct Period {
+    began: Option<Instant>,
+    logged: u32,
+    /// The slow requests since the last one that was logged.
+    skipped: u64,
+}
+
+impl SlowRequests {
+    pub(crate) fn new(from: Duration) -> Self {
+        Self { from, period: Mutex::default() }
+    }
+
+    /// Call this for each slow request. If it may be logged, returns how many were skipped before it.
+    pub(crate) fn may_log(&self) -> Option<u64> {
+        let mut period = self.period.lock().unwrap_or_else(PoisonError::into_inner);
+        if period.began.is_none_or(|began| began.elapsed() >= PERIOD) {
+            (period.began, period.logged) = (Some(Instant::now()), 0);
+        }
+        if period.logged == LOGGED_MAX {
+            period.skipped += 1;
+            return None;
+        }
+        period.logged += 1;
+        Some(std::mem::take(&mut period.skipped))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn five_requests_a_minute_are_logged_and_the_next_one_counts_the_rest() {
+        let slow = SlowRequests::new(Duration::ZERO);
+        assert_eq!((0..100_000).filter_map(|_| slow.may_log()).collect::<Vec<_>>(), [0; 5]);
+        tokio::time::advance(PERIOD).await;
+        assert_eq!([slow.may_log(), slow.may_log()], [Some(99_995), Some(0)]);
+    }
+}

@@ -1,0 +1,134 @@
+//! What a member records about itself so that it can tell its health at any time, without asking its tasks, its disk or
+//! other members. Any of these may hang.
+
+use super::config::Timing;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The records of one member.
+#[derive(Debug)]
+pub(crate) struct Vitals {
+    /// The highest commit index in the messages of leaders, plus 1; 0 if there was none. openraft knows this too, but
+    /// not while it waits for the disk or installs a snapshot.
+    committed_end: AtomicU64,
+    /// The latest term whose leader has begun to hand the leadership over.
+    handed_over: AtomicU64,
+    /// The number of requests that clients have sent.
+    requests: AtomicU64,
+    /// When the monitor task has last run. It runs with every heartbeat unless the member's runtime is blocked.
+    monitored: Mutex<Instant>,
+    progress: Mutex<CatchUp>,
+}
+
+/// Measures how old the state of this member is. Under load some committed entries are always waiting to be applied,
+/// so their number does not tell. Instead, this notes the commit index, and waits until that index is applied.
+#[derive(Debug, Default)]
+struct CatchUp {
+    /// This member has applied all entries that it knew to be committed at this time.
+    current_at: Option<Instant>,
+    /// The commit index that is not applied yet, and when it was noted.
+    target: Option<(u64, Instant)>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Vitals {
+    pub(crate) fn new() -> Self {
+        Self {
+            committed_end: AtomicU64::new(0),
+            handed_over: AtomicU64::new(0),
+            requests: AtomicU64::new(0),
+            monitored: Mutex::new(Instant::now()),
+            progress: Mutex::default(),
+        }
+    }
+
+    /// Records the commit index in a message of a leader.
+    pub(crate) fn note_committed(&self, index: u64) {
+        self.committed_end.fetch_max(index.saturating_add(1), Ordering::Relaxed);
+    }
+
+    /// The highest commit index that a leader has sent.
+    pub(crate) fn committed(&self) -> Option<u64> {
+        self.committed_end.load(Ordering::Relaxed).checked_sub(1)
+    }
+
+    /// Records that the leader of `term` hands the leadership over.
+    pub(crate) fn note_hand_over(&self, term: u64) {
+        self.handed_over.fetch_max(term, Ordering::Relaxed);
+    }
+
+    /// Whether the leader of `term` has handed the leadership over.
+    pub(crate) fn was_handed_over(&self, term: u64) -> bool {
+        self.handed_over.load(Ordering::Relaxed) == term
+    }
+
+    pub(crate) fn count_requests(&self, count: usize) {
+        self.requests.fetch_add(count as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn requests(&self) -> u64 {
+        self.requests.load(Ordering::Relaxed)
+    }
+
+    /// Records that the monitor task runs.
+    pub(crate) fn note_monitored(&self) {
+        *lock(&self.monitored) = Instant::now();
+    }
+
+    /// The time since the monitor task has last run.
+    pub(crate) fn unmonitored_for(&self) -> Duration {
+        lock(&self.monitored).elapsed()
+    }
+
+    /// Records that this member has just applied everything up to a read index.
+    pub(crate) fn note_caught_up(&self) {
+        lock(&self.progress).current_at = Some(Instant::now());
+    }
+
+    /// Whether this member has applied all entries that were committed ten heartbeats ago. Call this only while a
+    /// leader is known, because `committed` may be outdated otherwise.
+    pub(crate) fn is_current(&self, applied: Option<u64>, committed: u64, timing: Timing) -> bool {
+        let (mut progress, now) = (lock(&self.progress), Instant::now());
+        match progress.target {
+            _ if applied >= Some(committed) => {
+                *progress = CatchUp { current_at: Some(now), target: None };
+            }
+            Some((target, noted)) if applied >= Some(target) => {
+                let current_at = progress.current_at.max(Some(noted));
+                *progress = CatchUp { current_at, target: Some((committed, now)) };
+            }
+            Some(_) => {}
+            None => progress.target = Some((committed, now)),
+        }
+        progress.current_at.is_some_and(|at| now - at < timing.patience())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::advance;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_under_load_is_current_and_one_that_stops_applying_is_not() {
+        let (vitals, timing) = (Vitals::new(), Timing::default());
+        assert!(!vitals.is_current(None, 100, timing), "it has just started");
+        assert!(!vitals.is_current(Some(99), 100, timing));
+        for applied in (100..5000).step_by(100) {
+            advance(timing.heartbeat).await;
+            assert!(vitals.is_current(Some(applied), applied + 100, timing));
+        }
+        advance(timing.patience()).await;
+        assert!(!vitals.is_current(Some(4900), 9000, timing));
+        assert!(
+            !vitals.is_current(Some(8000), 9000, timing),
+            "index 5000 was committed too long ago"
+        );
+        assert!(vitals.is_current(Some(9000), 9000, timing));
+    }
+}

@@ -1,0 +1,280 @@
+//! The monitor task: with every heartbeat, and at each change of the leader, it looks at the member and reports what
+//! has changed.
+//!
+//! ```text
+//! leader, members ───────────────────┬─▶ events ─▶ Node::events, Client::recent_events
+//! quota, disk, hashes, connections ──┴─▶ alarms ─▶ Status::alarms
+//! health ──────────────────────────────▶ watches: whether their clients may be stale
+//! status ──────────────────────────────▶ gauges
+//! ```
+//!
+//! The task never waits for the disk or for another member, so it also reports while these hang. It compares the
+//! present with what it saw last, and so misses a change that is undone between two looks.
+
+use super::hand_over::StallGuard;
+use super::log_limits::DiskSpeed;
+use crate::logging::LoggedCondition;
+use crate::raft::consensus::context::MemberContext;
+use crate::raft::log::LogStore;
+use crate::raft::meters::Meters;
+use crate::raft::meters::names::{Count, Gauged, Labelled};
+use crate::raft::state::hash_checkpoints::Verdict;
+use crate::types::{Alarm, GroupEvent, LeaderLoss, Role};
+use crate::wire::Traffic;
+use openraft::async_runtime::WatchReceiver;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// The parts of the quota, in percent, at which an alarm is raised. Each ends `QUOTA_MARGIN` percent lower, so that it
+/// does not begin and end with every flush.
+const QUOTA_MARKS: [u8; 2] = [80, 90];
+const QUOTA_MARGIN: u8 = 2;
+
+/// The state of the monitor task: what it has reported so far.
+pub(super) struct Monitor {
+    context: Arc<MemberContext>,
+    log: LogStore,
+    traffic: Traffic,
+    /// The leader and its term.
+    leader: Option<(u64, u64)>,
+    /// The last term that was counted as a change of the leader.
+    counted_term: u64,
+    /// For each member, whether it is a voter. Empty until this member has learned a membership.
+    members: BTreeMap<u64, bool>,
+    has_failed: bool,
+    was_ready: bool,
+    disk_speed: DiskSpeed,
+    nearly_full: LoggedCondition,
+}
+
+impl Monitor {
+    pub(super) fn new(context: Arc<MemberContext>, log: LogStore, traffic: Traffic) -> Self {
+        Self {
+            context,
+            log,
+            traffic,
+            leader: None,
+            counted_term: 0,
+            members: BTreeMap::new(),
+            has_failed: false,
+            was_ready: false,
+            disk_speed: DiskSpeed::new(),
+            nearly_full: LoggedCondition::new(Duration::ZERO),
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        let mut leadership = self.context.leader.changes();
+        let mut stall_guard = StallGuard::default();
+        loop {
+            self.look();
+            stall_guard.check(&self.context).await;
+            let next = Instant::now() + self.context.timing.heartbeat;
+            while let Ok(Ok(())) = timeout_at(next, leadership.changed()).await {
+                self.report_leader();
+            }
+        }
+    }
+
+    fn look(&mut self) {
+        self.context.vitals.note_monitored();
+        self.report_members();
+        self.report_leader();
+        self.report_alarms();
+        if let Some(error) = self.context.failure().filter(|_| !self.has_failed) {
+            self.has_failed = true;
+            self.context.events.push(GroupEvent::Failed { cause: error.to_string() });
+        }
+        // Watches become stale only at the second look without readiness. Otherwise each short election would wake the
+        // clients of all watches twice.
+        let is_ready = self.context.health().is_ready;
+        let was_ready = std::mem::replace(&mut self.was_ready, is_ready);
+        if is_ready == was_ready || is_ready {
+            self.context.state.watches.set_stale(!is_ready);
+        }
+        self.context.client_backups.drop_idle();
+        if Meters::ARE_ON {
+            self.set_gauges();
+        }
+    }
+
+    fn report_leader(&mut self) {
+        let context = &self.context;
+        let leadership = context.leader.current();
+        let leader = leadership.leader.filter(|_| context.failure().is_none());
+        let now = leader.map(|leader| (leader, leadership.term));
+        let before = std::mem::replace(&mut self.leader, now);
+        if before == now {
+            return;
+        }
+        // A failed member cannot tell what has become of its leader.
+        if let Some((leader, term)) = before.filter(|_| context.failure().is_none()) {
+            let cause = cause_of_loss(context, leader, term);
+            context.events.push(GroupEvent::LeaderLost { leader: leader.into(), cause });
+        }
+        if let Some((leader, term)) = now {
+            context.events.push(GroupEvent::LeaderFound { leader: leader.into(), term });
+            if std::mem::replace(&mut self.counted_term, term) != term {
+                context.state.meters.count(Count::LeaderChanges, 1);
+            }
+        }
+    }
+
+    /// Reports the committed changes of the members, and none that a later leader could still undo.
+    fn report_members(&mut self) {
+        let committed = self.context.committed();
+        let membership = committed.membership();
+        // While the voters change, a learner counts as promoted only when the change is complete.
+        let is_voter = |id: &u64| match &membership.get_joint_config()[..] {
+            [old, ..] => old.contains(id),
+            [] => false,
+        };
+        let now = membership.nodes().map(|(id, _)| (*id, is_voter(id))).collect();
+        let before = std::mem::replace(&mut self.members, now);
+        if before.is_empty() {
+            return;
+        }
+        let push = |event| self.context.events.push(event);
+        for (id, peer) in membership.nodes() {
+            let member = (*id).into();
+            if !before.contains_key(id) {
+                push(GroupEvent::MemberJoined { member, address: peer.address.clone() });
+            }
+            if is_voter(id) && before.get(id) != Some(&true) {
+                push(GroupEvent::MemberPromoted { member });
+            }
+        }
+        for id in before.keys().filter(|id| !self.members.contains_key(id)) {
+            push(GroupEvent::MemberRemoved { member: (*id).into() });
+        }
+    }
+
+    fn report_alarms(&mut self) {
+        let before = self.context.events.alarms();
+        let now = self.alarms(&before);
+        let (context, meters) = (&self.context, &self.context.state.meters);
+        for alarm in before.symmetric_difference(&now).copied() {
+            context.events.push(match now.contains(&alarm) {
+                true => GroupEvent::AlarmRaised { alarm },
+                false => GroupEvent::AlarmCleared { alarm },
+            });
+            let raised = now.iter().filter(|other| other.name() == alarm.name()).count();
+            meters.labelled(Labelled::Alarms { name: alarm.name(), raised });
+        }
+        // The other alarms are logged where they are found.
+        if !now.iter().any(|alarm| matches!(alarm, Alarm::QuotaNearlyUsed { .. })) {
+            self.nearly_full.ends();
+        } else if self.nearly_full.holds().is_some() {
+            let (node, used, quota) =
+                (context.identity.node, context.state.used(), context.quota.0);
+            tracing::warn!(node, used, quota, "most of the quota is used");
+        }
+    }
+
+    /// The alarms whose conditions hold now. `before` are those that were raised so far.
+    fn alarms(&mut self, before: &BTreeSet<Alarm>) -> BTreeSet<Alarm> {
+        let context = &self.context;
+        let flags = [
+            (Alarm::NoSpace, context.is_short_of_room()),
+            (Alarm::QuotasDiffer, context.quotas_differ.load(Ordering::Relaxed)),
+            (Alarm::DiskNearlyFull, context.is_disk_short()),
+            (Alarm::SlowDisk, self.disk_speed.check(context, &self.log)),
+        ];
+        let mut alarms: BTreeSet<Alarm> =
+            flags.into_iter().filter(|(_, holds)| *holds).map(|(alarm, _)| alarm).collect();
+        for percent in QUOTA_MARKS {
+            let alarm = Alarm::QuotaNearlyUsed { percent };
+            let mark = if before.contains(&alarm) { percent - QUOTA_MARGIN } else { percent };
+            if context.state.used() >= context.quota.0 / 100 * u64::from(mark) {
+                alarms.insert(alarm);
+            }
+        }
+        let is_member = |id: &u64| self.members.contains_key(id);
+        let verdict = context.compared.borrow().clone();
+        match verdict {
+            Verdict::Undecided { .. } => drop(alarms.insert(Alarm::StatesDiffer)),
+            Verdict::Others { nodes, .. } => {
+                let diverged = nodes.into_iter().filter(is_member);
+                alarms.extend(diverged.map(|id| Alarm::Diverged { member: id.into() }));
+            }
+            Verdict::Unknown | Verdict::Equal | Verdict::OwnFault { .. } => {}
+        }
+        let unreachable = context.connection_log.unreachable().into_iter().filter(is_member);
+        alarms.extend(unreachable.map(|id| Alarm::Unreachable { member: id.into() }));
+        alarms
+    }
+
+    fn set_gauges(&self) {
+        let (status, meters) = (self.context.status(), &self.context.state.meters);
+        let watches = self.context.state.watches.load();
+        let health = status.health.as_ref();
+        for (gauge, value) in [
+            (Gauged::HasLeader, status.leader.is_some().into()),
+            (Gauged::IsLeader, (status.role == Some(Role::Leader)).into()),
+            (Gauged::IsLearner, (status.role == Some(Role::Learner)).into()),
+            (Gauged::IsReady, health.is_some_and(|health| health.is_ready).into()),
+            (Gauged::Term, status.term),
+            (Gauged::Voters, status.voters.len() as u64),
+            (Gauged::Quorum, status.quorum.into()),
+            (Gauged::Behind, health.and_then(|health| health.behind).unwrap_or(0)),
+            (Gauged::Revision, status.revision.get()),
+            (Gauged::CompactRevision, status.compact_revision.get()),
+            (Gauged::StateSize, status.bytes_on_disk),
+            (Gauged::StateInUse, status.bytes_in_use),
+            (Gauged::Quota, status.quota),
+            (Gauged::LogSize, self.log.bytes()),
+            (Gauged::Watches, watches.all),
+            (Gauged::WatchesBehind, watches.behind),
+            (Gauged::WatchLag, watches.lag),
+        ] {
+            meters.set(gauge, value);
+        }
+        meters.count_up_to(Count::Committed, status.committed_index.unwrap_or(0));
+        meters.count_up_to(Count::Applied, status.applied_index.unwrap_or(0));
+        let (received, sent) = self.traffic.take();
+        meters.count(Count::ClientReceived, received);
+        meters.count(Count::ClientSent, sent);
+    }
+}
+
+/// The task is dropped when the member ends. The process may go on, and export the gauges for much longer.
+impl Drop for Monitor {
+    fn drop(&mut self) {
+        let meters = &self.context.state.meters;
+        for gauge in [Gauged::HasLeader, Gauged::IsLeader, Gauged::IsReady] {
+            meters.set(gauge, 0);
+        }
+        // If the member is started again in this process, its monitor knows nothing of these alarms, and would never
+        // clear their gauges.
+        for alarm in self.context.events.alarms() {
+            meters.labelled(Labelled::Alarms { name: alarm.name(), raised: 0 });
+        }
+        // An application that shuts a failed node down at once still gets the event.
+        if let Some(error) = self.context.failure().filter(|_| !self.has_failed) {
+            self.context.events.push(GroupEvent::Failed { cause: error.to_string() });
+        }
+        self.context.events.close();
+    }
+}
+
+/// Why `leader`, which has led in `term`, does not lead any more.
+fn cause_of_loss(context: &MemberContext, leader: u64, term: u64) -> LeaderLoss {
+    let is_own = leader == context.identity.node;
+    let own_term = context.raft.server_metrics().borrow_watched().vote.leader_id.term;
+    if context.vitals.was_handed_over(term) {
+        LeaderLoss::HandedOver
+    } else if context.membership().get_node(&leader).is_none() {
+        LeaderLoss::Removed
+    } else if is_own && own_term == term {
+        LeaderLoss::NoMajority
+    } else if context.exits.ended().borrow().contains_key(&leader) {
+        LeaderLoss::ProcessEnded
+    } else if !is_own && context.leader.is_silent(leader) {
+        LeaderLoss::Silent
+    } else {
+        LeaderLoss::LaterTerm
+    }
+}

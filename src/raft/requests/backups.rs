@@ -1,0 +1,35 @@
+//! Answers the requests with which a client fetches a backup of this member's state.
+
+use super::gateway::Gateway;
+use crate::api::Response;
+use crate::error::Error;
+use crate::raft::member::backup::Piece;
+use crate::raft::run_blocking;
+use std::sync::Arc;
+
+/// The size of a chunk, unless a single row is larger.
+const CHUNK_BYTES: usize = 512 << 10;
+
+impl Gateway {
+    /// Returns the chunk of a backup that begins at `offset`, or the summary after the last chunk. Offset 0 begins a
+    /// backup. If this future is dropped or fails, the backup ends.
+    pub(super) async fn backup(&self, transfer: u64, offset: u64) -> Result<Response, Error> {
+        let backups = &self.context.client_backups;
+        let reading = if offset == 0 {
+            backups.check_room()?;
+            self.context.backup().await?
+        } else {
+            backups.take(transfer, offset)?
+        };
+        let (context, read) = (Arc::clone(&self.context), Arc::clone(&reading));
+        match run_blocking(move || context.read_backup(&read, CHUNK_BYTES)).await?? {
+            Piece::Chunk(chunk) => {
+                backups.keep(transfer, offset + chunk.len() as u64, reading)?;
+                // A backup shares the rate of snapshots, because it uses the same disk and network as the group's writes.
+                self.context.rate_limiter.after(chunk.len()).await;
+                Ok(Response::BackupChunk(chunk))
+            }
+            Piece::End(info) => Ok(Response::BackupEnd(Box::new(info))),
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! Records each request of a client: counts it, measures it, traces it, and logs it if it was slow.
+//!
+//! ```text
+//! write on the leader     ├─ wait ─┼──────── commit ────────┼─ apply ─┤
+//!                                  ├─ sync ─┤                           the leader's own log, beside the followers'
+//! write on a follower     ├─ wait ─┼──────────── forward ─────────────┤
+//! read                    ├─ quorum ─┼─ apply ─┼─ read ─┤
+//! ```
+//!
+//! Invariant: a request is counted once, by the member that the client has sent it to, also if its future is dropped.
+
+use crate::api::{Applied, Command, Proposal, Request};
+use crate::error::Error;
+use crate::raft::Payload;
+use crate::raft::consensus::context::MemberContext;
+use crate::raft::meters::Meters;
+use crate::raft::meters::names::{Count, Gauged, RequestKind, RequestOutcome};
+use crate::raft::trace::{PortableSpan, WriteTrace};
+use crate::types::{OpKind, TxnOp};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// When a request has arrived, and until when its caller waits.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RequestTimes {
+    pub(super) arrived: Instant,
+    pub(super) deadline: Instant,
+}
+
+impl RequestTimes {
+    /// The outcome of a request whose future was dropped. The caller's own timer can drop the future just before the
+    /// gateway notices the deadline, so the last hundredth of the time counts as a timeout.
+    fn outcome_if_dropped(self) -> RequestOutcome {
+        let margin = (self.deadline - self.arrived) / 100;
+        match Instant::now() + margin >= self.deadline {
+            true => RequestOutcome::Timeout,
+            false => RequestOutcome::Cancelled,
+        }
+    }
+}
+
+/// The time of each phase of a slow request. A phase that the request does not have, or has not reached, is `None`.
+#[derive(Default)]
+struct Phases {
+    wait: Option<Duration>,
+    forward: Option<Duration>,
+    sync: Option<Duration>,
+    commit: Option<Duration>,
+    quorum: Option<Duration>,
+    apply: Option<Duration>,
+    read: Option<Duration>,
+}
+
+/// Counts and logs a request if it was slow. `phases` is called only then.
+fn log_if_slow(
+    context: &MemberContext,
+    (kind, outcome): (RequestKind, RequestOutcome),
+    took: Duration,
+    phases: impl FnOnce() -> Phases,
+) {
+    // A change of the members or of the leader waits for another member to catch up, which may take long by design.
+    if took < context.slow_requests.from || kind == RequestKind::Members {
+        return;
+    }
+    context.state.meters.count(Count::SlowRequests, 1);
+    let Some(skipped) = context.slow_requests.may_log() else { return };
+    let Phases { wait, forward, sync, commit, quorum, apply, read } = phases();
+    tracing::warn!(
+        node = context.identity.node,
+        kind = kind.name(),
+        outcome = outcome.name(),
+        ?took,
+        wait = wait.map(debug),
+        forward = forward.map(debug),
+        sync = sync.map(debug),
+        commit = commit.map(debug),
+        quorum = quorum.map(debug),
+        apply = apply.map(debug),
+        read = read.map(debug),
+        skipped = (skipped > 0).then_some(skipped),
+        "a request was slow"
+    );
+}
+
+/// Records a read that the gateway answers at once.
+pub(super) fn record_immediate<T>(
+    context: &MemberContext,
+    txn: &TxnOp,
+    read: impl FnOnce() -> Result<T, Error>,
+) -> Result<T, Error> {
+    context.vitals.count_requests(1);
+    // Such a read takes half a microsecond, so reading the clock would slow it down by a tenth. Only metrics need it.
+    let arrived = Meters::ARE_ON.then(Instant::now);
+    let result = read();
+    if let Some(arrived) = arrived {
+        let outcome = RequestOutcome::of(&result);
+        context.state.meters.requests(kind_of_txn(txn), outcome, arrived.elapsed(), 1);
+    }
+    result
+}
+
+/// Counts a request that breaks a rule.
+pub(super) fn record_invalid(context: &MemberContext, request: &Request) {
+    let kind = match request {
+        Request::Propose { proposals, .. } => proposals.first().map(kind_of_write),
+        Request::Query(query) => Some(kind_of_txn(&query.txn)),
+        other => kind_at_leader(other).map(|(kind, _)| kind),
+    };
+    if let Some(kind) = kind {
+        context.vitals.count_requests(1);
+        context.state.meters.requests(kind, RequestOutcome::InvalidInput, Duration::ZERO, 1);
+    }
+}
+
+/// Records reads, or a request that only the leader answers, when it is dropped.
+#[derive(Debug)]
+pub(super) struct RequestRecord<'a> {
+    context: &'a MemberContext,
+    kind: RequestKind,
+    count: usize,
+    pub(super) times: RequestTimes,
+    /// When a quorum had confirmed the leader, and when this member had applied all that the read must see.
+    pub(super) confirmed: Option<Instant>,
+    pub(super) applied: Option<Instant>,
+    outcome: Option<RequestOutcome>,
+    _span: Option<PortableSpan>,
+}
+
+impl<'a> RequestRecord<'a> {
+    /// `count` is the number of requests that share the call.
+    pub(super) fn begin(
+        context: &'a MemberContext,
+        (kind, count): (RequestKind, usize),
+        times: RequestTimes,
+    ) -> Self {
+        let node = context.identity.node;
+        let _span = PortableSpan::new(tracing::debug_span!("gateway", node, kind = kind.name()));
+        Self { context, kind, count, times, confirmed: None, applied: None, outcome: None, _span }
+    }
+
+    pub(super) fn end<T>(mut self, result: Result<T, Error>) -> Result<T, Error> {
+        self.outcome = Some(RequestOutcome::of(&result));
+        result
+    }
+
+    fn phases(&self, now: Instant) -> Phases {
+        if !matches!(self.kind, RequestKind::Get | RequestKind::Range | RequestKind::Txn) {
+            return Phases::default();
+        }
+        Phases {
+            quorum: Some(self.confirmed.unwrap_or(now) - self.times.arrived),
+            apply: self.confirmed.map(|confirmed| self.applied.unwrap_or(now) - confirmed),
+            read: self.applied.map(|applied| now - applied),
+            ..Phases::default()
+        }
+    }
+}
+
+impl Drop for RequestRecord<'_> {
+    fn drop(&mut self) {
+        let (context, now) = (self.context, Instant::now());
+        let outcome = self.outcome.unwrap_or_else(|| self.times.outcome_if_dropped());
+        let took = now - self.times.arrived;
+        context.vitals.count_requests(self.count);
+        context.state.meters.requests(self.kind, outcome, took, self.count);
+        log_if_slow(context, (self.kind, outcome), took, || self.phases(now));
+    }
+}
+
+/// How far the writes of one call have come.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct WriteProgress {
+    /// When the current attempt has begun. `None` while the writes wait for capacity or for a leader.
+    pub(super) attempt: Option<Instant>,
+    /// Whether that attempt was forwarded to the leader.
+    pub(super) is_at_leader: bool,
+    /// The log index of the last write, if this member leads and has applied it.
+    pub(super) index: Option<u64>,
+}
+
+/// The writes of one call. Records them when it is dropped.
+#[derive(Debug)]
+pub(super) struct WriteRecord {
+    context: Arc<MemberContext>,
+    pub(super) payloads: Vec<Payload>,
+    /// Whether another member has forwarded the writes. That member counts them.
+    pub(super) forwarded: bool,
+    pub(super) times: RequestTimes,
+    pub(super) progress: WriteProgress,
+    has_ended: bool,
+    /// One span for each write; none if tracing is off.
+    _spans: Vec<Arc<PortableSpan>>,
+}
+
+impl WriteRecord {
+    pub(super) fn begin(
+        context: Arc<MemberContext>,
+        proposals: Vec<Proposal>,
+        forwarded: bool,
+        times: RequestTimes,
+    ) -> Self {
+        let mut _spans = Vec::new();
+        let traced = |proposal: Proposal| {
+            let span = tracing::debug_span!(
+                "gateway",
+                node = context.identity.node,
+                kind = kind_of_write(&proposal).name(),
+                write = proposal.origin.map(display),
+            );
+            let mut payload = Payload::from(proposal);
+            if let Some(span) = PortableSpan::new(span).map(Arc::new) {
+                payload.trace = WriteTrace::of(&span);
+                _spans.push(span);
+            }
+            payload
+        };
+        let payloads: Vec<Payload> = proposals.into_iter().map(traced).collect();
+        context.state.meters.add(Gauged::Pending, payloads.len() as f64);
+        let progress = WriteProgress::default();
+        Self { context, payloads, forwarded, times, progress, has_ended: false, _spans }
+    }
+
+    /// Records the outcome of each write, or the error that has refused all of them.
+    pub(super) fn end(&mut self, outcomes: &Result<Vec<Result<Applied, Error>>, Error>) {
+        self.has_ended = true;
+        self.record(|at| match outcomes {
+            Ok(outcomes) => outcomes.get(at).map_or(RequestOutcome::Other, RequestOutcome::of),
+            Err(_) => RequestOutcome::of(outcomes),
+        });
+    }
+
+    fn record(&self, outcome_at: impl Fn(usize) -> RequestOutcome) {
+        let (context, meters, now) = (&self.context, &self.context.state.meters, Instant::now());
+        let took = now - self.times.arrived;
+        meters.add(Gauged::Pending, -(self.payloads.len() as f64));
+        let mut writes = self
+            .payloads
+            .iter()
+            .enumerate()
+            .map(|(at, payload)| (kind_of_write(&payload.proposal), outcome_at(at)));
+        if !self.forwarded {
+            context.vitals.count_requests(self.payloads.len());
+            for (kind, outcome) in writes.clone().filter(|_| Meters::ARE_ON) {
+                meters.requests(kind, outcome, took, 1);
+                if outcome.is_failure_of_group() {
+                    meters.count(Count::Failed, 1);
+                }
+            }
+        }
+        // The writes of one call take the same time, so the last one stands for all.
+        if let Some(last) = writes.next_back() {
+            log_if_slow(context, last, took, || self.phases(now));
+        }
+    }
+
+    fn phases(&self, now: Instant) -> Phases {
+        let WriteProgress { attempt, is_at_leader, index } = self.progress;
+        let wait = Some(attempt.unwrap_or(now) - self.times.arrived);
+        let Some(attempt) = attempt else { return Phases { wait, ..Phases::default() } };
+        if is_at_leader {
+            return Phases { wait, forward: Some(now - attempt), ..Phases::default() };
+        }
+        let synced = index.and_then(|index| self.context.disk.synced_at(index));
+        let committed = index.and_then(|index| self.context.state.committed_at(index));
+        Phases {
+            wait,
+            sync: synced.map(|synced| synced - attempt),
+            commit: Some(committed.unwrap_or(now) - attempt),
+            apply: committed.map(|committed| now - committed),
+            ..Phases::default()
+        }
+    }
+}
+
+impl Drop for WriteRecord {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            let outcome = self.times.outcome_if_dropped();
+            self.record(|_| outcome);
+        }
+    }
+}
+
+pub(super) fn kind_of_txn(txn: &TxnOp) -> RequestKind {
+    match (&txn.when[..], &txn.then[..], &txn.otherwise[..]) {
+        ([], [only], []) => match only.0 {
+            OpKind::Get(_) => RequestKind::Get,
+            OpKind::Range(_) => RequestKind::Range,
+            OpKind::Put(_) => RequestKind::Put,
+            OpKind::Delete(_) => RequestKind::Delete,
+            OpKind::Txn(_) => RequestKind::Txn,
+        },
+        _ => RequestKind::Txn,
+    }
+}
+
+fn kind_of_write(proposal: &Proposal) -> RequestKind {
+    match &proposal.command {
+        Command::Txn(txn) => kind_of_txn(txn),
+        Command::Grant { .. } => RequestKind::LeaseGrant,
+        Command::Revoke(_) | Command::Expire { .. } => RequestKind::LeaseRevoke,
+        Command::Compact(_) | Command::HistoryTick { .. } => RequestKind::Compact,
+        // Of these, clients may send only `Register`.
+        Command::Register
+        | Command::ClientTick { .. }
+        | Command::SpaceAlarm { .. }
+        | Command::RaiseLevel { .. } => RequestKind::Register,
+    }
+}
+
+/// If a client has sent a request that only the leader answers, returns its kind, and as how many requests it counts.
+pub(super) fn kind_at_leader(request: &Request) -> Option<(RequestKind, usize)> {
+    match request {
+        Request::KeepAlive { leases, forwarded: false } => {
+            Some((RequestKind::LeaseRenew, leases.len()))
+        }
+        // A renewal without leases is a ping, and one with a connection was forwarded.
+        Request::RenewSessions(renewal)
+            if renewal.connection.is_none() && !renewal.leases.is_empty() =>
+        {
+            Some((RequestKind::LeaseRenew, renewal.leases.len()))
+        }
+        Request::Leases { forwarded: false, .. } => Some((RequestKind::LeaseStatus, 1)),
+        Request::Members { forwarded: false }
+        | Request::ChangeMembers { forwarded: false, .. }
+        | Request::MoveLeader { forwarded: false, .. } => Some((RequestKind::Members, 1)),
+        _ => None,
+    }
+}

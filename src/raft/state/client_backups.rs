@@ -1,0 +1,69 @@
+//! The backups that clients are fetching from this member, one chunk with each request.
+//!
+//! Invariants
+//! - A chunk is handed out once, and only if it begins where the last one ended. A late or repeated request gets an
+//!   error, so a client never writes a backup with a gap or an overlap.
+//! - A backup keeps LMDB from reusing pages. So there are at most [`BACKUPS_MAX`], and one whose client has sent no
+//!   request for [`IDLE_MAX`] is dropped.
+
+use super::exports::Reading;
+use crate::error::{Error, Reason};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const BACKUPS_MAX: usize = 4;
+const IDLE_MAX: Duration = Duration::from_secs(if cfg!(test) { 5 } else { 30 });
+
+/// The backups in progress, by the random id that the client has chosen.
+#[derive(Debug, Default)]
+pub(crate) struct ClientBackups(Mutex<BTreeMap<u64, Transfer>>);
+
+#[derive(Debug)]
+struct Transfer {
+    reading: Arc<Reading>,
+    /// The number of bytes that were handed out.
+    offset: u64,
+    used: Instant,
+}
+
+impl ClientBackups {
+    fn transfers(&self) -> MutexGuard<'_, BTreeMap<u64, Transfer>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Fails if no other backup may begin now.
+    pub(crate) fn check_room(&self) -> Result<(), Error> {
+        match self.transfers().len() < BACKUPS_MAX {
+            true => Ok(()),
+            false => Err(Reason::TooManyRequests.into()),
+        }
+    }
+
+    /// Keeps a backup until the request for the chunk at `offset`.
+    pub(crate) fn keep(&self, id: u64, offset: u64, reading: Arc<Reading>) -> Result<(), Error> {
+        let mut transfers = self.transfers();
+        // Several backups can pass `check_room` at the same time, and a backup is not in the map while its chunk is read.
+        if transfers.len() >= 2 * BACKUPS_MAX {
+            return Err(Reason::TooManyRequests.into());
+        }
+        transfers.insert(id, Transfer { reading, offset, used: Instant::now() });
+        Ok(())
+    }
+
+    /// Takes the backup out of the map, if its next chunk begins at `offset`.
+    pub(crate) fn take(&self, id: u64, offset: u64) -> Result<Arc<Reading>, Error> {
+        let mut transfers = self.transfers();
+        let is_next = transfers.get(&id).is_some_and(|transfer| transfer.offset == offset);
+        let transfer = is_next.then(|| transfers.remove(&id)).flatten();
+        transfer.map(|transfer| transfer.reading).ok_or_else(|| {
+            let detail = "the backup was interrupted, and has to be made again".to_owned();
+            Reason::Unreachable { detail }.into()
+        })
+    }
+
+    pub(crate) fn drop_idle(&self) {
+        self.transfers().retain(|_, transfer| transfer.used.elapsed() < IDLE_MAX);
+    }
+}

@@ -1,0 +1,115 @@
+//! Follows a write through the threads of a member: for traces, and for the log of slow requests.
+//!
+//! ```text
+//! request                   the client's span
+//! └─ gateway                from the arrival at the member to the answer
+//!    ├─ log                 from the append until the leader's own log is synced
+//!    └─ apply               from the commit until the entry is applied
+//! ```
+//!
+//! The spans exist only if the application's subscriber enables DEBUG for quorate. The times of syncs and commits are
+//! always recorded, once for each batch, in a [`Timeline`].
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+use tokio::time::Instant;
+use tracing::dispatcher::with_default;
+use tracing::{Dispatch, Id, Span};
+
+/// A span that may end on any thread.
+///
+/// `tracing-subscriber` releases the parent of an ending span through the *current* subscriber of the thread. That may
+/// be another one than the span's own, for example while openraft is polled. So this makes the span's subscriber the
+/// current one while the span is dropped.
+#[derive(Debug)]
+pub(crate) struct PortableSpan(Span);
+
+impl PortableSpan {
+    /// Returns `None` if no subscriber wants the span.
+    pub(crate) fn new(span: Span) -> Option<Self> {
+        (!span.is_disabled()).then(|| Self(span))
+    }
+
+    fn subscriber(&self) -> Option<(Id, Dispatch)> {
+        self.0.with_subscriber(|(id, subscriber)| (id.clone(), subscriber.clone()))
+    }
+}
+
+impl Drop for PortableSpan {
+    fn drop(&mut self) {
+        if let Some((_, subscriber)) = self.subscriber() {
+            with_default(&subscriber, || self.0 = Span::none());
+        }
+    }
+}
+
+/// The link from a log entry to the gateway's span of its write. The link is weak, because the log keeps the entry in
+/// memory long after the write was answered, and the span has to end with the answer.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WriteTrace(Weak<PortableSpan>);
+
+impl WriteTrace {
+    pub(crate) fn of(gateway: &Arc<PortableSpan>) -> Self {
+        Self(Arc::downgrade(gateway))
+    }
+
+    /// Creates a child of the gateway's span, unless that span is disabled or has ended. `child` gets the parent's id.
+    pub(crate) fn begin(&self, child: impl FnOnce(Id) -> Span) -> Option<PortableSpan> {
+        let gateway = self.0.upgrade()?;
+        let (parent, subscriber) = gateway.subscriber()?;
+        PortableSpan::new(with_default(&subscriber, || child(parent)))
+    }
+}
+
+/// How many batches a [`Timeline`] remembers. A write looks up its own batch right after its answer, so few are needed.
+const BATCHES_MAX: usize = 256;
+
+/// When the latest batches of log entries have passed a step, such as the sync of the log.
+#[derive(Debug, Default)]
+pub(crate) struct Timeline {
+    /// The last log index of each batch, in ascending order, and its time.
+    batches: VecDeque<(u64, Instant)>,
+    /// The entries below this index are not remembered any more.
+    forgotten_below: u64,
+}
+
+impl Timeline {
+    /// Records that the entries up to `last` have passed the step now.
+    pub(crate) fn note(&mut self, last: u64) {
+        // After a truncation of the log, the same indexes pass the step again.
+        self.batches.truncate(self.batches.partition_point(|(index, _)| *index < last));
+        if self.batches.len() == BATCHES_MAX
+            && let Some((oldest, _)) = self.batches.pop_front()
+        {
+            self.forgotten_below = oldest + 1;
+        }
+        self.batches.push_back((last, Instant::now()));
+    }
+
+    /// When the entry at `index` has passed the step. `None` if it has not, or if that is too long ago.
+    pub(crate) fn time_of(&self, index: u64) -> Option<Instant> {
+        let batch = self.batches.get(self.batches.partition_point(|(last, _)| *last < index));
+        batch.filter(|_| index >= self.forgotten_below).map(|(_, at)| *at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_entry_has_the_time_of_its_batch_until_the_batch_is_forgotten() {
+        let (mut timeline, first) = (Timeline::default(), Instant::now());
+        timeline.note(9);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        timeline.note(19);
+        let times = [0, 9, 10, 19, 20].map(|index| timeline.time_of(index));
+        let second = Some(Instant::now());
+        assert_eq!(times, [Some(first), Some(first), second, second, None]);
+        timeline.note(12);
+        assert_eq!(timeline.time_of(13), None, "the log was truncated");
+        (20..20 + BATCHES_MAX as u64).for_each(|last| timeline.note(last));
+        assert_eq!((timeline.time_of(12), timeline.time_of(13)), (None, second));
+    }
+}

@@ -1,0 +1,159 @@
+//! Changes of a group itself, as one member sees them: of its leader, its members and its alarms.
+
+use super::{Alarm, NodeId};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::time::Duration;
+
+/// A change of the group, as one member has seen it. `Node::events` yields these, and
+/// [`Client::recent_events`](crate::Client::recent_events) lists the latest ones. The `Display` form is a sentence for
+/// an operator.
+///
+/// ```
+/// use quorate::GroupEvent;
+///
+/// fn report(event: &GroupEvent) {
+///     match event {
+///         GroupEvent::AlarmRaised { .. } | GroupEvent::Failed { .. } => eprintln!("{event}"),
+///         _ => println!("{event}"),
+///     }
+/// }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum GroupEvent {
+    /// This member has learned of a leader.
+    LeaderFound {
+        /// The leader.
+        leader: NodeId,
+        /// Its Raft term.
+        term: u64,
+    },
+    /// The leader of the last `LeaderFound` does not lead any more, as far as this member knows.
+    LeaderLost {
+        /// The former leader.
+        leader: NodeId,
+        /// Why it does not lead any more.
+        cause: LeaderLoss,
+    },
+    /// A node has joined the group.
+    MemberJoined {
+        /// The new member.
+        member: NodeId,
+        /// Its advertised address.
+        address: String,
+    },
+    /// A learner has become a voter.
+    MemberPromoted {
+        /// The new voter.
+        member: NodeId,
+    },
+    /// A member was removed or replaced.
+    MemberRemoved {
+        /// The former member.
+        member: NodeId,
+    },
+    /// An alarm has begun.
+    AlarmRaised {
+        /// The alarm.
+        alarm: Alarm,
+    },
+    /// An alarm has ended.
+    AlarmCleared {
+        /// The alarm.
+        alarm: Alarm,
+    },
+    /// This member has stopped after a fault, or was removed from its group.
+    Failed {
+        /// The text of the error that `Node::failed` returns.
+        cause: String,
+    },
+    /// The application has not received its events in time, so the oldest ones were dropped. Read the
+    /// [`Status`](super::Status) to learn the present leader, members and alarms.
+    Missed {
+        /// The number of dropped events.
+        events: u64,
+    },
+}
+
+/// Why a leader does not lead any more. Each member concludes this from the messages that it has received, so two
+/// members can name different causes.
+///
+/// ```
+/// use quorate::{GroupEvent, LeaderLoss};
+///
+/// fn was_planned(event: &GroupEvent) -> bool {
+///     matches!(event, GroupEvent::LeaderLost { cause: LeaderLoss::HandedOver, .. })
+/// }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum LeaderLoss {
+    /// The leader has handed the leadership over: for a shutdown, on request, or because its disk has stalled.
+    HandedOver,
+    /// The port of the leader refuses connections.
+    ProcessEnded,
+    /// The leader has sent no message for an election timeout.
+    Silent,
+    /// This member was the leader, and no majority answers it.
+    NoMajority,
+    /// The leader was removed from the group.
+    Removed,
+    /// Another member has begun a later term, for a reason that this member has not seen.
+    LaterTerm,
+}
+
+/// One of the latest events of a member. Returned by [`Client::recent_events`](crate::Client::recent_events).
+///
+/// ```
+/// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+/// for recent in client.recent_events().await? {
+///     println!("{:.0?} ago: {}", recent.age, recent.event);
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RecentEvent {
+    /// The number of the event. A member counts its events from 1 after each start.
+    pub number: u64,
+    /// The time since the event.
+    pub age: Duration,
+    /// The event.
+    pub event: GroupEvent,
+}
+
+impl fmt::Display for GroupEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::LeaderFound { leader, term } => write!(f, "member {leader} leads in term {term}"),
+            Self::LeaderLost { leader, cause } => {
+                write!(f, "member {leader} does not lead any more: {cause}")
+            }
+            Self::MemberJoined { member, address } => {
+                write!(f, "member {member} has joined at {address}")
+            }
+            Self::MemberPromoted { member } => write!(f, "member {member} has become a voter"),
+            Self::MemberRemoved { member } => write!(f, "member {member} was removed"),
+            Self::AlarmRaised { alarm } => write!(f, "alarm: {alarm}"),
+            Self::AlarmCleared { alarm } => write!(f, "end of the alarm: {alarm}"),
+            Self::Failed { cause } => write!(f, "the member has failed: {cause}"),
+            Self::Missed { events } => write!(f, "{events} events were missed"),
+        }
+    }
+}
+
+impl fmt::Display for LeaderLoss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::HandedOver => "it has handed the leadership over",
+            Self::ProcessEnded => "its process has ended",
+            Self::Silent => "it has fallen silent",
+            Self::NoMajority => "no majority answers it",
+            Self::Removed => "it was removed from the group",
+            Self::LaterTerm => "another member has begun a later term",
+        })
+    }
+}

@@ -1,0 +1,185 @@
+//! The health of one member, and the alarms that it reports.
+
+use super::NodeId;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::time::Duration;
+
+/// Whether a member can serve requests, and why not. `Node::health` returns it, and so does
+/// [`Status::health`](super::Status::health). Its `Display` form is one line for the answer of a probe.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let folder = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// node.ready().await?;
+/// let health = node.health();
+/// assert!(health.is_alive && health.is_ready);
+/// assert_eq!(health.to_string(), "ready");
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Health {
+    /// `false` if the process should be restarted: the member has failed, or its threads have been blocked for fifty
+    /// heartbeats. It stays `true` without a majority and while the disk hangs, because a restart does not help then.
+    pub is_alive: bool,
+    /// Whether the member can serve writes and current reads. This is the same as `problems.is_empty()`.
+    pub is_ready: bool,
+    /// Whether the member knows a leader: see [`Status::leader`](super::Status::leader).
+    pub has_leader: bool,
+    /// How many committed log entries the member has not applied yet. `None` if it knows no leader.
+    pub behind: Option<u64>,
+    /// The reasons why the member is not ready.
+    pub problems: Vec<Problem>,
+}
+
+/// A reason why a member is not ready.
+///
+/// ```
+/// # fn f(node: quorate::Node) {
+/// if node.health().problems.contains(&quorate::Problem::NoLeader) {
+///     eprintln!("start the members that are down");
+/// }
+/// # }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Problem {
+    /// The member has stopped after a fault, or was removed from its group.
+    Failed {
+        /// The text of the error that `Node::failed` returns.
+        cause: String,
+    },
+    /// The member's threads have not run for more than ten heartbeats.
+    Blocked {
+        /// For how long.
+        lasted: Duration,
+    },
+    /// The member knows no leader: an election is running, or the member cannot reach a majority.
+    NoLeader,
+    /// A write to the log has waited for the disk for more than five heartbeats, or a write to the state's file for
+    /// more than fifty.
+    DiskStalled {
+        /// For how long the write has waited.
+        lasted: Duration,
+    },
+    /// The member is too far behind to catch up from the log, and is receiving the state of the leader.
+    ReceivingSnapshot,
+    /// The member has not caught up since its start, or lacks entries that were committed ten heartbeats ago.
+    Behind {
+        /// How many committed entries it lacks.
+        entries: u64,
+    },
+}
+
+/// A lasting condition that needs the attention of an operator. An alarm ends by itself when its cause ends.
+///
+/// ```
+/// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+/// for alarm in client.status().await?.alarms {
+///     eprintln!("{}: {alarm}", alarm.name());
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Alarm {
+    /// The group refuses writes that need space: see [`Status::is_short_of_room`](super::Status::is_short_of_room).
+    NoSpace,
+    /// This member's state uses at least `percent` of its quota. The alarm ends two percent below that.
+    QuotaNearlyUsed {
+        /// 80 or 90. From 90 % on, both alarms are raised.
+        percent: u8,
+    },
+    /// Another member has a different quota, so the limit changes with the leader.
+    QuotasDiffer,
+    /// This member's disk is nearly full.
+    DiskNearlyFull,
+    /// Within the last ten seconds, a sync of this member's log has taken more than half an election timeout.
+    SlowDisk,
+    /// The members have different states, and no majority has the same one: see
+    /// [`Status::states_differ_at`](super::Status::states_differ_at).
+    StatesDiffer,
+    /// Another member has a state that differs from that of a majority. That member stops when it notices this itself.
+    Diverged {
+        /// The member with the wrong state.
+        member: NodeId,
+    },
+    /// This member's calls to another member have failed for more than an election timeout. The leader calls each
+    /// member with every heartbeat, and a follower about every twenty heartbeats.
+    Unreachable {
+        /// The member that does not answer.
+        member: NodeId,
+    },
+}
+
+impl Alarm {
+    /// A short name that does not change between versions, such as `no_space`. Metrics use it as a label.
+    ///
+    /// ```
+    /// assert_eq!(quorate::Alarm::SlowDisk.name(), "slow_disk");
+    /// ```
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::NoSpace => "no_space",
+            Self::QuotaNearlyUsed { .. } => "quota_nearly_used",
+            Self::QuotasDiffer => "quotas_differ",
+            Self::DiskNearlyFull => "disk_nearly_full",
+            Self::SlowDisk => "slow_disk",
+            Self::StatesDiffer => "states_differ",
+            Self::Diverged { .. } => "diverged",
+            Self::Unreachable { .. } => "unreachable",
+        }
+    }
+}
+
+impl fmt::Display for Health {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some((first, others)) = self.problems.split_first() else {
+            return f.write_str("ready");
+        };
+        write!(f, "not ready: {first}")?;
+        others.iter().try_for_each(|problem| write!(f, "; {problem}"))
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Failed { cause } => write!(f, "the member has failed: {cause}"),
+            Self::Blocked { lasted } => {
+                write!(f, "the member's threads have not run for {lasted:.1?}")
+            }
+            Self::NoLeader => f.write_str("no leader is known"),
+            Self::DiskStalled { lasted } => {
+                write!(f, "a write has waited for the disk for {lasted:.1?}")
+            }
+            Self::ReceivingSnapshot => f.write_str("a snapshot is being received"),
+            Self::Behind { entries } => write!(f, "{entries} log entries are not applied yet"),
+        }
+    }
+}
+
+impl fmt::Display for Alarm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoSpace => f.write_str("writes that need space are refused"),
+            Self::QuotaNearlyUsed { percent } => write!(f, "{percent} % of the quota are used"),
+            Self::QuotasDiffer => f.write_str("members have different quotas"),
+            Self::DiskNearlyFull => f.write_str("the disk is nearly full"),
+            Self::SlowDisk => f.write_str("the disk is slow"),
+            Self::StatesDiffer => {
+                f.write_str("members have different states, and no majority has one")
+            }
+            Self::Diverged { member } => {
+                write!(f, "member {member} has another state than a majority")
+            }
+            Self::Unreachable { member } => write!(f, "member {member} is not reached"),
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! The global flags that say how to reach a group, and the clients that are made from them.
+
+use crate::failure::Failure;
+use crate::typed;
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use quorate::{Client, ClientBuilder, Tls, limits};
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+
+/// An empty variable of the environment counts as not set, as it does for most programs.
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Connection", about = None, long_about = None)]
+pub(crate) struct Connection {
+    /// Addresses of members, as host:port, separated by commas
+    #[arg(long, global = true, env = "QUORATE_ENDPOINTS", value_name = "ADDRESSES")]
+    #[arg(hide_env_values = true)] // a mistyped address can contain a password
+    endpoints: Vec<String>,
+    /// Encrypt, and trust the authorities in this PEM file
+    #[arg(long, global = true, env = "QUORATE_CACERT", value_name = "FILE", value_parser = file())]
+    cacert: Option<PathBuf>,
+    /// The certificate of this client
+    #[arg(long, global = true, env = "QUORATE_CERT", value_name = "FILE", value_parser = file())]
+    cert: Option<PathBuf>,
+    /// The private key of that certificate, if it is not in the same file
+    #[arg(global = true, env = "QUORATE_KEY", value_name = "FILE", value_parser = file())]
+    #[arg(id = "key_file", long = "key", hide_env_values = true)]
+    key: Option<PathBuf>,
+    /// The names in the certificates of members [default: member.quorate.internal]
+    #[arg(long, global = true, env = "QUORATE_MEMBER_NAMES", value_name = "NAMES")]
+    member_names: Vec<String>,
+    /// Allow unencrypted connections to addresses that are not loopback
+    #[arg(long, global = true, env = "QUORATE_PLAINTEXT", value_parser = typed::switch)]
+    plaintext: bool,
+    /// How long connecting, and each request, may take
+    #[arg(long, global = true, env = "QUORATE_TIMEOUT", value_name = "TIME")]
+    #[arg(default_value = "5s", value_parser = timeout)]
+    timeout: Duration,
+}
+
+impl Connection {
+    /// The endpoints as single addresses, without duplicates. The library checks each one when it connects.
+    pub(crate) fn endpoints(&self) -> Result<Vec<String>, Failure> {
+        let mut seen = BTreeSet::new();
+        let all = self.endpoints.iter().flat_map(|text| typed::list(text));
+        let all: Vec<_> = all.filter(|it| seen.insert(typed::canonical_address(it))).collect();
+        if all.is_empty() {
+            return Err(Failure::usage(
+                "no endpoint is given: pass the address of a member with --endpoints host:port, or \
+                 set QUORATE_ENDPOINTS",
+            ));
+        }
+        Ok(all.into_iter().map(str::to_owned).collect())
+    }
+
+    /// A builder with the security and the timeout, but without endpoints.
+    pub(crate) fn builder(&self) -> Result<ClientBuilder, Failure> {
+        let builder = Client::builder().timeout(self.timeout);
+        match (self.tls()?, self.plaintext) {
+            (Some(_), true) => Err(Failure::usage(
+                "--cacert (QUORATE_CACERT) and --plaintext (QUORATE_PLAINTEXT) exclude each other: \
+                 leave one of them out",
+            )),
+            (Some(tls), false) => Ok(builder.tls(tls)),
+            (None, true) => Ok(builder.plaintext()),
+            (None, false) => Ok(builder),
+        }
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Connects to the group through the endpoint that answers first.
+    pub(crate) async fn connect(&self) -> Result<Client, Failure> {
+        Ok(self.builder()?.endpoints(self.endpoints()?).connect().await?)
+    }
+
+    fn tls(&self) -> Result<Option<Tls>, Failure> {
+        let given = |path: &Option<PathBuf>| path.clone().filter(|it| !it.as_os_str().is_empty());
+        let (cert, key) = (given(&self.cert), given(&self.key));
+        let Some(authority) = given(&self.cacert) else {
+            if cert.is_none() && key.is_none() {
+                return Ok(None);
+            }
+            return Err(Failure::usage(
+                "--cert and --key need the authority of the group: add --cacert (QUORATE_CACERT)",
+            ));
+        };
+        let tls = match (cert, key) {
+            (Some(cert), key) => Tls::new(authority).identity(&cert, key.as_ref().unwrap_or(&cert)),
+            (None, None) => Tls::new(authority),
+            (None, Some(_)) => {
+                return Err(Failure::usage("--key needs its certificate: add --cert (QUORATE_CERT)"));
+            }
+        };
+        let names: Vec<_> = self.member_names.iter().flat_map(|it| typed::list(it)).collect();
+        Ok(Some(if names.is_empty() { tls } else { tls.member_names(names) }))
+    }
+}
+
+/// Parses a path that may be empty. Quotes and white space around it are removed, unless a file has them in its name.
+fn file() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().map(|text: OsString| {
+        let path = PathBuf::from(text);
+        let trimmed = path.to_str().filter(|_| !path.exists()).map(typed::trim).map(PathBuf::from);
+        trimmed.unwrap_or(path)
+    })
+}
+
+fn timeout(text: &str) -> Result<Duration, String> {
+    if typed::trim(text).is_empty() {
+        return Ok(TIMEOUT_DEFAULT);
+    }
+    let timeout = typed::duration(text)?;
+    if timeout.is_zero() || timeout > limits::CALL_TIMEOUT_MAX {
+        return Err(format!("a timeout is more than 0 and at most {:?}", limits::CALL_TIMEOUT_MAX));
+    }
+    Ok(timeout)
+}

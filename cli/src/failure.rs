@@ -1,0 +1,115 @@
+//! Why a command has failed: a message for the operator, and an exit code for scripts.
+
+use quorate::{ErrorKind, Reason};
+use std::{fmt, io};
+
+/// The exit codes of `quorate` itself. Scripts rely on the numbers, and docs/cli.md lists them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Exit {
+    Success = 0,
+    Failed = 1,
+    Usage = 2,
+    NotFound = 3,
+    Unavailable = 4,
+    OutcomeUnknown = 5,
+    Refused = 6,
+    Degraded = 7,
+    Compacted = 8,
+    NoSpace = 9,
+    // `lock` and `elect` pass on the code of their command, so their own codes are ones that commands seldom use.
+    SessionLost = 123,
+    NotAcquired = 124,
+    NotStarted = 125,
+    NotExecutable = 126,
+    NoSuchCommand = 127,
+}
+
+/// The result of a command that does not end with code 0, or that ends early.
+#[derive(Clone, Debug)]
+pub(crate) struct Failure {
+    code: u8,
+    /// Empty if there is nothing to report.
+    message: String,
+}
+
+impl Failure {
+    pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
+        Self { code: exit as u8, message: message.into() }
+    }
+
+    /// An argument or a variable of the environment is wrong.
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        Self::new(Exit::Usage, message)
+    }
+
+    /// Ends the process with `code`, without a message.
+    pub(crate) fn silent(code: u8) -> Self {
+        Self { code, message: String::new() }
+    }
+
+    pub(crate) fn code(&self) -> u8 {
+        self.code
+    }
+
+    pub(crate) fn is(&self, exit: Exit) -> bool {
+        self.code == exit as u8
+    }
+
+    /// Replaces the exit code, and keeps the message.
+    pub(crate) fn with_exit(self, exit: Exit) -> Self {
+        Self { code: exit as u8, ..self }
+    }
+
+    /// Puts `what` in front of the message.
+    pub(crate) fn context(self, what: impl fmt::Display) -> Self {
+        Self { message: format!("{what}: {}", self.message), ..self }
+    }
+
+    /// Appends the next step to the message.
+    pub(crate) fn hint(self, next: impl fmt::Display) -> Self {
+        Self { message: format!("{}; {next}", self.message), ..self }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Failure {}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::new(Exit::Failed, error.to_string())
+    }
+}
+
+/// The library's messages name its Rust methods. These are the flags that do the same.
+const FLAGS_OF_METHODS: [(&str, &str); 3] = [
+    ("plaintext()", "the flag for plaintext() is --plaintext"),
+    ("tls()", "the flags for tls() are --cacert, --cert and --key"),
+    ("`Tls::new`", "the flags for these files are --cacert, --cert and --key"),
+];
+
+impl From<quorate::Error> for Failure {
+    fn from(error: quorate::Error) -> Self {
+        let text = error.to_string();
+        let hints = FLAGS_OF_METHODS.iter().filter(|(method, _)| text.contains(method));
+        hints.fold(Self::new(exit_of(&error), &text), |failure, (_, flags)| failure.hint(flags))
+    }
+}
+
+fn exit_of(error: &quorate::Error) -> Exit {
+    match error.kind() {
+        _ if error.may_have_applied() => Exit::OutcomeUnknown,
+        _ if error.is_retryable() => Exit::Unavailable,
+        _ if matches!(error.reason(), Reason::QuorumAtRisk { .. }) => Exit::Refused,
+        ErrorKind::InvalidInput => Exit::Usage,
+        ErrorKind::NotFound => Exit::NotFound,
+        ErrorKind::Unauthenticated | ErrorKind::WrongGroup => Exit::Refused,
+        ErrorKind::Compacted => Exit::Compacted,
+        ErrorKind::NoSpace => Exit::NoSpace,
+        _ => Exit::Failed,
+    }
+}

@@ -1,0 +1,5 @@
+//! Tests of the built command against groups of real processes.
+#![cfg(target_os = "linux")] // the kit uses further addresses of 127.0.0.0/8
+
+mod kit;
+mod ui;

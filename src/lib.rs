@@ -81,7 +81,7 @@ mod wire;
 pub use client::{Client, ClientBuilder, Codec, Map, Session, Watch};
 pub use error::{Error, ErrorKind, Reason, Result};
 #[cfg(feature = "node")]
-pub use node::{Backup, GroupEvents, Node, NodeBuilder};
+pub use node::{Backup, GroupEvents, Node, NodeBuilder, NodeOptions};
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub use raft::peek::Peek;

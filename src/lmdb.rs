@@ -283,6 +283,14 @@ pub(crate) fn process_id() -> u32 {
     std::process::id()
 }
 
+/// Copies the file of an environment into `folder`. No write transaction may run meanwhile. Some file systems share the
+/// blocks of both files, and then the copy takes neither time nor space.
+pub(crate) fn copy_file(env: &Env, folder: &Path) -> Result<(), Fault> {
+    make_folder(folder)?;
+    let copy = folder.join(DATA);
+    fs::copy(env.path().join(DATA), &copy).map(drop).map_err(cannot("copy the state to", &copy))
+}
+
 /// Whether no environment is open in `folder`, in this process.
 pub(crate) fn is_closed(folder: &Path) -> bool {
     closing_event(folder).is_none()

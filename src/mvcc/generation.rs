@@ -45,8 +45,10 @@ const MARK: &str = "RESTORING";
 const UNTRUSTED: &str = "UNTRUSTED";
 /// The suffix of a new file before it replaces the old one.
 const DRAFT: &str = "draft";
-/// The folder of the log. Another module creates it.
+/// The folder of the log, or the file that says where the log is. Another module creates it.
 const LOG: &str = "raft";
+/// The names of a log that is being moved, and of a log in a folder of its own.
+const OTHER_LOGS: [&str; 2] = ["raft.move", "raft-log"];
 
 /// The highest state number that this process has used in each data folder. An entry is needed as long as a stopped
 /// node may still be deleting states in its folder. This module cannot tell how long that is, so the entries, which are
@@ -115,6 +117,12 @@ impl Generations {
         generations.check_current()?;
         generations.remove_others(|_| true)?;
         Ok(generations)
+    }
+
+    /// The folder of the current state, if that state exists. Changes nothing.
+    pub(crate) fn find_current(folder: &Path) -> Result<Option<PathBuf>, Fault> {
+        let current = read_current(folder)?.map(|number| folder.join(name(number)));
+        Ok(current.filter(|state| state.join("data.mdb").exists()))
     }
 
     /// Refuses a folder in which the restore of a backup was interrupted.
@@ -320,7 +328,7 @@ fn remove_file(folder: &Path, name: &str) -> Result<(), Fault> {
 /// without such names as empty. All other names belong to the user or the file system (`lost+found`, `.snapshot`), and
 /// this module never reads, changes or deletes them.
 fn is_of_member(text: &str) -> bool {
-    [CURRENT, UNTRUSTED, LOG].contains(&text) || parse(text).is_some()
+    [CURRENT, UNTRUSTED, LOG].contains(&text) || OTHER_LOGS.contains(&text) || parse(text).is_some()
 }
 
 /// Whether a restore creates files of this name.

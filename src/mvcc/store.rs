@@ -117,6 +117,12 @@ impl Store {
         lmdb::mark_full_scan(&self.env, &self.walks)
     }
 
+    /// Copies the file of the tables into the new folder `folder`, and opens the copy. No flush may run meanwhile.
+    pub(crate) fn copy_to(&self, folder: &Path, map_bytes: usize) -> Result<Self, Fault> {
+        lmdb::copy_file(&self.env, folder)?;
+        Self::open(folder, map_bytes)
+    }
+
     /// Makes all flushes durable.
     pub(crate) fn force_sync(&self) -> Result<(), Fault> {
         self.env.force_sync().map_err(lmdb::failed(&self.env))

@@ -1,28 +1,30 @@
-//! The backup API: writes backups of a running node, and restores them into the data folders of a new group.
+//! The backup API: writes backups of a running or stopped member, and restores them into the data folders of a new
+//! group.
 //!
 //! ```text
-//! node.backup(writer)  ─▶  file  ─▶  Backup::inspect(file)
-//!                           │
-//!                           └─▶  Backup::restore(file, folder)  on each founder  ─▶  Node::builder(folder).form(…)
+//! node.backup(writer)  ────┬─▶  file  ─▶  Backup::inspect(file)
+//! Backup::from_folder(…)  ─┘     │
+//!                                └─▶  Backup::restore(file, folder)  on each founder  ─▶  Node::builder(folder).form(…)
 //! ```
 //!
-//! Disks are never read on the caller's executor. A node reads on its own runtime. `inspect` and `restore` start a
-//! thread of their own, and so work with any executor.
+//! Disks are never read on the caller's executor. A node reads on its own runtime. `from_folder`, `inspect` and
+//! `restore` start a thread of their own, and so work with any executor.
 
 use super::{Node, map_size, unless_failed};
 use crate::error::{Error, Fault, Result};
 use crate::lmdb;
 use crate::raft::member::backup::{self, Piece};
+use crate::raft::member::folder_backup::StoppedMember;
 use crate::raft::run_blocking;
 use crate::types::{BackupInfo, Restored};
-use futures::future::{Either, select};
+use futures::future::{Either, join, select};
 use std::io;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
 /// How much of a backup is in memory at the same time.
@@ -128,7 +130,7 @@ fn not_written(error: io::Error) -> Error {
     lmdb::disk_fault("cannot write the backup".to_owned(), Path::new(""), error).into()
 }
 
-/// Inspects and restores the backups that [`Node::backup`] writes.
+/// Inspects and restores the backups that [`Node::backup`] writes, and backs up a member that is stopped.
 ///
 /// A backup is restored offline, into the data folder of each founder of a new group:
 ///
@@ -180,6 +182,75 @@ impl Backup {
     /// assert_eq!(quorate::Backup::REVISION_BUMP, 1_000_000_000);
     /// ```
     pub const REVISION_BUMP: u64 = 1_000_000_000;
+
+    /// Writes a backup from the folder of a member that is stopped, for the [recovery](crate::_docs::recovery) of a group
+    /// that has lost its majority for good. It needs no network, and no option of the member except its
+    /// [`log_dir`](crate::NodeBuilder::log_dir), if it has one.
+    ///
+    /// The backup has every write in the member's log, also those that the member does not know to be committed: the
+    /// lost leader may have acknowledged them. So a write whose [outcome was unknown](Error::may_have_applied) can take
+    /// effect in the new group.
+    ///
+    /// The member can start in its old group afterwards, because its own state does not get these writes. They are
+    /// applied to a temporary copy in the data folder, which can need as much disk space as the state. The memory that
+    /// is needed does not depend on the size of the state. The writer is flushed at the end, but not synced.
+    ///
+    /// # Errors
+    ///
+    /// - [`Reason::AlreadyOpen`](crate::Reason::AlreadyOpen) if the member runs.
+    /// - [`Reason::BadOption`](crate::Reason::BadOption) if `data_dir` holds no member of a group, or `log_dir` is not
+    ///   the folder of its log. A folder that does not exist is not created.
+    /// - [`Reason::Corrupt`](crate::Reason::Corrupt) if the log or the state is damaged, or the member has marked its
+    ///   state for a repair.
+    /// - If a folder cannot be read or written, or `writer` fails.
+    ///
+    /// After an error, the written backup is incomplete, and cannot be restored.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves an incomplete backup. The temporary copy is deleted and the folder is released a moment
+    /// later. If the process ends before that, the next start or backup deletes the copy.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let (data, path) = (folder.path().join("data"), folder.path().join("backup"));
+    /// use quorate::{Backup, Node};
+    ///
+    /// let node = Node::builder(&data).solo().await?;
+    /// node.client().put("greeting", "hello").await?;
+    /// node.shutdown().await?;
+    ///
+    /// let mut file = tokio::fs::File::create(&path).await?;
+    /// let info = Backup::from_folder(&data, None, &mut file).await?;
+    /// file.sync_all().await?;
+    /// assert_eq!(info.keys, 1);
+    /// # Ok(()) }
+    /// ```
+    pub async fn from_folder(
+        data_dir: impl AsRef<Path>,
+        log_dir: Option<&Path>,
+        mut writer: impl AsyncWrite + Unpin + Send,
+    ) -> Result<BackupInfo> {
+        let (data_dir, log_dir) = (data_dir.as_ref().to_owned(), log_dir.map(Path::to_owned));
+        let map_bytes = map_size::to_reserve(map_size::DEFAULT);
+        let (sender, mut chunks) = mpsc::channel(1);
+        let reading = on_a_thread(move |go_on| {
+            let stopped = StoppedMember::open(&data_dir, log_dir.as_deref(), map_bytes)?;
+            stopped.back_up(CHUNK_BYTES, go_on, &|chunk| sender.blocking_send(chunk).is_ok())
+        });
+        // If the writer fails, this drops `chunks`, which stops the thread.
+        let writing = async move {
+            while let Some(chunk) = chunks.recv().await {
+                writer.write_all(&chunk).await?;
+            }
+            writer.flush().await
+        };
+        // Wait for both, so that the folder is free when this returns.
+        let (info, written) = join(reading, writing).await;
+        written.map_err(not_written).and(info)
+    }
 
     /// Verifies a backup, and returns a summary of its content.
     ///

@@ -55,6 +55,7 @@ pub(super) enum Start {
 #[must_use = "a builder does nothing before `solo`, `form` or `join`"]
 pub struct NodeBuilder {
     pub(super) folder: PathBuf,
+    pub(super) log_dir: Option<PathBuf>,
     pub(super) listen: Option<String>,
     pub(super) advertise: Option<String>,
     pub(super) security: Security,
@@ -89,6 +90,7 @@ impl NodeBuilder {
     fn new(folder: PathBuf) -> Self {
         Self {
             folder,
+            log_dir: None,
             listen: None,
             advertise: None,
             security: Security::default(),
@@ -104,6 +106,31 @@ impl NodeBuilder {
             detects_exits: true,
             slow_request: SLOW_REQUEST,
         }
+    }
+
+    /// Keeps the log in a folder of its own, and not in the data folder. Every write waits for a sync of the log, so a
+    /// disk that has only the log makes writes faster and steadier.
+    ///
+    /// The first start ties the two folders to each other. From then on they are the member together, and every start
+    /// needs both. A start fails with [`Reason::BadOption`] and changes nothing if this option is missing, or if the
+    /// folder is empty, belongs to another member, or is an older copy. The paths may change.
+    /// [Options](crate::_docs::options#the-log-in-a-folder-of-its-own) says how an existing member moves its log.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let (data, log) = (folder.path().join("data"), folder.path().join("log"));
+    /// use quorate::Node;
+    ///
+    /// let node = Node::builder(&data).log_dir(&log).solo().await?;
+    /// node.shutdown().await?;
+    /// assert!(Node::builder(&data).solo().await.is_err(), "the option was forgotten");
+    /// # Ok(()) }
+    /// ```
+    pub fn log_dir(mut self, path: impl AsRef<Path>) -> Self {
+        self.log_dir = Some(path.as_ref().to_owned());
+        self
     }
 
     /// The address, `host:port`, on which the node listens for other members and for remote clients. If a host name has

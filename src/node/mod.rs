@@ -21,12 +21,14 @@ mod builder;
 mod events;
 mod handler;
 mod map_size;
+mod options;
 mod sessions;
 mod start;
 
 pub use backup::Backup;
 pub use builder::NodeBuilder;
 pub use events::GroupEvents;
+pub use options::NodeOptions;
 
 use crate::api::{Call, Response};
 use crate::client::runtime::{ProcessId, RuntimeHandle};

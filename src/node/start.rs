@@ -8,19 +8,21 @@ use crate::api::{Join, address};
 use crate::client::runtime::RuntimeHandle;
 use crate::error::{Error, Fault, Reason, Result};
 use crate::fault::{Point, point};
-use crate::lmdb::FolderLock;
+use crate::lmdb::{self, FolderLock};
 use crate::raft;
 use crate::raft::bootstrap::identity::{Base, BootstrapRecord, Identity, Records};
 use crate::raft::bootstrap::join;
 use crate::raft::bootstrap::{BootstrapState, Founders};
 use crate::raft::integrity::repair::{RepairClient, StateRepair, distrust_damaged};
 use crate::raft::log::LogStore;
+use crate::raft::member::folders::MemberFolders;
 use crate::raft::member::{MemberParts, RaftMember};
 use crate::raft::state::State;
 use crate::raft::state::rate_limit::RATE_MIN;
 use crate::wire::{self, Endpoint, Listener, RpcClient};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -72,17 +74,19 @@ impl NodeBuilder {
     }
 
     /// Starts the node after its options were checked. Runs on the node's own runtime.
-    async fn run(self, start: Start) -> Result<RunningNode> {
+    async fn run(mut self, start: Start) -> Result<RunningNode> {
         // The order matters. Lock the folder before anything in it is changed, and read the identity of the member
         // before any connection is answered.
-        let lock = Arc::new(self.lock().await?);
+        let folders = MemberFolders::new(&self.folder, self.log_dir.as_deref())?;
+        // Locking creates the folder, so refuse folders that do not belong together first.
+        folders.check()?;
+        let lock = Arc::new(lock_folder(&self.folder).await?);
         point(Point::StartLocked);
         raft::member::backup::check_restored(&self.folder)?;
         let listener = self.bind().await?;
-        let log = LogStore::open(&log_folder(&self.folder), self.retention.segment_bytes())?;
-        log.hold(Arc::clone(&lock) as Arc<_>)?;
-        point(Point::StartLogOpen);
         let map_bytes = map_size::to_reserve(self.map_bytes);
+        let log = self.open_log(&folders, &lock, map_bytes).await?;
+        point(Point::StartLogOpen);
         // Do not open a state that is marked as damaged or diverged. The repair below replaces it with the state of
         // another member, once this member knows its id.
         let repair = StateRepair::find(&self.folder, map_bytes)?;
@@ -161,6 +165,32 @@ impl NodeBuilder {
         Ok(RunningNode { member, server, handler, lock, session_tasks: JoinSet::new() })
     }
 
+    /// Opens the log, in the data folder or in its own. The log keeps the locks of both folders until it is closed.
+    async fn open_log(
+        &mut self,
+        folders: &MemberFolders,
+        lock: &Arc<FolderLock>,
+        map_bytes: usize,
+    ) -> Result<LogStore> {
+        let own_lock = match folders.log_dir() {
+            Some(log_dir) => {
+                folders.check_log_is_not_lost(map_bytes)?;
+                Some(lock_folder(log_dir).await?)
+            }
+            None => None,
+        };
+        let files = folders.prepare()?.unwrap_or_else(|| log_folder(&self.folder));
+        let segment_bytes = self.retention.segment_bytes();
+        let log = LogStore::open(&files, segment_bytes)?;
+        log.hold(Arc::new((Arc::clone(lock), own_lock)))?;
+        folders.count_start()?;
+        // The running member limits its log by the disk of the state. The disk of the log may be smaller.
+        if let Some(disk) = folders.log_dir().and_then(lmdb::disk_space) {
+            self.retention.bytes = self.retention.bytes.min((disk.all / 8).max(2 * segment_bytes));
+        }
+        Ok(log)
+    }
+
     /// Opens the state. Fails if the state has applied entries but the Raft log was lost.
     fn open_state(&self, map_bytes: usize, log: &LogStore) -> Result<Arc<State>, Fault> {
         let state = State::open(&self.folder, map_bytes)?;
@@ -174,21 +204,6 @@ impl NodeBuilder {
         self.level.check(state.version()?.level().max(log.level()))?;
         point(Point::StartStateOpen);
         Ok(state)
-    }
-
-    /// Locks the folder. The threads of a node that has just ended may still hold the lock for a moment.
-    async fn lock(&self) -> Result<FolderLock> {
-        let until = Instant::now() + LOCK_PATIENCE;
-        loop {
-            let error = match FolderLock::take(&self.folder) {
-                Ok(lock) => return Ok(lock),
-                Err(fault) => Error::from(fault),
-            };
-            if !matches!(error.reason(), Reason::AlreadyOpen { .. }) || Instant::now() > until {
-                return Err(error);
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
     }
 
     async fn bind(&self) -> Result<Option<Listener>> {
@@ -252,5 +267,20 @@ impl NodeBuilder {
         };
         let clients: BTreeMap<String, RpcClient> = bootstrap.others().map(client).collect();
         bootstrap.found(log, clients, self.patience).await
+    }
+}
+
+/// Locks a folder. The threads of a node that has just ended may still hold the lock for a moment.
+async fn lock_folder(folder: &Path) -> Result<FolderLock> {
+    let until = Instant::now() + LOCK_PATIENCE;
+    loop {
+        let error = match FolderLock::take(folder) {
+            Ok(lock) => return Ok(lock),
+            Err(fault) => Error::from(fault),
+        };
+        if !matches!(error.reason(), Reason::AlreadyOpen { .. }) || Instant::now() > until {
+            return Err(error);
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

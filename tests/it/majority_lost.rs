@@ -1,6 +1,7 @@
 //! The documented recovery of a group that has lost its majority permanently: `docs/recovery.md`.
 
 use crate::bad_input::builder;
+use crate::folder_backup::recover;
 use crate::kit::PATIENCE;
 use crate::kit::process::Group;
 use futures::{TryStreamExt, future::join_all};
@@ -28,18 +29,22 @@ async fn a_new_group_is_founded_from_the_last_member() {
     // The operator stops the service on the last host.
     group.kill(survivor);
 
-    // Step 1: back up the last member. This needs no majority.
+    // Back up the folder of the last member.
     let backup = group.folder.path().join("backup");
     let addresses = group.addresses.clone();
+    let mut file = tokio::fs::File::create(&backup).await.unwrap();
+    let info = Backup::from_folder(group.data(survivor), None, &mut file).await.unwrap();
+    file.sync_all().await.unwrap();
+
+    // The member still starts. Its own backup needs no majority, but has only the writes that it knows to be committed.
     let started = builder(&group.data(survivor)).listen(&addresses[survivor]);
     let node = timeout(PATIENCE, started.form(addresses.clone())).await.unwrap().unwrap();
-    let mut file = tokio::fs::File::create(&backup).await.unwrap();
-    let info = node.backup(&mut file).await.unwrap();
-    file.sync_all().await.unwrap();
+    let committed = node.backup(tokio::io::sink()).await.unwrap();
+    assert!(committed.group == info.group && committed.revision <= info.revision);
     let old_client = Client::connect([&addresses[survivor]]).await.unwrap();
     node.shutdown().await.unwrap();
 
-    // Step 2: restore the backup on each host. Step 3: found the new group.
+    // Restore the backup on each host, and found the new group.
     let data = |member: usize| group.folder.path().join(format!("new-{member}"));
     for member in 0..3 {
         assert!(Backup::restore(&backup, data(member)).await.unwrap().revision > info.revision);
@@ -50,11 +55,7 @@ async fn a_new_group_is_founded_from_the_last_member() {
     nodes[0].ready().await.unwrap();
 
     let client = Client::connect(addresses.clone()).await.unwrap();
-    let keys: Vec<KeyValue> =
-        client.range(KeyRange::prefix("w/")).keys_only().stream().try_collect().await.unwrap();
-    let found: BTreeSet<String> =
-        keys.iter().map(|kv| String::from_utf8_lossy(&kv.key[2..]).into_owned()).collect();
-    check_missing(&group, &found, before);
+    check_missing(&group, &written(&client).await, before);
     // A client of the old group gets an error that this is another group.
     let error = timeout(PATIENCE, old_client.put("k", "v").timeout(Duration::from_secs(5)));
     let error = error.await.unwrap().unwrap_err();
@@ -62,6 +63,34 @@ async fn a_new_group_is_founded_from_the_last_member() {
     for node in nodes {
         node.shutdown().await.unwrap();
     }
+}
+
+/// A write is acknowledged when a majority has it in its log. So two of three recovered folders have it, although a
+/// follower learns only later that a write is committed.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_acknowledged_write_is_recovered_from_a_majority_of_the_folders() {
+    let mut group = Group::new(3);
+    group.order = "write 4";
+    group.start();
+    group.wait_acks(200, &[]);
+    (0..3).for_each(|member| group.kill(member));
+    let mut found = Vec::new();
+    for member in 0..3 {
+        let node =
+            recover(&group.data(member), &group.folder.path().join(format!("new-{member}"))).await;
+        found.push(written(&node.client()).await);
+        node.shutdown().await.unwrap();
+    }
+    for ack in &group.heard.lock().unwrap().acks {
+        assert!(found.iter().filter(|ids| ids.contains(&ack.id)).count() >= 2, "{ack:?}");
+    }
+}
+
+/// The ids of the writes that a group has.
+async fn written(client: &Client) -> BTreeSet<String> {
+    let keys: Vec<KeyValue> =
+        client.range(KeyRange::prefix("w/")).keys_only().stream().try_collect().await.unwrap();
+    keys.iter().map(|kv| String::from_utf8_lossy(&kv.key[2..]).into_owned()).collect()
 }
 
 /// Checks that each writer only misses its latest writes, and none up to revision `before`.

@@ -183,6 +183,15 @@ impl Records {
                 drawn
             }
         };
+        Self::read_with(log, incarnation)
+    }
+
+    /// Reads the records, if the log has any. Writes nothing.
+    pub(crate) fn find(log: &LogStore) -> Result<Option<Self>, Fault> {
+        read(log, Meta::Identity)?.map(|incarnation| Self::read_with(log, incarnation)).transpose()
+    }
+
+    fn read_with(log: &LogStore, incarnation: u64) -> Result<Self, Fault> {
         let mut records = Self { incarnation, founding: read(log, Meta::Founding)?, joined: None };
         if let Some(joined) = read(log, Meta::Joined)? {
             records.remember(joined);
@@ -240,7 +249,7 @@ pub(crate) fn random_u64() -> u64 {
     getrandom::u64().expect("the system has randomness")
 }
 
-fn random_u128() -> u128 {
+pub(crate) fn random_u128() -> u128 {
     u128::from(random_u64()) << 64 | u128::from(random_u64())
 }
 

@@ -150,6 +150,18 @@ impl Founders {
         }
     }
 
+    /// Warns about an even number of founders. The last of them makes the majority larger, and the group survives no
+    /// further loss.
+    fn warn_of_even_number(&self) {
+        let count = self.addresses.len();
+        if count.is_multiple_of(2) {
+            let (majority, fewer, more) = (count / 2 + 1, count - 1, count + 1);
+            tracing::warn!(
+                "a group of {count} founders needs {majority} of them, so it survives no more losses than a group of {fewer}: run an odd number of voters, such as {more}"
+            );
+        }
+    }
+
     /// Fails if the founder `sender` has another group name or list of founders. Two lists would found two groups.
     fn check(&self, sender: &str, name: &str, addresses: &[String]) -> Result<(), Error> {
         if name == self.name && address::is_same_list(addresses, &self.addresses) {
@@ -346,6 +358,7 @@ impl BootstrapState {
     ) -> Result<Identity, Error> {
         let started = Instant::now();
         self.founders.warn_of_loopback();
+        self.founders.warn_of_even_number();
         loop {
             let answers = self.ask_all(&clients).await;
             if let Some(identity) = self.consider(log, &answers).await? {

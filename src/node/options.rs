@@ -1,0 +1,132 @@
+//! The options of a member as plain data, which a program reads from the environment or from its configuration file.
+//!
+//! ```text
+//! variables.rs: from_env ─┐                                            ┌─ builder(): a NodeBuilder
+//!                         ├─▶ values.rs ─▶ NodeOptions ─▶ check.rs ─▶ start.rs
+//! file.rs: serde ─────────┘                                            └─ start(): solo, form or join
+//! ```
+//!
+//! Both readers set the fields through one table, in `fields.rs`, so a value means the same in a variable and in a file.
+//!
+//! Invariants
+//! - An error names the option as the user has written it: as a variable, or as a field.
+//! - Reading refuses a wrong value and options that exclude each other. A missing option is refused only by `builder`
+//!   and `start`, because the program may set it after reading.
+//! - No option that asks for encryption is ever ignored.
+
+mod check;
+mod fields;
+mod file;
+mod start;
+mod values;
+mod variables;
+
+#[cfg(doc)]
+use super::{Node, NodeBuilder};
+use crate::error::{Error, Reason};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// All options of a member, read from the environment or with serde. [Options](crate::_docs::options) has a table of
+/// them, and says how values are written.
+///
+/// A field that is `None`, empty or `false` leaves the default of [`NodeBuilder`]. The variable of a field is its name
+/// in upper case after `QUORATE_`. With serde an unknown field is refused, and the format has to describe itself, as
+/// JSON, TOML and YAML do.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let folder = tempfile::tempdir()?;
+/// use quorate::NodeOptions;
+///
+/// let file = r#"{ "solo": true, "heartbeat": "100ms", "quota": "2GiB" }"#;
+/// let mut options: NodeOptions = serde_json::from_str(file)?;
+/// assert_eq!(options.quota, Some(2 << 30));
+///
+/// options.data_dir = Some(folder.path().into());
+/// let node = options.start().await?;
+/// # node.shutdown().await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeOptions {
+    /// The data folder, as for [`Node::builder`]. Required.
+    pub data_dir: Option<PathBuf>,
+    /// A folder of its own for the log: [`NodeBuilder::log_dir`].
+    pub log_dir: Option<PathBuf>,
+    /// The address on which the node listens: [`NodeBuilder::listen`]. Required with `form` and `join`.
+    pub listen: Option<String>,
+    /// The address at which other members reach the node: [`NodeBuilder::advertise`].
+    pub advertise: Option<String>,
+    /// Starts a group of one: [`NodeBuilder::solo`]. Exactly one of `solo`, `form` and `join` is required.
+    pub solo: bool,
+    /// The addresses of all founders: [`NodeBuilder::form`].
+    pub form: Vec<String>,
+    /// Addresses of members of an existing group: [`NodeBuilder::join`].
+    pub join: Vec<String>,
+    /// The name of the group: [`NodeBuilder::group_name`].
+    pub group_name: Option<String>,
+    /// Allows unencrypted connections on addresses that are not loopback: [`NodeBuilder::plaintext`].
+    pub plaintext: bool,
+    /// The PEM file of the certificate authority. TLS needs `cacert`, `cert`, `key`, and the feature `tls`.
+    pub cacert: Option<PathBuf>,
+    /// The PEM file of this member's certificate.
+    pub cert: Option<PathBuf>,
+    /// The PEM file of this member's private key.
+    pub key: Option<PathBuf>,
+    /// The names that mark a certificate as that of a member, as for `Tls::member_names`.
+    pub member_names: Vec<String>,
+    /// Accepts clients without a certificate, as `Tls::anonymous_clients` does.
+    pub anonymous_clients: bool,
+    /// The interval of the leader's heartbeats: [`NodeBuilder::heartbeat`].
+    pub heartbeat: Option<Duration>,
+    /// How long a start waits for other nodes: [`NodeBuilder::patience`].
+    pub patience: Option<Duration>,
+    /// The time from which a request is logged as slow: [`NodeBuilder::slow_request`].
+    pub slow_request: Option<Duration>,
+    /// Whether the group reacts at once when a process ends: [`NodeBuilder::detect_exits`].
+    pub detect_exits: Option<bool>,
+    /// The maximum size of keys, history and leases, in bytes: [`NodeBuilder::quota`].
+    pub quota: Option<u64>,
+    /// The address space for the state, in bytes: [`NodeBuilder::map_size`].
+    pub map_size: Option<u64>,
+    /// The number of entries after which the log is compacted: [`NodeBuilder::snapshot_every`].
+    pub snapshot_every: Option<u64>,
+    /// The maximum rate of snapshots, in bytes per second: [`NodeBuilder::snapshot_rate`].
+    pub snapshot_rate: Option<u64>,
+    /// How long history is kept: [`NodeBuilder::keep_history`]. At most one of the three `keep_` options may be set.
+    pub keep_history: Option<Duration>,
+    /// How many revisions are kept: [`NodeBuilder::keep_revisions`].
+    pub keep_revisions: Option<u64>,
+    /// Keeps all history: [`NodeBuilder::keep_all_history`].
+    pub keep_all_history: bool,
+    /// Keeps the group's format level from rising: [`NodeBuilder::hold_format_level`].
+    pub hold_format_level: bool,
+    naming: Naming,
+}
+
+/// How errors name an option: as a variable with this prefix, or as a field if there is none.
+#[derive(Clone, Debug, Default, Eq)]
+struct Naming(Option<String>);
+
+/// Equal options are equal wherever they were read.
+impl PartialEq for Naming {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Naming {
+    fn of(&self, field: &str) -> String {
+        match &self.0 {
+            Some(prefix) => format!("{prefix}{}", field.to_ascii_uppercase()),
+            None => format!("`{field}`"),
+        }
+    }
+}
+
+fn bad_option(detail: String) -> Error {
+    Reason::BadOption { detail }.into()
+}

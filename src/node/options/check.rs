@@ -1,0 +1,115 @@
+//! The checks of [`NodeOptions`] beyond the spelling of a value: ranges, options that exclude each other, and missing
+//! options. The builder repeats most of them, but its errors name its methods and not the variables or fields.
+
+use super::{NodeOptions, bad_option, fields};
+use crate::api::address;
+use crate::error::{Error, Result};
+use crate::node::map_size;
+use crate::raft::consensus::config::{History, Quota, Timing};
+use crate::raft::state::rate_limit::RATE_MIN;
+
+/// Sets of options of which at most one may be set.
+const EXCLUSIVE: [&[&str]; 2] =
+    [&["form", "join", "solo"], &["keep_history", "keep_revisions", "keep_all_history"]];
+/// The options that ask for TLS.
+const OF_TLS: [&str; 5] = ["cacert", "cert", "key", "member_names", "anonymous_clients"];
+
+impl NodeOptions {
+    /// Checks the options that are set.
+    pub(super) fn check(&self) -> Result<()> {
+        self.check_ranges()?;
+        for fields in EXCLUSIVE {
+            let mut set = fields.iter().filter(|field| self.is_set(field));
+            if let (Some(one), Some(other)) = (set.next(), set.next()) {
+                return Err(self.conflict(one, other));
+            }
+        }
+        match self.tls_option() {
+            Some(field) if !cfg!(feature = "tls") => Err(self.refuse(
+                field,
+                "this program cannot encrypt: build it with the feature `tls` of quorate, or unset the option",
+            )),
+            Some(field) if self.plaintext => Err(self.conflict(field, "plaintext")),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_ranges(&self) -> Result<()> {
+        let refusals = [
+            ("heartbeat", self.heartbeat.and_then(|heartbeat| Timing { heartbeat }.check().err())),
+            ("keep_history", self.keep_history.and_then(|it| History::For(it).check().err())),
+            (
+                "keep_revisions",
+                self.keep_revisions.and_then(|it| History::Revisions(it).check().err()),
+            ),
+            ("quota", self.quota.and_then(|it| Quota(it).within(map_size::DEFAULT).err())),
+        ];
+        for (field, refusal) in refusals {
+            refusal.map_or(Ok(()), |why| Err(self.refuse(field, &why.to_string())))?;
+        }
+        let minimums = [
+            ("map_size", self.map_size, map_size::MIN, " bytes"),
+            ("snapshot_rate", self.snapshot_rate, RATE_MIN, " bytes a second"),
+            ("snapshot_every", self.snapshot_every, 1, ""),
+        ];
+        for (field, value, least, unit) in minimums {
+            if value.is_some_and(|value| value < least) {
+                return Err(self.refuse(field, &format!("the minimum is {least}{unit}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the options say how to start, and that other members can connect to this one.
+    pub(super) fn check_start(&self) -> Result<()> {
+        let [form, join, solo, advertise] =
+            ["form", "join", "solo", "advertise"].map(|field| self.naming.of(field));
+        if self.solo {
+            return Ok(());
+        }
+        if self.form.is_empty() && self.join.is_empty() {
+            return Err(bad_option(format!(
+                "the options name no group: set {form} to the addresses of all founders, or {join} to addresses of \
+                 members, or {solo} to true for a group of one"
+            )));
+        }
+        let needed = "a member of a group needs an address, such as 10.0.0.1:7401";
+        let listen = self.listen.as_ref().ok_or_else(|| self.missing("listen", needed))?;
+        let (field, own) =
+            self.advertise.as_ref().map_or(("listen", listen), |it| ("advertise", it));
+        address::check_reachable(&address::parse_one(own)?).map_err(|_| {
+            let why = format!(
+                "other members cannot connect to that: set {advertise} to the host and port at which they reach this one"
+            );
+            self.refuse(field, &why)
+        })
+    }
+
+    /// The first option that is set and asks for TLS.
+    pub(super) fn tls_option(&self) -> Option<&'static str> {
+        OF_TLS.into_iter().find(|field| self.is_set(field))
+    }
+
+    pub(super) fn missing(&self, field: &str, why: &str) -> Error {
+        bad_option(format!("{} is not set: {why}", self.naming.of(field)))
+    }
+
+    fn is_set(&self, field: &str) -> bool {
+        fields::get(self, field).is_some()
+    }
+
+    fn refuse(&self, field: &str, why: &str) -> Error {
+        bad_option(format!("{}: {why}", self.describe(field)))
+    }
+
+    fn conflict(&self, one: &str, other: &str) -> Error {
+        let (one, other) = (self.describe(one), self.describe(other));
+        bad_option(format!("{one} and {other}, but they exclude each other: unset one of them"))
+    }
+
+    /// The name and the value of an option that is set.
+    fn describe(&self, field: &str) -> String {
+        let value = fields::get(self, field).map(|value| value.quoted()).unwrap_or_default();
+        format!("{} is {value}", self.naming.of(field))
+    }
+}

@@ -1,0 +1,64 @@
+//! The table of all options: the name of each field of [`NodeOptions`], and how its value is read and written.
+
+use super::values::{self, Written};
+use super::{NodeOptions, bad_option};
+use crate::error::Result;
+
+/// Defines the names, the setter and the getter from rows of `field: reader, writer;`.
+macro_rules! fields {
+    ($($field:ident: $read:ident, $write:ident;)*) => {
+        /// The names of all options.
+        pub(super) const NAMES: &[&str] = &[$(stringify!($field)),*];
+
+        /// Sets an option. A blank value, or a name that is not in [`NAMES`], changes nothing.
+        pub(super) fn set(options: &mut NodeOptions, field: &str, value: &Written) -> Result<()> {
+            let name = options.naming.of(field);
+            let refuse = |why: String| bad_option(format!("{name} {why}"));
+            match field {
+                _ if value.is_blank() => {}
+                $(stringify!($field) => options.$field = values::$read(value).map_err(refuse)?.into(),)*
+                _ => {}
+            }
+            Ok(())
+        }
+
+        /// The value of an option, if it is set.
+        pub(super) fn get(options: &NodeOptions, field: &str) -> Option<Written> {
+            // The pattern has no `..`, so a new field does not compile without a row in the table.
+            let NodeOptions { $($field,)* naming: _ } = options;
+            match field {
+                $(stringify!($field) => values::$write($field.to_owned()),)*
+                _ => None,
+            }
+        }
+    };
+}
+
+fields! {
+    data_dir: path, write_path;
+    log_dir: path, write_path;
+    listen: address, write_text;
+    advertise: address, write_text;
+    solo: switch, write_flag;
+    form: addresses, write_list;
+    join: addresses, write_list;
+    group_name: text, write_text;
+    plaintext: switch, write_flag;
+    cacert: path, write_path;
+    cert: path, write_path;
+    key: path, write_path;
+    member_names: names, write_list;
+    anonymous_clients: switch, write_flag;
+    heartbeat: duration, write_duration;
+    patience: duration, write_duration;
+    slow_request: duration, write_duration;
+    detect_exits: switch, write_switch;
+    quota: size, write_size;
+    map_size: size, write_size;
+    snapshot_every: count, write_count;
+    snapshot_rate: rate, write_size;
+    keep_history: duration, write_duration;
+    keep_revisions: count, write_count;
+    keep_all_history: switch, write_flag;
+    hold_format_level: switch, write_flag;
+}

@@ -1,0 +1,139 @@
+//! Reads and writes [`NodeOptions`] with serde, for configuration files.
+//!
+//! The implementations are not derived, because a derived one does not name the field in an error about its value.
+
+use super::values::{Written, trim};
+use super::{NodeOptions, fields};
+use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::ser::{self, Serialize, SerializeStruct, Serializer};
+use std::collections::BTreeSet;
+use std::fmt;
+
+const NAME: &str = "NodeOptions";
+
+/// Writes only the options that are set, with units for durations and sizes.
+impl Serialize for NodeOptions {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let paths = [&self.data_dir, &self.log_dir, &self.cacert, &self.cert, &self.key];
+        if let Some(path) = paths.into_iter().flatten().find(|path| path.to_str().is_none()) {
+            return Err(ser::Error::custom(format!("the path {path:?} is not UTF-8")));
+        }
+        let set =
+            fields::NAMES.iter().filter_map(|field| Some((*field, fields::get(self, field)?)));
+        let set: Vec<_> = set.collect();
+        let mut written = serializer.serialize_struct(NAME, set.len())?;
+        for (field, value) in set {
+            match value {
+                Written::Text(text) => written.serialize_field(field, &text)?,
+                Written::Switch(is_on) => written.serialize_field(field, &is_on)?,
+                Written::Count(count) => written.serialize_field(field, &count)?,
+                Written::List(items) => written.serialize_field(field, &items)?,
+            }
+        }
+        written.end()
+    }
+}
+
+impl<'de> Deserialize<'de> for NodeOptions {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_struct(NAME, fields::NAMES, OptionsVisitor)
+    }
+}
+
+struct OptionsVisitor;
+
+impl<'de> Visitor<'de> for OptionsVisitor {
+    type Value = NodeOptions;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a table with the options of a member")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<NodeOptions, A::Error> {
+        let (mut options, mut seen) = (NodeOptions::default(), BTreeSet::new());
+        while let Some(key) = map.next_key::<String>()? {
+            let name = trim(&key).to_ascii_lowercase().replace('-', "_");
+            let field = fields::NAMES.iter().find(|field| **field == name);
+            let field = *field.ok_or_else(|| de::Error::unknown_field(&key, fields::NAMES))?;
+            if !seen.insert(field) {
+                return Err(de::Error::duplicate_field(field));
+            }
+            let value = map.next_value_seed(ValueVisitor { field, is_in_list: false })?;
+            fields::set(&mut options, field, &value).map_err(de::Error::custom)?;
+        }
+        options.check().map_err(de::Error::custom)?;
+        Ok(options)
+    }
+}
+
+/// Takes a value of any simple type, so that the reader of its field can say what is wrong with it.
+#[derive(Clone, Copy)]
+struct ValueVisitor {
+    field: &'static str,
+    is_in_list: bool,
+}
+
+impl<'de> DeserializeSeed<'de> for ValueVisitor {
+    type Value = Written;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Written, D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for ValueVisitor {
+    type Value = Written;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.is_in_list {
+            true => write!(f, "a text in the list `{}`", self.field),
+            false => write!(f, "a text, number, switch or list for `{}`", self.field),
+        }
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Written, E> {
+        Ok(Written::Text(text.to_owned()))
+    }
+
+    fn visit_bool<E>(self, is_on: bool) -> Result<Written, E> {
+        Ok(Written::Switch(is_on))
+    }
+
+    fn visit_u64<E>(self, count: u64) -> Result<Written, E> {
+        Ok(Written::Count(count))
+    }
+
+    fn visit_i64<E>(self, number: i64) -> Result<Written, E> {
+        Ok(u64::try_from(number).map_or_else(|_| Written::Text(number.to_string()), Written::Count))
+    }
+
+    fn visit_f64<E>(self, number: f64) -> Result<Written, E> {
+        Ok(Written::Text(number.to_string()))
+    }
+
+    fn visit_unit<E>(self) -> Result<Written, E> {
+        Ok(Written::Text(String::new()))
+    }
+
+    fn visit_none<E: de::Error>(self) -> Result<Written, E> {
+        self.visit_unit()
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Written, D::Error> {
+        self.deserialize(deserializer)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Written, A::Error> {
+        let (of_item, mut items) = (Self { is_in_list: true, ..self }, Vec::new());
+        while let Some(item) = list.next_element_seed(of_item)? {
+            let Written::Text(item) = item else {
+                return Err(de::Error::invalid_type(
+                    de::Unexpected::Other(&item.quoted()),
+                    &of_item,
+                ));
+            };
+            items.push(item);
+        }
+        Ok(Written::List(items))
+    }
+}

@@ -1,0 +1,132 @@
+//! Turns [`NodeOptions`] into a builder, or into a running node.
+
+use super::NodeOptions;
+use crate::error::{Error, Reason, Result};
+use crate::node::{Node, NodeBuilder};
+use std::io;
+
+impl NodeOptions {
+    /// Returns a builder with all options except `solo`, `form` and `join`, for a program that chooses between these
+    /// itself.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::BadOption`] if a value is not valid, two options exclude each other, or `data_dir` or one of the three
+    /// files of TLS is missing.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// let mut options = quorate::NodeOptions::default();
+    /// options.data_dir = Some(folder.path().into());
+    /// let node = options.builder()?.group_name("jobs").solo().await?;
+    /// # node.shutdown().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn builder(&self) -> Result<NodeBuilder> {
+        self.check()?;
+        let data_dir = self.data_dir.as_ref();
+        let data_dir =
+            data_dir.ok_or_else(|| self.missing("data_dir", "a member needs a folder"))?;
+        let builder = Node::builder(data_dir)
+            .with(self.log_dir.as_ref(), NodeBuilder::log_dir)
+            .with(self.listen.as_ref(), NodeBuilder::listen)
+            .with(self.advertise.as_ref(), NodeBuilder::advertise)
+            .with(self.group_name.as_ref(), NodeBuilder::group_name)
+            .with_if(self.plaintext, NodeBuilder::plaintext)
+            .with(self.heartbeat, NodeBuilder::heartbeat)
+            .with(self.patience, NodeBuilder::patience)
+            .with(self.slow_request, NodeBuilder::slow_request)
+            .with(self.detect_exits, NodeBuilder::detect_exits)
+            .with(self.quota, NodeBuilder::quota)
+            .with(self.map_size, NodeBuilder::map_size)
+            .with(self.snapshot_every, NodeBuilder::snapshot_every)
+            .with(self.snapshot_rate, NodeBuilder::snapshot_rate)
+            .with(self.keep_history, NodeBuilder::keep_history)
+            .with(self.keep_revisions, NodeBuilder::keep_revisions)
+            .with_if(self.keep_all_history, NodeBuilder::keep_all_history)
+            .with_if(self.hold_format_level, NodeBuilder::hold_format_level);
+        #[cfg(feature = "tls")]
+        let builder = builder.with(self.tls()?, NodeBuilder::tls);
+        Ok(builder)
+    }
+
+    /// Starts the member with [`NodeBuilder::form`], [`NodeBuilder::join`] or [`NodeBuilder::solo`], whichever is set.
+    ///
+    /// # Errors
+    ///
+    /// - [`Reason::BadOption`] as for [`builder`](Self::builder). Also if none of the three is set: a group of one is
+    ///   never the default, because each member that lacks the option would found a group of its own.
+    /// - The errors of `form`, `join` or `solo`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future stops the node a moment later. The folder can be used again.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// let mut options = quorate::NodeOptions::default();
+    /// options.data_dir = Some(folder.path().into());
+    /// assert!(options.start().await.is_err());
+    ///
+    /// options.solo = true;
+    /// let node = options.start().await?;
+    /// # node.shutdown().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn start(&self) -> Result<Node> {
+        let builder = self.builder()?;
+        self.check_start()?;
+        let started = if self.solo {
+            builder.solo().await
+        } else if self.join.is_empty() {
+            builder.form(self.form.clone()).await
+        } else {
+            builder.join(self.join.clone()).await
+        };
+        started.map_err(|error| self.with_names(error))
+    }
+
+    /// Adds the names of the options to an error that names only the methods of the builder.
+    fn with_names(&self, error: Error) -> Error {
+        if !matches!(error.reason(), Reason::PlaintextRefused { .. }) {
+            return error;
+        }
+        let [cacert, cert, key, plaintext] =
+            ["cacert", "cert", "key", "plaintext"].map(|field| self.naming.of(field));
+        error.because(io::Error::other(format!(
+            "set {cacert}, {cert} and {key}, or set {plaintext} to true"
+        )))
+    }
+
+    #[cfg(feature = "tls")]
+    fn tls(&self) -> Result<Option<crate::wire::Tls>> {
+        let Some(asking) = self.tls_option() else { return Ok(None) };
+        let why = format!("{} asks for TLS, which needs this PEM file", self.naming.of(asking));
+        let file = |field, path: &Option<std::path::PathBuf>| {
+            path.clone().ok_or_else(|| self.missing(field, &why))
+        };
+        let mut tls = crate::wire::Tls::new(file("cacert", &self.cacert)?)
+            .identity(file("cert", &self.cert)?, file("key", &self.key)?);
+        if !self.member_names.is_empty() {
+            tls = tls.member_names(&self.member_names);
+        }
+        Ok(Some(if self.anonymous_clients { tls.anonymous_clients() } else { tls }))
+    }
+}
+
+impl NodeBuilder {
+    fn with<T>(self, value: Option<T>, set: impl FnOnce(Self, T) -> Self) -> Self {
+        match value {
+            Some(value) => set(self, value),
+            None => self,
+        }
+    }
+
+    fn with_if(self, is_set: bool, set: impl FnOnce(Self) -> Self) -> Self {
+        if is_set { set(self) } else { self }
+    }
+}

@@ -1,0 +1,279 @@
+//! Reads the values of options as people write them, and writes them back in one spelling.
+//!
+//! The error of a reader continues a sentence that begins with the name of the option. It has the value and says what
+//! is accepted.
+//!
+//! Durations and sizes share one reader of "number and unit". It counts in integers, so every value is exact, and it
+//! refuses the units that mean different things in different programs.
+
+use crate::api::address;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The most characters of a value that an error quotes.
+const QUOTED_MAX: usize = 200;
+const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
+/// The word for `Duration::MAX`.
+const NEVER: &str = "never";
+
+const SECOND: u128 = 1_000_000_000;
+/// The units of durations in nanoseconds, from the largest. The first spelling of each is the one that is written.
+const TIME_UNITS: [(&[&str], u128); 7] = [
+    (&["d", "day", "days"], 86_400 * SECOND),
+    (&["h", "hr", "hour", "hours"], 3600 * SECOND),
+    (&["m", "min", "mins", "minute", "minutes"], 60 * SECOND),
+    (&["s", "sec", "secs", "second", "seconds"], SECOND),
+    (&["ms", "msec", "millis", "millisecond", "milliseconds"], 1_000_000),
+    (&["us", "µs"], 1000),
+    (&["ns"], 1),
+];
+/// The units of sizes in bytes, in the same way. The binary ones come first, so that they are preferred for writing.
+const SIZE_UNITS: [(&[&str], u128); 9] = [
+    (&["TiB", "Ti"], 1 << 40),
+    (&["GiB", "Gi"], 1 << 30),
+    (&["MiB", "Mi"], 1 << 20),
+    (&["TB"], 1_000_000_000_000),
+    (&["GB"], 1_000_000_000),
+    (&["MB"], 1_000_000),
+    (&["KiB", "Ki"], 1 << 10),
+    (&["kB"], 1000),
+    (&["B", "byte", "bytes", ""], 1),
+];
+
+/// A value as it stands in a variable or a file.
+#[derive(Clone, Debug)]
+pub(super) enum Written {
+    Text(String),
+    Switch(bool),
+    Count(u64),
+    List(Vec<String>),
+}
+
+impl Written {
+    /// Whether the value counts as unset.
+    pub(super) fn is_blank(&self) -> bool {
+        match self {
+            Self::Text(text) => clean(text).is_empty(),
+            Self::List(items) => items.iter().all(|item| clean(item).is_empty()),
+            Self::Switch(_) | Self::Count(_) => false,
+        }
+    }
+
+    /// The value as one text, without the spaces and quotes around it.
+    fn text(&self) -> String {
+        match self {
+            Self::Text(text) => clean(text).to_owned(),
+            Self::Switch(is_on) => is_on.to_string(),
+            Self::Count(count) => count.to_string(),
+            Self::List(items) => items.join(","),
+        }
+    }
+
+    /// The value for an error message.
+    pub(super) fn quoted(&self) -> String {
+        let text = self.text();
+        match text.char_indices().nth(QUOTED_MAX) {
+            Some((end, _)) => format!("{:?}…", &text[..end]),
+            None => format!("{text:?}"),
+        }
+    }
+
+    fn is_not(&self, what: &str, accepted: &str) -> String {
+        format!("is {}, which is not {what}: write {accepted}", self.quoted())
+    }
+
+    fn is_ambiguous(&self, why: &str) -> String {
+        format!("is {}, which is ambiguous: {why}", self.quoted())
+    }
+}
+
+/// Removes white space and byte order marks from both ends.
+pub(super) fn trim(text: &str) -> &str {
+    text.trim_matches(|char: char| char.is_whitespace() || char == '\u{feff}')
+}
+
+/// Like [`trim`], and removes pairs of quotes too. Docker's files of variables pass quotes on as a part of the value.
+fn clean(text: &str) -> &str {
+    let mut text = trim(text);
+    while let Some(inner) =
+        QUOTES.iter().find_map(|(open, close)| text.strip_prefix(*open)?.strip_suffix(*close))
+    {
+        text = trim(inner);
+    }
+    text
+}
+
+fn is_quote(char: char) -> bool {
+    QUOTES.iter().any(|(open, close)| char == *open || char == *close)
+}
+
+pub(super) fn text(value: &Written) -> Result<String, String> {
+    let text = value.text();
+    match value {
+        // `log_dir: false` must not create a folder of that name.
+        Written::Switch(_) | Written::List(_) => Err(value.is_not("a text", "one text in quotes")),
+        _ if text.starts_with(is_quote) || text.ends_with(is_quote) => {
+            Err(value.is_ambiguous("it has a quote at one end only"))
+        }
+        _ => Ok(text),
+    }
+}
+
+pub(super) fn path(value: &Written) -> Result<PathBuf, String> {
+    let written = value.text();
+    if written.contains("-----BEGIN") || written.contains('\n') {
+        // The value may be a private key, so the error does not quote it.
+        return Err("has the content of a file: write the path of the file".to_owned());
+    }
+    if written == "~" || written.starts_with("~/") {
+        return Err(value.is_ambiguous("only a shell replaces ~, so write the whole path"));
+    }
+    text(value).map(PathBuf::from)
+}
+
+pub(super) fn address(value: &Written) -> Result<String, String> {
+    // The error of the parser quotes the address, without the password that a URL may have.
+    address::parse_one(&value.text()).map_err(|why| format!("is not valid: {why}"))
+}
+
+pub(super) fn addresses(value: &Written) -> Result<Vec<String>, String> {
+    let parsed = match value {
+        Written::List(items) => address::parse_list(items),
+        _ => address::parse_list(&[value.text()]),
+    };
+    parsed.map_err(|why| format!("is not valid: {why}"))
+}
+
+pub(super) fn names(value: &Written) -> Result<Vec<String>, String> {
+    let is_between = |char: char| char.is_whitespace() || is_quote(char) || ",;[]".contains(char);
+    let text = value.text();
+    let names = text.split(is_between).map(trim).filter(|name| !name.is_empty());
+    let names: Vec<String> = names.map(str::to_owned).collect();
+    if names.is_empty() || matches!(value, Written::Switch(_) | Written::Count(_)) {
+        return Err(value.is_not("a list of names", "them like a.example.com,b.example.com"));
+    }
+    Ok(names)
+}
+
+pub(super) fn switch(value: &Written) -> Result<bool, String> {
+    match value.text().to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" => Ok(false),
+        _ => Err(value.is_not("a switch", "true or false (or yes, no, on, off, 1, 0)")),
+    }
+}
+
+pub(super) fn count(value: &Written) -> Result<u64, String> {
+    let parsed = value.text().replace('_', "").parse();
+    parsed.map_err(|_| value.is_not("a count", "a whole number, such as 20000"))
+}
+
+pub(super) fn duration(value: &Written) -> Result<Duration, String> {
+    let wrong = || value.is_not("a duration", "it like 200ms, 1.5s, 5m, 1h30m or 7d, or never");
+    let text = value.text();
+    if text.eq_ignore_ascii_case(NEVER) || text.eq_ignore_ascii_case("off") {
+        return Ok(Duration::MAX);
+    }
+    let (mut rest, mut nanos) = (text.as_str(), 0_u128);
+    while !rest.is_empty() {
+        let (number, unit, after) = split_quantity(rest).ok_or_else(wrong)?;
+        let why = match unit {
+            "" if after.is_empty() => format!("add a unit, such as {number}ms or {number}s"),
+            "M" => {
+                format!("M can mean minutes or months, so write {number}min, or a number of days")
+            }
+            _ => {
+                let part = scale(number, unit, &TIME_UNITS).and_then(|it| it.checked_add(nanos));
+                (rest, nanos) = (after, part.ok_or_else(wrong)?);
+                continue;
+            }
+        };
+        return Err(value.is_ambiguous(&why));
+    }
+    let seconds = u64::try_from(nanos / SECOND).map_err(|_| wrong())?;
+    Ok(Duration::new(seconds, (nanos % SECOND) as u32))
+}
+
+pub(super) fn size(value: &Written) -> Result<u64, String> {
+    size_in(&value.text(), value)
+}
+
+/// A size, which may end with `/s`.
+pub(super) fn rate(value: &Written) -> Result<u64, String> {
+    let text = value.text();
+    size_in(text.strip_suffix("/s").or(text.strip_suffix("/S")).unwrap_or(&text), value)
+}
+
+fn size_in(text: &str, value: &Written) -> Result<u64, String> {
+    let wrong = || value.is_not("a size", "it like 512MiB, 1.5GiB or 8GB, or as a number of bytes");
+    let Some((number, unit, "")) = split_quantity(text) else { return Err(wrong()) };
+    let letter = unit.to_ascii_uppercase();
+    if ["K", "M", "G", "T"].contains(&letter.as_str()) {
+        return Err(value.is_ambiguous(&format!(
+            "write {number}{letter}iB for powers of 1024, or {number}{letter}B for powers of 1000"
+        )));
+    }
+    scale(number, unit, &SIZE_UNITS).and_then(|bytes| bytes.try_into().ok()).ok_or_else(wrong)
+}
+
+/// Splits `1.5 h 30m` into `1.5`, `h` and `30m`. Returns `None` if the text does not begin with a digit.
+fn split_quantity(text: &str) -> Option<(&str, &str, &str)> {
+    let is_of_number = |char: char| char.is_ascii_digit() || char == '.' || char == '_';
+    let (number, rest) = text.split_at(text.find(|it| !is_of_number(it)).unwrap_or(text.len()));
+    let rest = rest.trim_start();
+    let (unit, rest) =
+        rest.split_at(rest.find(|it: char| !it.is_alphabetic()).unwrap_or(rest.len()));
+    number.starts_with(|it: char| it.is_ascii_digit()).then_some((number, unit, rest.trim_start()))
+}
+
+/// Multiplies a decimal number by its unit, and rounds down. Returns `None` for an unknown unit or on overflow.
+fn scale(number: &str, unit: &str, units: &[(&[&str], u128)]) -> Option<u128> {
+    let is_meant = |names: &[&str]| names.iter().any(|name| name.eq_ignore_ascii_case(unit));
+    let (_, factor) = units.iter().find(|(names, _)| is_meant(names))?;
+    let number = number.replace('_', "");
+    let (whole, fraction) = number.split_once('.').unwrap_or((&number, ""));
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    Some(digits.checked_mul(*factor)? / 10_u128.checked_pow(fraction.len().try_into().ok()?)?)
+}
+
+/// Writes an amount in the first unit that divides it.
+fn with_unit(amount: u128, units: &[(&[&str], u128)]) -> Option<Written> {
+    let divides = |factor: u128| amount.is_multiple_of(factor) && (amount > 0 || factor == 1);
+    let (names, factor) = units.iter().find(|(_, factor)| divides(*factor))?;
+    Some(Written::Text(format!("{}{}", amount / factor, names[0])))
+}
+
+pub(super) fn write_text(text: Option<String>) -> Option<Written> {
+    text.map(Written::Text)
+}
+
+pub(super) fn write_path(path: Option<PathBuf>) -> Option<Written> {
+    path.map(|path| Written::Text(path.display().to_string()))
+}
+
+pub(super) fn write_list(items: Vec<String>) -> Option<Written> {
+    (!items.is_empty()).then_some(Written::List(items))
+}
+
+pub(super) fn write_flag(is_set: bool) -> Option<Written> {
+    is_set.then_some(Written::Switch(true))
+}
+
+pub(super) fn write_switch(is_on: Option<bool>) -> Option<Written> {
+    is_on.map(Written::Switch)
+}
+
+pub(super) fn write_count(count: Option<u64>) -> Option<Written> {
+    count.map(Written::Count)
+}
+
+pub(super) fn write_duration(duration: Option<Duration>) -> Option<Written> {
+    match duration? {
+        Duration::MAX => Some(Written::Text(NEVER.to_owned())),
+        duration => with_unit(duration.as_nanos(), &TIME_UNITS),
+    }
+}
+
+pub(super) fn write_size(bytes: Option<u64>) -> Option<Written> {
+    with_unit(bytes?.into(), &SIZE_UNITS)
+}

@@ -1,0 +1,138 @@
+//! Reads [`NodeOptions`] from variables, and warns about names that are nearly those of options.
+//!
+//! An unknown name cannot be an error. For a service named `quorate`, Kubernetes sets `QUORATE_PORT`,
+//! `QUORATE_SERVICE_HOST` and more in every pod, and the command line has `QUORATE_ENDPOINTS` and `QUORATE_TIMEOUT`.
+
+use super::values::{Written, trim};
+use super::{Naming, NodeOptions, bad_option, fields};
+use crate::error::Result;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+
+/// The prefix of the variables that [`NodeOptions::from_env`] reads.
+const PREFIX: &str = "QUORATE_";
+/// Words that people add to the name of an option, as in `QUORATE_TLS_CERT_FILE` or `QUORATE_HEARTBEAT_MS`.
+const ADDED_WORDS: [&str; 10] =
+    ["TLS", "FILE", "PATH", "ADDR", "ADDRESS", "URL", "URLS", "MS", "BYTES", "INTERVAL"];
+
+impl NodeOptions {
+    /// Reads the variables of this process that begin with `QUORATE_`, such as `QUORATE_DATA_DIR`.
+    ///
+    /// An empty variable counts as unset. An unknown name is no error, because Kubernetes and the command line have
+    /// variables with the same prefix. If it is nearly the name of an option, a warning is logged with `tracing`, so
+    /// install the subscriber first.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::BadOption`](crate::Reason::BadOption) if a value is not valid, or two options exclude each other. The
+    /// text names the variable, its value, and what is accepted.
+    ///
+    /// ```no_run
+    /// # async fn f() -> quorate::Result<()> {
+    /// let node = quorate::NodeOptions::from_env()?.start().await?;
+    /// node.ready().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn from_env() -> Result<Self> {
+        Self::from_vars(PREFIX, std::env::vars_os())
+    }
+
+    /// Like [`from_env`](Self::from_env), but reads the pairs of name and value in `variables`, whose names begin with
+    /// `prefix`. The underscore at the end of the prefix may be left out. If a name occurs twice, the later value counts.
+    ///
+    /// # Errors
+    ///
+    /// As for [`from_env`](Self::from_env).
+    ///
+    /// ```
+    /// use quorate::NodeOptions;
+    ///
+    /// let file = "JOBS_DATA_DIR=data\r\nJOBS_FORM=\"a:7401, b:7401, c:7401\"\r\n";
+    /// let options = NodeOptions::from_vars("JOBS_", file.lines().filter_map(|line| line.split_once('=')))?;
+    /// assert_eq!(options.form, ["a:7401", "b:7401", "c:7401"]);
+    ///
+    /// let error = NodeOptions::from_vars("JOBS_", [("JOBS_HEARTBEAT", "200")]).unwrap_err();
+    /// assert!(error.to_string().starts_with(r#"JOBS_HEARTBEAT is "200", which is ambiguous"#));
+    /// # Ok::<(), quorate::Error>(())
+    /// ```
+    pub fn from_vars<N: AsRef<OsStr>, V: AsRef<OsStr>>(
+        prefix: &str,
+        variables: impl IntoIterator<Item = (N, V)>,
+    ) -> Result<Self> {
+        let owned = |(name, value): (N, V)| (name.as_ref().to_owned(), value.as_ref().to_owned());
+        read(prefix, variables.into_iter().map(owned).collect())
+    }
+}
+
+fn read(prefix: &str, variables: Vec<(OsString, OsString)>) -> Result<NodeOptions> {
+    let prefix = match trim(prefix) {
+        prefix if prefix.is_empty() || prefix.ends_with('_') => prefix.to_owned(),
+        prefix => format!("{prefix}_"),
+    };
+    let named = |(name, value): (OsString, _)| (clean_name(&name.to_string_lossy()), value);
+    let mut variables: BTreeMap<String, OsString> = variables.into_iter().map(named).collect();
+    let mut options = NodeOptions { naming: Naming(Some(prefix)), ..NodeOptions::default() };
+    let take = |field: &&'static str| Some((*field, variables.remove(&options.naming.of(field))?));
+    let known: Vec<_> = fields::NAMES.iter().filter_map(take).collect();
+    // Warn first, because a misspelled name may be the cause of an error below.
+    for name in variables.keys() {
+        if let Some(meant) = near_miss(name, &options.naming) {
+            tracing::warn!(
+                "the variable {name} is not an option, and is ignored: the option is {meant}"
+            );
+        }
+    }
+    for (field, value) in known {
+        let not_text = |value: OsString| {
+            let name = options.naming.of(field);
+            bad_option(format!("{name} is {value:?}, which is not text: write it in UTF-8"))
+        };
+        let value = Written::Text(value.into_string().map_err(not_text)?);
+        fields::set(&mut options, field, &value)?;
+    }
+    options.check()?;
+    Ok(options)
+}
+
+/// Removes what a file of variables can have around a name.
+fn clean_name(name: &str) -> String {
+    let name = trim(name);
+    trim(name.strip_prefix("export ").unwrap_or(name)).to_owned()
+}
+
+/// The variable that `name` was probably meant to be. Letter case, underscores and [`ADDED_WORDS`] do not count, and one
+/// typing error is allowed, or two in the name of an option with at least eight letters.
+fn near_miss(name: &str, naming: &Naming) -> Option<String> {
+    // A line of a file that is commented out.
+    if name.starts_with('#') {
+        return None;
+    }
+    let typed = letters(name);
+    let near = fields::NAMES.iter().filter_map(|field| {
+        let (variable, allowed) = (naming.of(field), if field.len() < 8 { 1 } else { 2 });
+        let errors =
+            (0..=allowed).find(|errors| is_within(&typed, &letters(&variable), *errors))?;
+        Some((errors, variable))
+    });
+    near.min().map(|(_, variable)| variable)
+}
+
+fn letters(name: &str) -> Vec<u8> {
+    let name = name.to_ascii_uppercase();
+    let words = name.split(['_', '-', '.']).filter(|word| !ADDED_WORDS.contains(word));
+    words.flat_map(str::bytes).collect()
+}
+
+/// Whether at most `errors` typing errors turn one text into the other. An error is a letter that is missing, added,
+/// replaced, or swapped with the next one.
+fn is_within(one: &[u8], other: &[u8], errors: usize) -> bool {
+    let same = one.iter().zip(other).take_while(|(one, other)| one == other).count();
+    let (one, other) = (&one[same..], &other[same..]);
+    if one.is_empty() || other.is_empty() {
+        return one.len() + other.len() <= errors;
+    }
+    let is_swap = matches!((one, other), ([a, b, ..], [c, d, ..]) if a == d && b == c);
+    let rest_is_within = |(a, b): (usize, usize)| is_within(&one[a..], &other[b..], errors - 1);
+    errors > 0
+        && [(1, 0), (0, 1), (1, 1)].into_iter().chain(is_swap.then_some((2, 2))).any(rest_is_within)
+}

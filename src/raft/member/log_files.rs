@@ -1,0 +1,76 @@
+//! Lists, copies, compares and removes the files of a closed log, so that the log can move to another folder.
+//!
+//! Each function that changes something returns when the change is on the disk.
+
+use super::log_link::is_absent;
+use crate::error::Fault;
+use crate::lmdb;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::path::Path;
+
+/// The name of a file of the log is this prefix and a number.
+const PREFIX: &str = "log-";
+
+/// The names of the log's files in `folder`, which need not exist.
+pub(super) fn names(folder: &Path) -> Result<Vec<OsString>, Fault> {
+    let tried = lmdb::cannot("read", folder);
+    let entries = match fs::read_dir(folder) {
+        Err(error) if is_absent(&error) => return Ok(Vec::new()),
+        entries => entries.map_err(tried)?,
+    };
+    let names = entries.map(|entry| entry.map(|entry| entry.file_name()));
+    let mut names: Vec<OsString> = names.collect::<Result<_, _>>().map_err(tried)?;
+    let is_number = |text: &str| text.parse::<u32>().is_ok();
+    names
+        .retain(|name| name.to_str().and_then(|it| it.strip_prefix(PREFIX)).is_some_and(is_number));
+    Ok(names)
+}
+
+/// Whether `folder` has a file of a log.
+pub(super) fn has_log(folder: &Path) -> Result<bool, Fault> {
+    Ok(!names(folder)?.is_empty())
+}
+
+/// Copies the log in `from` into the folder `to`. Replaces what an interrupted copy has left there.
+pub(super) fn copy(from: &Path, to: &Path) -> Result<(), Fault> {
+    remove(to)?;
+    lmdb::make_folder(to)?;
+    for name in names(from)? {
+        let copy = to.join(&name);
+        let copied = fs::copy(from.join(name), &copy).and_then(|_| File::open(&copy)?.sync_all());
+        copied.map_err(lmdb::cannot("copy the log to", &copy))?;
+    }
+    lmdb::sync_folder(to)
+}
+
+/// Whether the log in `old` can be removed without a loss: `new` is another folder with a log, and has each file of
+/// `old` with the same bytes.
+pub(super) fn is_copied(old: &Path, new: &Path) -> Result<bool, Fault> {
+    let copies = names(new)?;
+    if copies.is_empty() || old.canonicalize().ok() == new.canonicalize().ok() {
+        return Ok(false);
+    }
+    let read = |path: &Path| fs::read(path).map_err(lmdb::cannot("read", path));
+    for name in names(old)? {
+        if !copies.contains(&name) || read(&old.join(&name))? != read(&new.join(&name))? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Removes a file, or a folder with its content, if it exists.
+pub(super) fn remove(path: &Path) -> Result<(), Fault> {
+    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+        Err(error) if is_absent(&error) => Ok(()),
+        Err(error) => Err(lmdb::cannot("remove", path)(error)),
+        Ok(()) => path.parent().map_or(Ok(()), lmdb::sync_folder),
+    }
+}
+
+/// Renames a file or folder within its folder.
+pub(super) fn rename(from: &Path, to: &Path) -> Result<(), Fault> {
+    fs::rename(from, to).map_err(lmdb::cannot("make", to))?;
+    to.parent().map_or(Ok(()), lmdb::sync_folder)
+}

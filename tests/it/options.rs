@@ -1,0 +1,402 @@
+//! `NodeOptions`: read from variables and with serde, refused with the name of the option, and passed on to the node.
+
+use crate::bad_input::refused;
+use crate::kit::alone::is_alone;
+use crate::kit::{HEARTBEAT, addresses};
+use futures::future::join_all;
+use quorate::{Client, ErrorKind, Node, NodeOptions, Reason, Result, Tls};
+use serde_json::{Value, json};
+use std::ffi::OsStr;
+use std::fmt::{Debug, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+
+/// Reads variables whose names are given without their prefix.
+fn read(variables: &[(&str, &str)]) -> Result<NodeOptions> {
+    let named = variables.iter().map(|(name, value)| (format!("QUORATE_{name}"), value));
+    NodeOptions::from_vars("QUORATE_", named)
+}
+
+fn one(name: &str, value: &str) -> NodeOptions {
+    read(&[(name, value)]).unwrap()
+}
+
+fn parse(file: Value) -> Result<NodeOptions, String> {
+    serde_json::from_value(file).map_err(|error| error.to_string())
+}
+
+#[track_caller]
+fn bad_option<T: Debug>(result: Result<T>, texts: &[&str]) -> String {
+    let error = refused(result, ErrorKind::InvalidInput, "");
+    assert!(matches!(error.reason(), Reason::BadOption { .. }), "{error:?}");
+    let said = error.to_string();
+    texts.iter().for_each(|text| assert!(said.contains(text), "{said:?} does not say {text:?}"));
+    said
+}
+
+/// Three files that have every option between them, in the spelling in which options are written.
+fn every_option() -> [Value; 3] {
+    [
+        json!({
+            "data_dir": "data", "log_dir": "log", "listen": "0.0.0.0:7401", "advertise": "a:7401",
+            "form": ["a:7401", "b:7401", "c:7401"], "group_name": "Jobs", "cacert": "ca.pem", "cert": "a.pem",
+            "key": "a.key", "member_names": ["a", "b"], "anonymous_clients": true, "heartbeat": "150ms",
+            "patience": "2m", "slow_request": "never", "detect_exits": false, "quota": "3GiB", "map_size": "64GB",
+            "snapshot_every": 500, "snapshot_rate": "20MiB", "keep_history": "7d", "hold_format_level": true,
+        }),
+        json!({ "data_dir": "data", "join": ["a:7401"], "plaintext": true, "keep_revisions": 9 }),
+        json!({ "data_dir": "data", "solo": true, "keep_all_history": true }),
+    ]
+}
+
+#[test]
+fn every_option_means_the_same_as_a_variable_and_as_a_field_and_is_written_back() {
+    for file in every_option() {
+        let options = parse(file.clone()).unwrap();
+        assert_eq!(serde_json::to_value(&options).unwrap(), file);
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let variables = file.as_object().unwrap().iter();
+        let variables =
+            variables.map(|(name, it)| (format!("JOBS_{}", name.to_uppercase()), text(it)));
+        assert_eq!(NodeOptions::from_vars("JOBS", variables).unwrap(), options);
+    }
+    assert_eq!(serde_json::to_value(NodeOptions::default()).unwrap(), json!({}));
+}
+
+#[test]
+fn every_option_reaches_the_builder() {
+    let tls = Tls::new("ca.pem").identity("a.pem", "a.key").member_names(["a", "b"]);
+    let expected = [
+        Node::builder("data")
+            .log_dir("log")
+            .listen("0.0.0.0:7401")
+            .advertise("a:7401")
+            .group_name("Jobs")
+            .tls(tls.anonymous_clients())
+            .heartbeat(Duration::from_millis(150))
+            .patience(Duration::from_secs(120))
+            .slow_request(Duration::MAX)
+            .detect_exits(false)
+            .quota(3 << 30)
+            .map_size(64_000_000_000)
+            .snapshot_every(500)
+            .snapshot_rate(20 << 20)
+            .keep_history(Duration::from_secs(7 * 86_400))
+            .hold_format_level(),
+        Node::builder("data").plaintext().keep_revisions(9),
+        Node::builder("data").keep_all_history(),
+    ];
+    for (file, expected) in every_option().into_iter().zip(expected) {
+        let builder = parse(file).unwrap().builder().unwrap();
+        assert_eq!(format!("{builder:?}"), format!("{expected:?}"));
+    }
+}
+
+/// The page has a row for each option, and the defaults in it are those of the builder.
+#[test]
+fn the_page_has_every_option_with_its_default() {
+    let page = include_str!("../../docs/options.md");
+    let all = parse(json!({ "?": 1 })).unwrap_err();
+    let names: Vec<&str> = all.split('`').skip(3).step_by(2).collect();
+    assert!(names.len() > 20, "{all}");
+    let mut defaults = json!({ "data_dir": "data" });
+    for name in names {
+        assert!(every_option().iter().any(|file| file.get(name).is_some()), "{name} is not tested");
+        let start = format!("| `{name}` | `QUORATE_{}` |", name.to_uppercase());
+        let row = page.lines().find_map(|line| line.strip_prefix(&start));
+        let default = row.unwrap_or_else(|| panic!("no row for {name}")).split('|').next().unwrap();
+        if let Some(default) = default.split('`').nth(1) {
+            defaults[name] = default.into();
+        }
+    }
+    assert!(defaults.as_object().unwrap().len() > 10, "{defaults}");
+    let builder = parse(defaults).unwrap().builder().unwrap();
+    if cfg!(target_pointer_width = "64") {
+        assert_eq!(format!("{builder:?}"), format!("{:?}", Node::builder("data")));
+    }
+}
+
+#[test]
+fn values_as_people_write_them_mean_the_same_as_clean_ones() {
+    let same: &[(&str, &str, &[&str])] = &[
+        ("DATA_DIR", "My Data", &[" My Data\r", "\"My Data\"", "\u{feff}'My Data' ", "“My Data”"]),
+        ("PLAINTEXT", "true", &["TRUE", "Yes\r\n", "\"on\"", "1"]),
+        ("DETECT_EXITS", "false", &["False", "NO", "off", " 0"]),
+        ("HEARTBEAT", "1500ms", &["1.5s", "1500 MS", "1s 500ms", "'1.5 Seconds'", "1_500ms"]),
+        ("KEEP_HISTORY", "90m", &["1h30m", "1.5H", "90 min", "5400s"]),
+        ("SLOW_REQUEST", "never", &["Never", "OFF"]),
+        ("QUOTA", "1610612736", &["1.5GiB", "1536 mib", "1536Mi", "1_610_612_736 bytes"]),
+        ("QUOTA", "8000000000", &["8GB", "8 gb", "8000MB"]),
+        ("SNAPSHOT_RATE", "16MiB", &["16MiB/s", "16777216"]),
+        ("SNAPSHOT_EVERY", "20000", &["20_000", "\"20000\"\r"]),
+        (
+            "FORM",
+            "a:1,b:1",
+            &["a:1, b:1,", "\"a:1\",\"b:1\"", "[\"a:1\", \"b:1\"]", "http://a:1 b:1\r"],
+        ),
+        ("MEMBER_NAMES", "a,b", &[" a , b ", "'a' 'b'", "[a, b]"]),
+    ];
+    for (name, clean, typed) in same {
+        assert_ne!(one(name, clean), NodeOptions::default());
+        typed.iter().for_each(|it| assert_eq!(one(name, it), one(name, clean), "{name}={it:?}"));
+    }
+    let names = [("\u{feff}QUORATE_SOLO ", "true"), ("export QUORATE_QUOTA", "2MiB")];
+    let file = parse(json!({ "Solo": "yes", "quota": 2 << 20, "data-dir": null })).unwrap();
+    assert_eq!(NodeOptions::from_vars("QUORATE_", names).unwrap(), file);
+    assert_eq!(parse(json!({ "form": "a:1, b:1" })).unwrap(), one("FORM", "a:1,b:1"));
+}
+
+#[test]
+fn an_empty_value_is_unset_and_a_later_value_counts() {
+    for empty in ["", " ", "\r", "\"\"", "' '", "\u{feff}"] {
+        let names = ["DATA_DIR", "FORM", "JOIN", "CERT", "HEARTBEAT", "QUOTA", "SOLO", "LISTEN"];
+        assert_eq!(read(&names.map(|name| (name, empty))).unwrap(), NodeOptions::default());
+        let file = json!({ "form": [empty], "join": [], "cert": empty, "quota": null });
+        assert_eq!(parse(file).unwrap(), NodeOptions::default());
+    }
+    let options = read(&[("FORM", "a:1"), ("QUOTA", "?"), ("FORM", ""), ("QUOTA", "1GiB")]);
+    assert_eq!(options.unwrap(), one("QUOTA", "1GiB"));
+}
+
+#[test]
+fn a_wrong_value_is_refused_with_the_name_the_value_and_what_is_accepted() {
+    let wrong = [
+        ("heartbeat", "200", "ambiguous: add a unit, such as 200ms or 200s"),
+        ("heartbeat", "fast", "like 200ms"),
+        ("heartbeat", "-1s", "like 200ms"),
+        ("heartbeat", "1 5s", "like 200ms"),
+        ("heartbeat", "1,5s", "like 200ms"),
+        ("heartbeat", "1.2.3s", "like 200ms"),
+        ("heartbeat", "5ms", "20ms to 10s"),
+        ("patience", "18446744073709551615s 1000000000ns", "like 200ms"),
+        ("patience", "999999999999999999999999999999999999999d", "like 200ms"),
+        ("keep_history", "1M", "minutes or months"),
+        ("keep_history", "1ms", "at least one second"),
+        ("keep_revisions", "0", "at least one revision"),
+        ("quota", "8G", "ambiguous: write 8GiB for powers of 1024, or 8GB"),
+        ("quota", "8,000", "like 512MiB"),
+        ("quota", "99999999TiB", "like 512MiB"),
+        ("quota", "8B", "at least 1048576 bytes"),
+        ("map_size", "1MiB", "the minimum is 16777216 bytes"),
+        ("snapshot_rate", "1KiB", "the minimum is 1048576 bytes a second"),
+        ("snapshot_every", "0", "the minimum is 1"),
+        ("snapshot_every", "20k", "a whole number"),
+        ("plaintext", "maybe", "true or false"),
+        ("listen", "7401", "host:port"),
+        ("form", "nowhere", "port"),
+        ("data_dir", "~/data", "write the whole path"),
+        ("member_names", ",", "a.example.com"),
+    ];
+    for (field, value, accepted) in wrong {
+        let name = field.to_uppercase();
+        bad_option(read(&[(&name, value)]), &[&format!("QUORATE_{name} "), value, accepted]);
+        let said = parse(json!({ field: value })).unwrap_err();
+        assert!(
+            [&format!("`{field}` "), value, accepted].iter().all(|it| said.contains(it)),
+            "{said}"
+        );
+    }
+    bad_option(read(&[("DATA_DIR", "\"data")]), &["a quote at one end only"]);
+    let bytes = [(OsStr::new("QUORATE_DATA_DIR"), OsStr::from_bytes(b"\xff"))];
+    bad_option(NodeOptions::from_vars("QUORATE_", bytes), &["QUORATE_DATA_DIR", "UTF-8"]);
+}
+
+#[test]
+fn a_file_with_an_unknown_field_or_a_wrong_type_is_refused() {
+    let wrong = [
+        (json!({ "hartbeat": "1s" }), "unknown field `hartbeat`, expected one of `data_dir`"),
+        (json!({ "data_dir": "a", "data-dir": "b" }), "duplicate field `data_dir`"),
+        (json!({ "heartbeat": 200 }), "`heartbeat` is \"200\", which is ambiguous"),
+        (json!({ "heartbeat": { "secs": 1 } }), "for `heartbeat`"),
+        (json!({ "quota": -1 }), "`quota` is \"-1\", which is not a size"),
+        (json!({ "log_dir": false }), "`log_dir` is \"false\", which is not a text"),
+        (json!({ "form": [7401] }), "a text in the list `form`"),
+        (json!({ "form": "a:1", "join": "b:1" }), "`form` is \"a:1\" and `join` is \"b:1\""),
+    ];
+    for (file, text) in wrong {
+        let said = parse(file).unwrap_err();
+        assert!(said.contains(text), "{said:?} does not say {text:?}");
+    }
+}
+
+#[test]
+fn an_error_shows_neither_a_key_nor_a_password() {
+    let key = "-----BEGIN PRIVATE KEY-----\nsecret\n-----END PRIVATE KEY-----";
+    let said = bad_option(read(&[("KEY", key)]), &["QUORATE_KEY", "write the path"]);
+    assert!(!said.contains("secret"), "{said}");
+    let said = bad_option(read(&[("JOIN", "http://me:secret@a:1")]), &["QUORATE_JOIN"]);
+    assert!(!said.contains("secret"), "{said}");
+}
+
+#[test]
+fn options_that_exclude_each_other_are_refused() {
+    let pairs = [
+        [("FORM", "a:1"), ("JOIN", "b:1")],
+        [("FORM", "a:1"), ("SOLO", "true")],
+        [("JOIN", "a:1"), ("SOLO", "true")],
+        [("KEEP_HISTORY", "1h"), ("KEEP_REVISIONS", "5")],
+        [("KEEP_REVISIONS", "5"), ("KEEP_ALL_HISTORY", "true")],
+        [("CACERT", "ca.pem"), ("PLAINTEXT", "true")],
+    ];
+    for pair in pairs {
+        let [one, other] = pair.map(|(name, value)| format!("QUORATE_{name} is {value:?}"));
+        bad_option(read(&pair), &[&one, &other, "unset one"]);
+    }
+    let mut changed = one("FORM", "a:1");
+    changed.solo = true;
+    bad_option(changed.builder(), &["QUORATE_FORM", "QUORATE_SOLO"]);
+}
+
+#[tokio::test]
+async fn a_start_names_the_missing_option_and_creates_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    bad_option(one("SOLO", "true").start().await, &["QUORATE_DATA_DIR is not set"]);
+    bad_option(NodeOptions::default().start().await, &["`data_dir` is not set"]);
+    let missing: [(&[(&str, &str)], &[&str]); 6] = [
+        (&[("SOLO", "false")], &["QUORATE_FORM", "QUORATE_JOIN", "QUORATE_SOLO"]),
+        (&[("JOIN", "127.0.0.1:1")], &["QUORATE_LISTEN is not set"]),
+        (&[("FORM", "127.0.0.1:1"), ("LISTEN", "0.0.0.0:1")], &["0.0.0.0:1", "QUORATE_ADVERTISE"]),
+        (&[("SOLO", "1"), ("CERT", "a.pem"), ("KEY", "a.key")], &["QUORATE_CACERT is not set"]),
+        (&[("SOLO", "1"), ("CACERT", "ca.pem"), ("CERT", "a.pem")], &["QUORATE_KEY is not set"]),
+        (&[("SOLO", "1"), ("MEMBER_NAMES", "a")], &["QUORATE_MEMBER_NAMES asks for TLS"]),
+    ];
+    for (variables, texts) in missing {
+        let mut options = read(variables).unwrap();
+        options.data_dir = Some(data.clone());
+        bad_option(options.start().await, texts);
+        assert!(!data.exists());
+    }
+    let open = [("DATA_DIR", data.to_str().unwrap()), ("SOLO", "1"), ("LISTEN", "0.0.0.0:0")];
+    refused(read(&open).unwrap().start().await, ErrorKind::InvalidInput, "QUORATE_PLAINTEXT");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_form_and_join_an_encrypted_group_from_variables() {
+    let (folder, addresses) = (tempfile::tempdir().unwrap(), addresses(2));
+    let file = |name: &str| format!("{}/tests/outside/tls/{name}", env!("CARGO_MANIFEST_DIR"));
+    let member = |number: usize, start: &str| {
+        let data = folder.path().join(number.to_string());
+        let options = read(&[
+            ("DATA_DIR", data.to_str().unwrap()),
+            ("LISTEN", &addresses[number]),
+            (start, &addresses[0]),
+            ("CACERT", &file("ca.pem")),
+            ("CERT", &file("member.pem")),
+            ("KEY", &file("member.key")),
+        ]);
+        options.unwrap()
+    };
+    let founder = member(0, "FORM").start().await.unwrap();
+    let learner = member(1, "JOIN").start().await.unwrap();
+    learner.ready().await.unwrap();
+    let tls = Tls::new(file("ca.pem")).identity(file("client.pem"), file("client.key"));
+    let client = Client::builder().endpoints([&addresses[1]]).tls(tls).connect().await.unwrap();
+    let members = client.members().await.unwrap();
+    assert_eq!(members.iter().map(|it| it.is_voter).collect::<Vec<_>>(), [true, false]);
+    learner.shutdown().await.unwrap();
+    founder.shutdown().await.unwrap();
+}
+
+/// Collects the warnings of this process.
+#[derive(Clone, Default)]
+struct Warnings(Arc<Mutex<Vec<String>>>);
+
+impl Warnings {
+    fn install() -> Self {
+        let warnings = Self::default();
+        let subscriber = tracing_subscriber::registry().with(warnings.clone());
+        tracing::subscriber::set_global_default(subscriber).unwrap();
+        warnings
+    }
+
+    fn take(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().unwrap())
+    }
+}
+
+impl<S: tracing::Subscriber> Layer<S> for Warnings {
+    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        if *event.metadata().level() == tracing::Level::WARN {
+            let mut text = String::new();
+            event.record(&mut |_: &tracing::field::Field, it: &dyn Debug| {
+                write!(text, "{it:?}").unwrap()
+            });
+            self.0.lock().unwrap().push(text);
+        }
+    }
+}
+
+#[test]
+fn only_a_name_that_is_nearly_an_option_is_warned_about() {
+    if !is_alone("options::only_a_name_that_is_nearly_an_option_is_warned_about") {
+        return;
+    }
+    let warnings = Warnings::install();
+    let warned = |name: &str| {
+        assert_eq!(
+            NodeOptions::from_vars("QUORATE_", [(name, "secret")]).unwrap(),
+            NodeOptions::default()
+        );
+        warnings.take()
+    };
+    let near = [
+        ("QUORATE_FROM", "FORM"),
+        ("QUORATE_DATADIR", "DATA_DIR"),
+        ("QUORATE_HARTBEET", "HEARTBEAT"),
+        ("QUORATE_HEARTBEAT_MS", "HEARTBEAT"),
+        ("QUORATE_CA_CERT", "CACERT"),
+        ("QUORATE_TLS_CERT_FILE", "CERT"),
+        ("QUOROATE_LISTEN", "LISTEN"),
+        ("quorate_join", "JOIN"),
+    ];
+    for (name, meant) in near {
+        let text = format!(
+            "the variable {name} is not an option, and is ignored: the option is QUORATE_{meant}"
+        );
+        assert_eq!(warned(name), [text]);
+    }
+    let others = "PORT PORT_7401_TCP PORT_7401_TCP_ADDR SERVICE_HOST SERVICE_PORT JOIN_PORT ENDPOINTS TIMEOUT LOG";
+    let others = others.split(' ').map(|name| format!("QUORATE_{name}"));
+    for name in others.chain(["PATH".to_owned(), "#QUORATE_SOLO".to_owned(), String::new()]) {
+        assert_eq!(warned(&name), [""; 0]);
+    }
+}
+
+#[test]
+fn from_env_reads_the_environment_of_the_process() {
+    const TEST: &str = "options::from_env_reads_the_environment_of_the_process";
+    if crate::kit::alone::is_alone_by(
+        "env",
+        &["QUORATE_QUOTA=5GiB", "QUORATE_PORT=tcp://a:1"],
+        TEST,
+    ) {
+        assert_eq!(NodeOptions::from_env().unwrap().quota, Some(5 << 30));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_even_number_of_founders_is_warned_about_at_the_first_start() {
+    if !is_alone("options::an_even_number_of_founders_is_warned_about_at_the_first_start") {
+        return;
+    }
+    let (warnings, folder) = (Warnings::install(), tempfile::tempdir().unwrap());
+    let (two, three) = (addresses(2), addresses(3));
+    for (founders, expected) in [(&two, 2), (&two, 0), (&three, 0)] {
+        let form = |address: &String| {
+            let builder = Node::builder(folder.path().join(address)).heartbeat(HEARTBEAT);
+            builder.listen(address).form(founders.clone())
+        };
+        let nodes: Vec<Node> =
+            join_all(founders.iter().map(form)).await.into_iter().map(Result::unwrap).collect();
+        nodes[0].ready().await.unwrap();
+        for node in nodes {
+            node.shutdown().await.unwrap();
+        }
+        let mut warned = warnings.take();
+        warned.retain(|text| text.contains("run an odd number of voters"));
+        assert_eq!(warned.len(), expected, "{warned:?}");
+    }
+}

@@ -1,0 +1,173 @@
+# Tests of alerts.yml: promtool test rules alerts.test.yml
+#
+# Each test lists all alerts that fire at some moments, so it also fails if another rule fires. A series has one value
+# a minute: "1x3 0x9" is four times 1 and then ten times 0.
+rule_files: [alerts.yml]
+evaluation_interval: 30s
+tests:
+  - name: a restart is no alert, but a member that stays down is
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", instance="a"}', values: 1x9 0x5 }
+      - { series: 'up{job="quorate", instance="b"}', values: 1 0 1 1 0x11 }
+    promql_expr_test:
+      - eval_time: 90s
+        expr: &firing count without (alertstate) (ALERTS{alertstate="firing"})
+        exp_samples: []
+      - eval_time: 6m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateMemberDown", severity="warning", job="quorate", instance="b"}' }
+      - eval_time: 12m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateAllMembersDown", severity="critical"}' }
+          - { value: 1, labels: '{alertname="QuorateMemberDown", severity="warning", job="quorate", instance="a"}' }
+          - { value: 1, labels: '{alertname="QuorateMemberDown", severity="warning", job="quorate", instance="b"}' }
+
+  - name: one member without a leader is cut off, but all of them are an outage
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", instance="a"}', values: 1x30 }
+      - { series: 'quorate_has_leader{group="g", member="1"}', values: 0x9 }
+      - { series: 'quorate_has_leader{group="g", member="2"}', values: 1x3 0x5 }
+    promql_expr_test:
+      - eval_time: 3m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 5m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNoLeader", severity="critical", group="g"}' }
+
+  - name: a voter that is not ready leaves none to spare
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", instance="a"}', values: 1x30 }
+      - { series: 'quorate_voters{group="g", member="1"}', values: 3x30 }
+      - { series: 'quorate_quorum{group="g", member="1"}', values: 2x30 }
+      - { series: 'quorate_is_ready{group="g", member="1"}', values: 1x30 }
+      - { series: 'quorate_is_learner{group="g", member="1"}', values: 0x30 }
+      - { series: 'quorate_is_ready{group="g", member="2"}', values: 1x30 }
+      - { series: 'quorate_is_learner{group="g", member="2"}', values: 0x30 }
+      - { series: 'quorate_is_ready{group="g", member="3"}', values: 1x9 0x20 }
+      - { series: 'quorate_is_learner{group="g", member="3"}', values: 0x30 }
+    promql_expr_test:
+      - eval_time: 14m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 16m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateMemberNotReady", severity="warning", group="g", member="3"}' }
+          - { value: 1, labels: '{alertname="QuorateNoVoterToSpare", severity="warning", group="g"}' }
+
+  - name: a learner does not make up for a lost voter until it has replaced that voter
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", instance="a"}', values: 1x30 }
+      - { series: 'quorate_voters{group="g", member="1"}', values: 3x30 }
+      - { series: 'quorate_quorum{group="g", member="1"}', values: 2x30 }
+      - { series: 'quorate_is_ready{group="g", member="1"}', values: 1x30 }
+      - { series: 'quorate_is_learner{group="g", member="1"}', values: 0x30 }
+      - { series: 'quorate_is_ready{group="g", member="2"}', values: 1x30 }
+      - { series: 'quorate_is_learner{group="g", member="2"}', values: 0x30 }
+      - { series: 'quorate_is_ready{group="g", member="4"}', values: 1x30 }
+      - { series: 'quorate_is_learner{group="g", member="4"}', values: 1x9 0x20 }
+    promql_expr_test:
+      - eval_time: 6m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateLearnerWaits", severity="warning", group="g", member="4"}' }
+          - { value: 1, labels: '{alertname="QuorateNoVoterToSpare", severity="warning", group="g"}' }
+      - eval_time: 11m
+        expr: *firing
+        exp_samples: []
+
+  - name: a group of one is no alert
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", instance="a"}', values: 1x30 }
+      - { series: 'quorate_voters{group="g", member="1"}', values: 1x30 }
+      - { series: 'quorate_quorum{group="g", member="1"}', values: 1x30 }
+      - { series: 'quorate_is_ready{group="g", member="1"}', values: 1x30 }
+      - { series: 'quorate_is_learner{group="g", member="1"}', values: 0x30 }
+    promql_expr_test:
+      - eval_time: 20m
+        expr: *firing
+        exp_samples: []
+
+  - name: a rolling update may change the leader, but not every minute
+    interval: 1m
+    input_series:
+      - { series: 'quorate_leader_changes_total{group="g", member="1"}', values: 1x9 2+1x4 6x14 7+1x15 }
+      - { series: 'up{job="quorate", instance="b"}', values: 1x50 }
+    promql_expr_test:
+      - eval_time: 20m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 40m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateFrequentLeaderChanges", severity="warning", group="g"}' }
+
+  - name: writes that fail once are no alert, but writes that keep failing are
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", instance="a"}', values: 1x30 }
+      - { series: 'quorate_proposals_failed_total{group="g", member="1"}', values: 0 0 50x9 51+1x15 }
+    promql_expr_test:
+      - eval_time: 7m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 20m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateWritesFail", severity="critical", group="g"}' }
+
+  - name: more than one slow sync or call in a hundred is an alert
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", instance="a"}', values: 1x30 }
+      - { series: 'quorate_log_sync_seconds_bucket{group="g", member="1", le="0.1"}', values: 0+995x30 }
+      - { series: 'quorate_log_sync_seconds_bucket{group="g", member="1", le="0.25"}', values: 0+1000x30 }
+      - { series: 'quorate_log_sync_seconds_bucket{group="g", member="1", le="+Inf"}', values: 0+1000x30 }
+      - { series: 'quorate_log_sync_seconds_bucket{group="g", member="2", le="0.1"}', values: 0+950x30 }
+      - { series: 'quorate_log_sync_seconds_bucket{group="g", member="2", le="0.25"}', values: 0+1000x30 }
+      - { series: 'quorate_log_sync_seconds_bucket{group="g", member="2", le="+Inf"}', values: 0+1000x30 }
+      - { series: 'quorate_peer_round_trip_seconds_bucket{group="g", member="1", peer="2", le="0.1"}', values: 0+995x30 }
+      - { series: 'quorate_peer_round_trip_seconds_bucket{group="g", member="1", peer="2", le="0.25"}', values: 0+1000x30 }
+      - { series: 'quorate_peer_round_trip_seconds_bucket{group="g", member="1", peer="2", le="+Inf"}', values: 0+1000x30 }
+      - { series: 'quorate_peer_round_trip_seconds_bucket{group="g", member="1", peer="3", le="0.1"}', values: 0+950x30 }
+      - { series: 'quorate_peer_round_trip_seconds_bucket{group="g", member="1", peer="3", le="0.25"}', values: 0+1000x30 }
+      - { series: 'quorate_peer_round_trip_seconds_bucket{group="g", member="1", peer="3", le="+Inf"}', values: 0+1000x30 }
+    promql_expr_test:
+      - eval_time: 9m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 15m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateSlowLog", severity="warning", group="g", member="2"}' }
+          - { value: 1, labels: '{alertname="QuorateSlowNetwork", severity="warning", group="g", member="1", peer="3"}' }
+
+  - name: critical alarms fire at once, and the others when they last
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", instance="a"}', values: 1x30 }
+      - { series: 'quorate_alarms{group="g", member="1", name="no_space"}', values: 0 1 0x10 }
+      - { series: 'quorate_alarms{group="g", member="1", name="states_differ"}', values: 0 1 0x10 }
+      - { series: 'quorate_alarms{group="g", member="1", name="diverged"}', values: 0 1 0x10 }
+      - { series: 'quorate_alarms{group="g", member="1", name="slow_disk"}', values: 0 1 1 0x10 }
+      - { series: 'quorate_alarms{group="g", member="1", name="quota_nearly_used"}', values: 0 2x10 }
+    promql_expr_test:
+      - eval_time: 1m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateCriticalAlarm", severity="critical", group="g", member="1", name="no_space"}' }
+          - { value: 1, labels: '{alertname="QuorateCriticalAlarm", severity="critical", group="g", member="1", name="states_differ"}' }
+          - { value: 1, labels: '{alertname="QuorateCriticalAlarm", severity="critical", group="g", member="1", name="diverged"}' }
+      - eval_time: 7m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateAlarm", severity="warning", group="g", member="1", name="quota_nearly_used"}' }

@@ -1,0 +1,94 @@
+# Alert rules for groups of quorate. docs/metrics.md explains the metrics, and alerts.test.yml has the tests.
+#
+# Critical: writes fail or data may be wrong. Warning: the group works, and needs an operator soon.
+# The times suit the default heartbeat of 200 ms. The first two rules expect the members in a job named `quorate`.
+groups:
+  - name: quorate
+    rules:
+      - alert: QuorateAllMembersDown
+        expr: absent(up{job="quorate"} == 1)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: No member answers Prometheus, so the other rules see nothing.
+
+      - alert: QuorateMemberDown
+        expr: up{job="quorate"} == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The member at {{ $labels.instance }} does not answer Prometheus. Start it, or replace it.
+
+      - alert: QuorateNoLeader
+        expr: max by (group) (quorate_has_leader) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: Group {{ $labels.group }} has no leader, so writes fail. Start the members that are down.
+
+      # A group of one or two voters never has one to spare, and is left out.
+      - alert: QuorateNoVoterToSpare
+        expr: |
+          sum by (group) (quorate_is_ready * (1 - quorate_is_learner)) == max by (group) (quorate_quorum)
+          and max by (group) (quorate_voters) > max by (group) (quorate_quorum)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Group {{ $labels.group }} loses its majority with the next voter that fails. Stop no member now.
+
+      - alert: QuorateMemberNotReady
+        expr: quorate_is_ready == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Member {{ $labels.member }} is not ready. `quorate health` shows why.
+
+      - alert: QuorateLearnerWaits
+        expr: quorate_is_learner == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Member {{ $labels.member }} has no vote. Run `quorate replace` or `quorate promote`.
+
+      # A rolling update of five members can change the leader five times.
+      - alert: QuorateFrequentLeaderChanges
+        expr: max by (group) (increase(quorate_leader_changes_total[15m])) > 6
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The leader of group {{ $labels.group }} changes often. `quorate events` shows why.
+
+      - alert: QuorateWritesFail
+        expr: sum by (group) (rate(quorate_proposals_failed_total[2m])) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Writes to group {{ $labels.group }} keep failing for lack of a leader, of time or of capacity.
+
+      - alert: QuorateSlowLog
+        expr: histogram_quantile(0.99, rate(quorate_log_sync_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Member {{ $labels.member }} needs more than 100 ms to sync its log. Give the log a faster disk.
+
+      - alert: QuorateSlowNetwork
+        expr: histogram_quantile(0.99, rate(quorate_peer_round_trip_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Calls from member {{ $labels.member }} to member {{ $labels.peer }} take more than 100 ms.
+
+      - alert: QuorateCriticalAlarm
+        expr: quorate_alarms{name=~"no_space|states_differ|diverged"} > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Member {{ $labels.member }} has raised the alarm {{ $labels.name }}. See docs/health.md of quorate.
+
+      # All other alarms, such as a quota that is used to 80 %, and those that later versions add.
+      - alert: QuorateAlarm
+        expr: quorate_alarms{name!~"no_space|states_differ|diverged"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Member {{ $labels.member }} has raised the alarm {{ $labels.name }}. See docs/health.md of quorate.

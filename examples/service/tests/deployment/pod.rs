@@ -1,0 +1,169 @@
+//! One process of the service, and what the kubelet does to it: start, probe, SIGTERM and SIGKILL.
+
+use crate::manifest::Workload;
+use crate::{PATIENCE, eventually};
+use rustix::process::{Pid, Signal, kill_process};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+
+/// A child process that is killed when it is dropped. If the test has failed, its log is printed.
+pub struct Process {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Process {
+    pub fn spawn(command: &mut Command, log: &Path) -> Self {
+        let output = File::options().create(true).append(true).open(log).expect("the log opens");
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(output).spawn();
+        Self { child: child.expect("the program starts"), log: log.to_owned() }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            let log = fs::read_to_string(&self.log).unwrap_or_default();
+            eprintln!("---- {}\n{log}", self.log.display());
+        }
+    }
+}
+
+/// An answer of an HTTP server.
+#[derive(Debug)]
+pub struct Answer {
+    pub code: u16,
+    pub body: String,
+}
+
+pub async fn http_get(address: SocketAddr, path: &str) -> Result<Answer, String> {
+    let exchange = async {
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.map(|_| response)
+    };
+    let response = timeout(PATIENCE, exchange).await.expect("the server answers");
+    let response = response.map_err(|error| format!("{address}{path}: {error}"))?;
+    let (head, body) = response.split_once("\r\n\r\n").ok_or("the answer is cut off")?;
+    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
+    Ok(Answer { code: code.expect("the answer has a status code"), body: body.to_owned() })
+}
+
+pub struct Pod {
+    /// Declared first, so that the process ends before anything else is dropped.
+    process: Option<Process>,
+    pub name: String,
+    pub workload: Workload,
+    /// The local address of each `containerPort`.
+    pub addresses: BTreeMap<u64, SocketAddr>,
+    pub variables: BTreeMap<String, String>,
+    /// The folder that stands for the pod's volume.
+    pub volume: PathBuf,
+    log: PathBuf,
+}
+
+impl Pod {
+    pub fn new(name: String, workload: Workload, folder: &Path) -> Self {
+        let (volume, log) = (folder.join(&name), folder.join(format!("{name}.log")));
+        let (addresses, variables) = Default::default();
+        Self { process: None, name, workload, addresses, variables, volume, log }
+    }
+
+    pub fn address(&self, port_name: &str) -> SocketAddr {
+        self.addresses[&self.workload.port(port_name)]
+    }
+
+    pub fn set(&mut self, variable: &str, value: impl ToString) {
+        self.variables.insert(variable.to_owned(), value.to_string());
+    }
+
+    /// Starts the process, and does not wait for it.
+    pub fn spawn(&mut self) {
+        assert!(self.process.is_none(), "{} runs already", self.name);
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-example-service"));
+        command.env_clear().env("HOSTNAME", &self.name).envs(&self.variables);
+        self.process = Some(Process::spawn(&mut command, &self.log));
+    }
+
+    /// Starts the process, and waits until its HTTP port is open. From then on each probe has to be answered in time.
+    pub async fn start(&mut self) {
+        self.spawn();
+        let address = self.address("http");
+        let connect = async || TcpStream::connect(address).await.map_err(|it| it.to_string());
+        eventually("the HTTP port opens", connect).await;
+    }
+
+    pub fn kill(&mut self) {
+        assert!(self.process.take().is_some(), "{} does not run", self.name);
+    }
+
+    /// Sends SIGTERM. The process has to end successfully within its grace period.
+    pub async fn terminate(&mut self) {
+        let process = self.process.as_ref().expect("the process runs");
+        kill_process(Pid::from_child(&process.child), Signal::TERM).expect("the signal is sent");
+        let status = timeout(self.workload.grace_period(), self.exit()).await;
+        assert!(status.as_ref().is_ok_and(|status| status.success()), "{status:?}\n{}", self.log());
+    }
+
+    /// Waits until the process has ended.
+    pub async fn exit(&mut self) -> ExitStatus {
+        let child = &mut self.process.as_mut().expect("the process was started").child;
+        let ended = async || child.try_wait().expect("it is a child").ok_or("it runs".to_owned());
+        let status = eventually("the process ends", ended).await;
+        self.process = None;
+        status
+    }
+
+    /// What all processes of this pod have logged.
+    pub fn log(&self) -> String {
+        fs::read_to_string(&self.log).expect("the process was started")
+    }
+
+    pub async fn logs(&self, words: &str) {
+        let has_logged = async || self.log().contains(words).then_some(()).ok_or(String::new());
+        eventually(&format!("{} logs {words:?}", self.name), has_logged).await;
+    }
+
+    async fn probe(&self, field: &str) -> Answer {
+        let (probe, started) = (self.workload.probe(field), Instant::now());
+        let answer = http_get(self.addresses[&probe.port], &probe.path).await;
+        let (name, took) = (&self.name, started.elapsed());
+        assert!(took < probe.timeout, "the {field} of {name} took {took:?}");
+        answer.unwrap_or_else(|error| panic!("the {field} of {name} has no answer: {error}"))
+    }
+
+    /// Runs both probes, and returns the answer about readiness. No outage in these tests is helped by a restart, so
+    /// the liveness probe always has to succeed.
+    pub async fn readiness(&self) -> Answer {
+        let alive = self.probe("livenessProbe").await;
+        assert_eq!(alive.code, 200, "{} would be restarted: {}", self.name, alive.body);
+        self.probe("readinessProbe").await
+    }
+
+    pub async fn becomes_ready(&self) {
+        self.becomes(200, "ready").await;
+    }
+
+    /// Waits until the readiness probe fails with these words in its answer.
+    pub async fn becomes_unready(&self, reason: &str) {
+        self.becomes(503, reason).await;
+    }
+
+    async fn becomes(&self, code: u16, words: &str) {
+        eventually(&format!("{} answers {code} {words:?}", self.name), async || {
+            let answer = self.readiness().await;
+            let is_expected = answer.code == code && answer.body.contains(words);
+            is_expected.then_some(()).ok_or(format!("{answer:?}"))
+        })
+        .await;
+    }
+}

@@ -183,8 +183,8 @@ impl Backup {
     /// ```
     pub const REVISION_BUMP: u64 = 1_000_000_000;
 
-    /// Writes a backup from the folder of a member that is stopped, for the [recovery](crate::_docs::recovery) of a group
-    /// that has lost its majority for good. It needs no network, and no option of the member except its
+    /// Writes a backup from the folder of a member that is stopped, for the [recovery](crate::_docs::recovery) of a
+    /// group that has lost its majority for good. It needs no network, and no option of the member except its
     /// [`log_dir`](crate::NodeBuilder::log_dir), if it has one.
     ///
     /// The backup has every write in the member's log, also those that the member does not know to be committed: the
@@ -208,8 +208,8 @@ impl Backup {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future leaves an incomplete backup. The temporary copy is deleted and the folder is released a moment
-    /// later. If the process ends before that, the next start or backup deletes the copy.
+    /// Dropping the future leaves an incomplete backup. The temporary copy is deleted and the folder is released a
+    /// moment later. If the process ends before that, the next start or backup deletes the copy.
     ///
     /// ```
     /// # #[tokio::main]

@@ -108,8 +108,8 @@ impl NodeBuilder {
         }
     }
 
-    /// Keeps the log in a folder of its own, and not in the data folder. Every write waits for a sync of the log, so a
-    /// disk that has only the log makes writes faster and steadier.
+    /// Keeps the log in a folder of its own, and not in the data folder. Every write waits for a sync of the log. On
+    /// a disk of its own, that sync does not wait behind the writes of the state.
     ///
     /// The first start ties the two folders to each other. From then on they are the member together, and every start
     /// needs both. A start fails with [`Reason::BadOption`] and changes nothing if this option is missing, or if the

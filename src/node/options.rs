@@ -6,7 +6,8 @@
 //! file.rs: serde ─────────┘                                            └─ start(): solo, form or join
 //! ```
 //!
-//! Both readers set the fields through one table, in `fields.rs`, so a value means the same in a variable and in a file.
+//! Both readers set the fields through one table, in `fields.rs`, so a value means the same in a variable and in a
+//! file.
 //!
 //! Invariants
 //! - An error names the option as the user has written it: as a variable, or as a field.

@@ -29,8 +29,8 @@ fn states(data: &Path) -> usize {
     names.filter(|name| name.to_string_lossy().starts_with("state-")).count()
 }
 
-/// Makes a stopped member whose log has `values` puts of a mebibyte more than its tables. Returns the summary of a backup
-/// from the running member.
+/// Makes a stopped member whose log has `values` puts of a mebibyte more than its tables. Returns the summary of a
+/// backup from the running member.
 async fn with_tables_behind(data: &Path, values: u8) -> BackupInfo {
     let node = builder(data).group_name("jobs").solo().await.unwrap();
     node.client().put("old", "in the tables").await.unwrap();
@@ -73,8 +73,8 @@ fn a_member_that_was_shut_down_is_backed_up_without_a_tokio_runtime() {
     });
 }
 
-/// The leader has a write that no other member has. The backup contains it. But the old group goes on without the write,
-/// and the member whose folder was backed up follows.
+/// The leader has a write that no other member has. The backup contains it. But the old group goes on without the
+/// write, and the member whose folder was backed up follows.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_uncommitted_write_is_in_the_backup_and_not_in_the_old_group() {
     let (mut group, folder) = (Nodes::start_steady(3).await, tempfile::tempdir().unwrap());
@@ -156,7 +156,8 @@ async fn a_running_member_is_refused_and_goes_on() {
 async fn an_untrusted_or_damaged_folder_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     with_tables_behind(&folder.path().join("whole"), 0).await;
-    let damages: [(&str, fn(&Path)); 3] = [
+    type Damage = fn(&Path);
+    let damages: [(&str, Damage); 3] = [
         ("UNTRUSTED", |data| fs::write(data.join("UNTRUSTED"), "").unwrap()),
         ("log-00000001", |data| assert!(flip(&log_file(data), b"leased", 0) > 0)),
         ("old", |data| assert!(flip(&state_file(data), b"in the tables", 0) > 0)),

@@ -255,7 +255,8 @@ async fn a_start_names_the_missing_option_and_creates_nothing() {
     let data = folder.path().join("data");
     bad_option(one("SOLO", "true").start().await, &["QUORATE_DATA_DIR is not set"]);
     bad_option(NodeOptions::default().start().await, &["`data_dir` is not set"]);
-    let missing: [(&[(&str, &str)], &[&str]); 6] = [
+    type Variables<'a> = &'a [(&'a str, &'a str)];
+    let missing: [(Variables<'_>, &[&str]); 6] = [
         (&[("SOLO", "false")], &["QUORATE_FORM", "QUORATE_JOIN", "QUORATE_SOLO"]),
         (&[("JOIN", "127.0.0.1:1")], &["QUORATE_LISTEN is not set"]),
         (&[("FORM", "127.0.0.1:1"), ("LISTEN", "0.0.0.0:1")], &["0.0.0.0:1", "QUORATE_ADVERTISE"]),
@@ -298,6 +299,13 @@ async fn members_form_and_join_an_encrypted_group_from_variables() {
     assert_eq!(members.iter().map(|it| it.is_voter).collect::<Vec<_>>(), [true, false]);
     learner.shutdown().await.unwrap();
     founder.shutdown().await.unwrap();
+}
+
+#[test]
+fn a_start_and_a_backup_can_run_in_a_spawned_task() {
+    fn is_send(_: impl Future + Send) {}
+    is_send(NodeOptions::default().start());
+    is_send(quorate::Backup::from_folder("data", None, Vec::new()));
 }
 
 /// Collects the warnings of this process.

@@ -1,6 +1,6 @@
 //! The table of all options: the name of each field of [`NodeOptions`], and how its value is read and written.
 
-use super::values::{self, Written};
+use super::values::{self, OptionValue};
 use super::{NodeOptions, bad_option};
 use crate::error::Result;
 
@@ -11,7 +11,7 @@ macro_rules! fields {
         pub(super) const NAMES: &[&str] = &[$(stringify!($field)),*];
 
         /// Sets an option. A blank value, or a name that is not in [`NAMES`], changes nothing.
-        pub(super) fn set(options: &mut NodeOptions, field: &str, value: &Written) -> Result<()> {
+        pub(super) fn set(options: &mut NodeOptions, field: &str, value: &OptionValue) -> Result<()> {
             let name = options.naming.of(field);
             let refuse = |why: String| bad_option(format!("{name} {why}"));
             match field {
@@ -23,7 +23,7 @@ macro_rules! fields {
         }
 
         /// The value of an option, if it is set.
-        pub(super) fn get(options: &NodeOptions, field: &str) -> Option<Written> {
+        pub(super) fn get(options: &NodeOptions, field: &str) -> Option<OptionValue> {
             // The pattern has no `..`, so a new field does not compile without a row in the table.
             let NodeOptions { $($field,)* naming: _ } = options;
             match field {

@@ -2,7 +2,7 @@
 //!
 //! The implementations are not derived, because a derived one does not name the field in an error about its value.
 
-use super::values::{Written, trim};
+use super::values::{OptionValue, trim};
 use super::{NodeOptions, fields};
 use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::ser::{self, Serialize, SerializeStruct, Serializer};
@@ -24,10 +24,10 @@ impl Serialize for NodeOptions {
         let mut written = serializer.serialize_struct(NAME, set.len())?;
         for (field, value) in set {
             match value {
-                Written::Text(text) => written.serialize_field(field, &text)?,
-                Written::Switch(is_on) => written.serialize_field(field, &is_on)?,
-                Written::Count(count) => written.serialize_field(field, &count)?,
-                Written::List(items) => written.serialize_field(field, &items)?,
+                OptionValue::Text(text) => written.serialize_field(field, &text)?,
+                OptionValue::Switch(is_on) => written.serialize_field(field, &is_on)?,
+                OptionValue::Count(count) => written.serialize_field(field, &count)?,
+                OptionValue::List(items) => written.serialize_field(field, &items)?,
             }
         }
         written.end()
@@ -74,15 +74,15 @@ struct ValueVisitor {
 }
 
 impl<'de> DeserializeSeed<'de> for ValueVisitor {
-    type Value = Written;
+    type Value = OptionValue;
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Written, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<OptionValue, D::Error> {
         deserializer.deserialize_any(self)
     }
 }
 
 impl<'de> Visitor<'de> for ValueVisitor {
-    type Value = Written;
+    type Value = OptionValue;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.is_in_list {
@@ -91,42 +91,43 @@ impl<'de> Visitor<'de> for ValueVisitor {
         }
     }
 
-    fn visit_str<E>(self, text: &str) -> Result<Written, E> {
-        Ok(Written::Text(text.to_owned()))
+    fn visit_str<E>(self, text: &str) -> Result<OptionValue, E> {
+        Ok(OptionValue::Text(text.to_owned()))
     }
 
-    fn visit_bool<E>(self, is_on: bool) -> Result<Written, E> {
-        Ok(Written::Switch(is_on))
+    fn visit_bool<E>(self, is_on: bool) -> Result<OptionValue, E> {
+        Ok(OptionValue::Switch(is_on))
     }
 
-    fn visit_u64<E>(self, count: u64) -> Result<Written, E> {
-        Ok(Written::Count(count))
+    fn visit_u64<E>(self, count: u64) -> Result<OptionValue, E> {
+        Ok(OptionValue::Count(count))
     }
 
-    fn visit_i64<E>(self, number: i64) -> Result<Written, E> {
-        Ok(u64::try_from(number).map_or_else(|_| Written::Text(number.to_string()), Written::Count))
+    fn visit_i64<E>(self, number: i64) -> Result<OptionValue, E> {
+        Ok(u64::try_from(number)
+            .map_or_else(|_| OptionValue::Text(number.to_string()), OptionValue::Count))
     }
 
-    fn visit_f64<E>(self, number: f64) -> Result<Written, E> {
-        Ok(Written::Text(number.to_string()))
+    fn visit_f64<E>(self, number: f64) -> Result<OptionValue, E> {
+        Ok(OptionValue::Text(number.to_string()))
     }
 
-    fn visit_unit<E>(self) -> Result<Written, E> {
-        Ok(Written::Text(String::new()))
+    fn visit_unit<E>(self) -> Result<OptionValue, E> {
+        Ok(OptionValue::Text(String::new()))
     }
 
-    fn visit_none<E: de::Error>(self) -> Result<Written, E> {
+    fn visit_none<E: de::Error>(self) -> Result<OptionValue, E> {
         self.visit_unit()
     }
 
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Written, D::Error> {
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<OptionValue, D::Error> {
         self.deserialize(deserializer)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Written, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<OptionValue, A::Error> {
         let (of_item, mut items) = (Self { is_in_list: true, ..self }, Vec::new());
         while let Some(item) = list.next_element_seed(of_item)? {
-            let Written::Text(item) = item else {
+            let OptionValue::Text(item) = item else {
                 return Err(de::Error::invalid_type(
                     de::Unexpected::Other(&item.quoted()),
                     &of_item,
@@ -134,6 +135,6 @@ impl<'de> Visitor<'de> for ValueVisitor {
             };
             items.push(item);
         }
-        Ok(Written::List(items))
+        Ok(OptionValue::List(items))
     }
 }

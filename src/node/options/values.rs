@@ -42,14 +42,14 @@ const SIZE_UNITS: [(&[&str], u128); 9] = [
 
 /// A value as it stands in a variable or a file.
 #[derive(Clone, Debug)]
-pub(super) enum Written {
+pub(super) enum OptionValue {
     Text(String),
     Switch(bool),
     Count(u64),
     List(Vec<String>),
 }
 
-impl Written {
+impl OptionValue {
     /// Whether the value counts as unset.
     pub(super) fn is_blank(&self) -> bool {
         match self {
@@ -107,11 +107,13 @@ fn is_quote(char: char) -> bool {
     QUOTES.iter().any(|(open, close)| char == *open || char == *close)
 }
 
-pub(super) fn text(value: &Written) -> Result<String, String> {
+pub(super) fn text(value: &OptionValue) -> Result<String, String> {
     let text = value.text();
     match value {
         // `log_dir: false` must not create a folder of that name.
-        Written::Switch(_) | Written::List(_) => Err(value.is_not("a text", "one text in quotes")),
+        OptionValue::Switch(_) | OptionValue::List(_) => {
+            Err(value.is_not("a text", "one text in quotes"))
+        }
         _ if text.starts_with(is_quote) || text.ends_with(is_quote) => {
             Err(value.is_ambiguous("it has a quote at one end only"))
         }
@@ -119,7 +121,7 @@ pub(super) fn text(value: &Written) -> Result<String, String> {
     }
 }
 
-pub(super) fn path(value: &Written) -> Result<PathBuf, String> {
+pub(super) fn path(value: &OptionValue) -> Result<PathBuf, String> {
     let written = value.text();
     if written.contains("-----BEGIN") || written.contains('\n') {
         // The value may be a private key, so the error does not quote it.
@@ -131,31 +133,31 @@ pub(super) fn path(value: &Written) -> Result<PathBuf, String> {
     text(value).map(PathBuf::from)
 }
 
-pub(super) fn address(value: &Written) -> Result<String, String> {
+pub(super) fn address(value: &OptionValue) -> Result<String, String> {
     // The error of the parser quotes the address, without the password that a URL may have.
     address::parse_one(&value.text()).map_err(|why| format!("is not valid: {why}"))
 }
 
-pub(super) fn addresses(value: &Written) -> Result<Vec<String>, String> {
+pub(super) fn addresses(value: &OptionValue) -> Result<Vec<String>, String> {
     let parsed = match value {
-        Written::List(items) => address::parse_list(items),
+        OptionValue::List(items) => address::parse_list(items),
         _ => address::parse_list(&[value.text()]),
     };
     parsed.map_err(|why| format!("is not valid: {why}"))
 }
 
-pub(super) fn names(value: &Written) -> Result<Vec<String>, String> {
+pub(super) fn names(value: &OptionValue) -> Result<Vec<String>, String> {
     let is_between = |char: char| char.is_whitespace() || is_quote(char) || ",;[]".contains(char);
     let text = value.text();
     let names = text.split(is_between).map(trim).filter(|name| !name.is_empty());
     let names: Vec<String> = names.map(str::to_owned).collect();
-    if names.is_empty() || matches!(value, Written::Switch(_) | Written::Count(_)) {
+    if names.is_empty() || matches!(value, OptionValue::Switch(_) | OptionValue::Count(_)) {
         return Err(value.is_not("a list of names", "them like a.example.com,b.example.com"));
     }
     Ok(names)
 }
 
-pub(super) fn switch(value: &Written) -> Result<bool, String> {
+pub(super) fn switch(value: &OptionValue) -> Result<bool, String> {
     match value.text().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
@@ -163,12 +165,12 @@ pub(super) fn switch(value: &Written) -> Result<bool, String> {
     }
 }
 
-pub(super) fn count(value: &Written) -> Result<u64, String> {
+pub(super) fn count(value: &OptionValue) -> Result<u64, String> {
     let parsed = value.text().replace('_', "").parse();
     parsed.map_err(|_| value.is_not("a count", "a whole number, such as 20000"))
 }
 
-pub(super) fn duration(value: &Written) -> Result<Duration, String> {
+pub(super) fn duration(value: &OptionValue) -> Result<Duration, String> {
     let wrong = || value.is_not("a duration", "it like 200ms, 1.5s, 5m, 1h30m or 7d, or never");
     let text = value.text();
     if text.eq_ignore_ascii_case(NEVER) || text.eq_ignore_ascii_case("off") {
@@ -194,17 +196,17 @@ pub(super) fn duration(value: &Written) -> Result<Duration, String> {
     Ok(Duration::new(seconds, (nanos % SECOND) as u32))
 }
 
-pub(super) fn size(value: &Written) -> Result<u64, String> {
+pub(super) fn size(value: &OptionValue) -> Result<u64, String> {
     size_in(&value.text(), value)
 }
 
 /// A size, which may end with `/s`.
-pub(super) fn rate(value: &Written) -> Result<u64, String> {
+pub(super) fn rate(value: &OptionValue) -> Result<u64, String> {
     let text = value.text();
     size_in(text.strip_suffix("/s").or(text.strip_suffix("/S")).unwrap_or(&text), value)
 }
 
-fn size_in(text: &str, value: &Written) -> Result<u64, String> {
+fn size_in(text: &str, value: &OptionValue) -> Result<u64, String> {
     let wrong = || value.is_not("a size", "it like 512MiB, 1.5GiB or 8GB, or as a number of bytes");
     let Some((number, unit, "")) = split_quantity(text) else { return Err(wrong()) };
     let letter = unit.to_ascii_uppercase();
@@ -237,43 +239,43 @@ fn scale(number: &str, unit: &str, units: &[(&[&str], u128)]) -> Option<u128> {
 }
 
 /// Writes an amount in the first unit that divides it.
-fn with_unit(amount: u128, units: &[(&[&str], u128)]) -> Option<Written> {
+fn with_unit(amount: u128, units: &[(&[&str], u128)]) -> Option<OptionValue> {
     let divides = |factor: u128| amount.is_multiple_of(factor) && (amount > 0 || factor == 1);
     let (names, factor) = units.iter().find(|(_, factor)| divides(*factor))?;
-    Some(Written::Text(format!("{}{}", amount / factor, names[0])))
+    Some(OptionValue::Text(format!("{}{}", amount / factor, names[0])))
 }
 
-pub(super) fn write_text(text: Option<String>) -> Option<Written> {
-    text.map(Written::Text)
+pub(super) fn write_text(text: Option<String>) -> Option<OptionValue> {
+    text.map(OptionValue::Text)
 }
 
-pub(super) fn write_path(path: Option<PathBuf>) -> Option<Written> {
-    path.map(|path| Written::Text(path.display().to_string()))
+pub(super) fn write_path(path: Option<PathBuf>) -> Option<OptionValue> {
+    path.map(|path| OptionValue::Text(path.display().to_string()))
 }
 
-pub(super) fn write_list(items: Vec<String>) -> Option<Written> {
-    (!items.is_empty()).then_some(Written::List(items))
+pub(super) fn write_list(items: Vec<String>) -> Option<OptionValue> {
+    (!items.is_empty()).then_some(OptionValue::List(items))
 }
 
-pub(super) fn write_flag(is_set: bool) -> Option<Written> {
-    is_set.then_some(Written::Switch(true))
+pub(super) fn write_flag(is_set: bool) -> Option<OptionValue> {
+    is_set.then_some(OptionValue::Switch(true))
 }
 
-pub(super) fn write_switch(is_on: Option<bool>) -> Option<Written> {
-    is_on.map(Written::Switch)
+pub(super) fn write_switch(is_on: Option<bool>) -> Option<OptionValue> {
+    is_on.map(OptionValue::Switch)
 }
 
-pub(super) fn write_count(count: Option<u64>) -> Option<Written> {
-    count.map(Written::Count)
+pub(super) fn write_count(count: Option<u64>) -> Option<OptionValue> {
+    count.map(OptionValue::Count)
 }
 
-pub(super) fn write_duration(duration: Option<Duration>) -> Option<Written> {
+pub(super) fn write_duration(duration: Option<Duration>) -> Option<OptionValue> {
     match duration? {
-        Duration::MAX => Some(Written::Text(NEVER.to_owned())),
+        Duration::MAX => Some(OptionValue::Text(NEVER.to_owned())),
         duration => with_unit(duration.as_nanos(), &TIME_UNITS),
     }
 }
 
-pub(super) fn write_size(bytes: Option<u64>) -> Option<Written> {
+pub(super) fn write_size(bytes: Option<u64>) -> Option<OptionValue> {
     with_unit(bytes?.into(), &SIZE_UNITS)
 }

@@ -3,7 +3,7 @@
 //! An unknown name cannot be an error. For a service named `quorate`, Kubernetes sets `QUORATE_PORT`,
 //! `QUORATE_SERVICE_HOST` and more in every pod, and the command line has `QUORATE_ENDPOINTS` and `QUORATE_TIMEOUT`.
 
-use super::values::{Written, trim};
+use super::values::{OptionValue, trim};
 use super::{Naming, NodeOptions, bad_option, fields};
 use crate::error::Result;
 use std::collections::BTreeMap;
@@ -87,7 +87,7 @@ fn read(prefix: &str, variables: Vec<(OsString, OsString)>) -> Result<NodeOption
             let name = options.naming.of(field);
             bad_option(format!("{name} is {value:?}, which is not text: write it in UTF-8"))
         };
-        let value = Written::Text(value.into_string().map_err(not_text)?);
+        let value = OptionValue::Text(value.into_string().map_err(not_text)?);
         fields::set(&mut options, field, &value)?;
     }
     options.check()?;
@@ -100,8 +100,8 @@ fn clean_name(name: &str) -> String {
     trim(name.strip_prefix("export ").unwrap_or(name)).to_owned()
 }
 
-/// The variable that `name` was probably meant to be. Letter case, underscores and [`ADDED_WORDS`] do not count, and one
-/// typing error is allowed, or two in the name of an option with at least eight letters.
+/// The variable that `name` was probably meant to be. Letter case, underscores and [`ADDED_WORDS`] do not count, and
+/// one typing error is allowed, or two in the name of an option with at least eight characters.
 fn near_miss(name: &str, naming: &Naming) -> Option<String> {
     // A line of a file that is commented out.
     if name.starts_with('#') {

@@ -1,5 +1,5 @@
-//! Finds the log of a member, in its data folder or in a *log folder* of its own, and refuses folders that do not belong
-//! together. With a wrong or empty log the member would forget votes and acknowledged entries.
+//! Finds the log of a member, in its data folder or in a *log folder* of its own, and refuses folders that do not
+//! belong together. With a wrong or empty log the member would forget votes and acknowledged entries.
 //!
 //! ```text
 //! data folder                                             log folder
@@ -9,8 +9,8 @@
 //! raft.copy   the log while it moves in
 //! ```
 //!
-//! A [link file](super::log_link) has a random token and counts the starts. Version 0.1.0 refuses a data folder in which
-//! `raft` is a file.
+//! A [link file](super::log_link) has a random token and counts the starts. Version 0.1.0 refuses a data folder in
+//! which `raft` is a file.
 //!
 //! To *move* the log, the operator renames `raft` to `raft.move` and changes the option. A changed option alone never
 //! moves anything. A new log folder and a move take these steps, each on the disk before the next:

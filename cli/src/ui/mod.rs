@@ -1,11 +1,82 @@
-//! `quorate ui`: a live page about the group.
+//! `quorate ui`: serves one page on loopback that shows a group live.
+//!
+//! ```text
+//! page.js ──GET /state.json──▶ http ◀──latest view── monitor ──requests──▶ members
+//!                                                       │
+//!                    survey (members), history (events), holdings (locks, sessions) ──▶ verdict, view
+//! ```
+//!
+//! Only the monitor talks to the group, and only while a page asks for the state. All pages get the same view, so the
+//! load on the group does not depend on their number.
+
+mod history;
+mod holdings;
+mod http;
+mod monitor;
+mod survey;
+mod text;
+mod verdict;
+mod view;
 
 use crate::connection::Connection;
 use crate::failure::Failure;
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, SocketAddr};
+use tokio::net::TcpListener;
 
+/// The arguments of `quorate ui`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {}
+pub(crate) struct Args {
+    /// The loopback address of the page. With port 0 the system chooses a free port
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7400", value_parser = loopback)]
+    listen: SocketAddr,
+}
 
-pub(crate) async fn run(_args: Args, _connection: &Connection) -> Result<(), Failure> {
-    Err(Failure::usage("this build has no page"))
+/// Serves the page until the process is ended. The group does not have to be up.
+pub(crate) async fn run(args: Args, connection: &Connection) -> Result<(), Failure> {
+    let (monitor, feed) = monitor::Monitor::new(connection.builder()?, connection.endpoints()?);
+    let listener = TcpListener::bind(args.listen).await.map_err(|error| {
+        let advice = "choose another address with --listen";
+        io::Error::new(error.kind(), format!("cannot listen on {}: {error}: {advice}", args.listen))
+    })?;
+    writeln!(io::stdout(), "The page is at http://{}/", listener.local_addr()?)?;
+    tokio::select! {
+        served = axum::serve(listener, http::router(feed)) => Ok(served?),
+        never = monitor.run() => match never {},
+    }
+}
+
+/// Parses `ip:port`, `localhost:port` or a port alone, and refuses addresses that other machines can reach.
+fn loopback(typed: &str) -> Result<SocketAddr, String> {
+    let typed = typed.trim().to_ascii_lowercase();
+    let port = typed.strip_prefix("localhost:").unwrap_or(&typed);
+    if let Ok(port) = port.parse() {
+        return Ok((Ipv4Addr::LOCALHOST, port).into());
+    }
+    match typed.parse::<SocketAddr>() {
+        Ok(address) if address.ip().is_loopback() => Ok(address),
+        Ok(_) => Err("the page has no login, so it is served on loopback only: use \
+                      127.0.0.1:7400, and `ssh -L` to see it from another machine"
+            .to_owned()),
+        Err(_) => Err("expected a loopback address with a port, such as 127.0.0.1:7400".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loopback_addresses_are_accepted() {
+        for typed in ["127.0.0.1:80", " LocalHost:80\r\n", "80"] {
+            assert_eq!(loopback(typed), Ok((Ipv4Addr::LOCALHOST, 80).into()), "{typed}");
+        }
+        assert!(loopback("[::1]:80").is_ok());
+        for typed in ["0.0.0.0:80", "[::]:80", "192.0.2.1:80"] {
+            assert!(loopback(typed).unwrap_err().contains("loopback only"), "{typed}");
+        }
+        for typed in ["", ":80", "localhost", "127.0.0.1", "example.org:80", "70000"] {
+            assert!(loopback(typed).unwrap_err().contains("with a port"), "{typed}");
+        }
+    }
 }

@@ -1,1 +1,412 @@
-//! Tests of `quorate ui`.
+//! Tests of `quorate ui`: its HTTP answers, its load on a group, and its page in Chromium.
+
+mod browser;
+
+use crate::kit::{self, Group, PATIENCE, Running, wait_for};
+use browser::Browser;
+use quorate::{Client, Op};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+/// The time to live of sessions and leases that have to outlast a test.
+const TTL: Duration = Duration::from_secs(600);
+
+/// A running `quorate ui`.
+struct Ui {
+    process: Running,
+    address: String,
+}
+
+impl Ui {
+    fn start(group: &Group) -> Self {
+        Self::start_with(group, &group.addresses().join(","), "127.0.0.1:0")
+    }
+
+    fn start_with(group: &Group, endpoints: &str, listen: &str) -> Self {
+        let mut command = group.command(&["ui", "--listen", listen]);
+        let process = Running::start(command.env("QUORATE_ENDPOINTS", endpoints));
+        let line = process.stdout_line("http://");
+        let address = line.split_once("http://").unwrap().1.trim_end_matches('/').to_owned();
+        Self { process, address }
+    }
+
+    fn url(&self) -> String {
+        format!("http://{}/", self.address)
+    }
+
+    /// Sends one request, and returns the whole response.
+    fn send(&self, method_and_path: &str, host: &str) -> String {
+        let mut stream = TcpStream::connect(&self.address).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        let request =
+            format!("{method_and_path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        response
+    }
+
+    /// Asks for the state as a page does, until it is as expected.
+    #[track_caller]
+    fn state_with(&self, what: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
+        let began = Instant::now();
+        wait_for(what, || {
+            let response = self.send("GET /state.json", &self.address);
+            assert!(began.elapsed() < PATIENCE * 9 / 10, "waited in vain for {what}: {response}");
+            let body = response.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n").unwrap().1;
+            Some(serde_json::from_str(body).unwrap()).filter(&is_expected)
+        })
+    }
+
+    #[track_caller]
+    fn verdict(&self, words: &str) -> Value {
+        self.state_with(words, |state| has(&state["verdict"]["text"], words))
+    }
+}
+
+fn has(text: &Value, words: &str) -> bool {
+    text.as_str().is_some_and(|text| text.contains(words))
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The row of a member.
+fn member(state: &Value, id: u64) -> &Value {
+    let row = items(&state["members"]).iter().find(|it| it["id"] == id.to_string());
+    row.unwrap_or(&Value::Null)
+}
+
+fn events<'a>(state: &'a Value, words: &str) -> Vec<&'a Value> {
+    items(&state["events"]).iter().filter(|event| has(&event["text"], words)).collect()
+}
+
+/// The position of the leader among the members.
+fn leader(group: &Group, state: &Value) -> usize {
+    group.members.iter().position(|it| state["leader"]["id"] == it.id.to_string()).unwrap()
+}
+
+#[test]
+fn an_address_that_is_not_loopback_or_is_taken_is_refused() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = taken.local_addr().unwrap().to_string();
+    let ui =
+        |listen| kit::run(&mut kit::quorate(&["ui", "--endpoints", &taken, "--listen", listen]));
+    ui("0.0.0.0:0").exits(2, "loopback only");
+    ui(&taken).exits(1, "choose another address with --listen");
+}
+
+#[test]
+fn only_reads_with_a_loopback_host_are_answered() {
+    let group = Group::start_with(1, true, |_| {});
+    let ui = Ui::start(&group);
+    ui.verdict("its only member is ready");
+    for path in ["/", "/page.js", "/page.css", "/icon.svg", "/state.json"] {
+        let answer = ui.send(&format!("GET {path}"), "localhost:9");
+        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        assert!(answer.contains("content-security-policy: default-src 'none';"), "{answer}");
+        let foreign = ui.send(&format!("GET {path}"), "rebound.example");
+        assert!(foreign.starts_with("HTTP/1.1 403"), "{foreign}");
+        assert!(foreign.ends_with("as localhost or 127.0.0.1\n"), "{foreign}");
+        let write = ui.send(&format!("POST {path}"), &ui.address);
+        assert!(write.starts_with("HTTP/1.1 405"), "{write}");
+    }
+    assert!(ui.send("GET /other", &ui.address).starts_with("HTTP/1.1 404"));
+}
+
+#[test]
+fn a_group_that_starts_later_appears_and_so_does_its_successor() {
+    let mut group = Group::start(1);
+    group.kill(0);
+    let ui = Ui::start(&group);
+    let state = ui.verdict("No member answers");
+    assert_eq!(state["strays"][0]["address"], group.members[0].address);
+
+    group.restart(0);
+    let first = ui.verdict("healthy");
+
+    group.kill(0);
+    let state = ui.verdict("No member answers");
+    assert_eq!(member(&state, group.members[0].id)["health"], "does not answer");
+    std::fs::remove_dir_all(&group.members[0].data_dir).unwrap();
+    group.restart(0);
+    assert_ne!(ui.verdict("healthy")["group"], first["group"]);
+}
+
+#[test]
+fn a_hanging_member_and_a_lost_majority_are_shown_with_the_last_locks() {
+    let (runtime, mut group) = (Runtime::new().unwrap(), Group::start(3));
+    let _lock = runtime.block_on(async {
+        group.client().await.session(TTL).await.unwrap().lock("nightly").await.unwrap()
+    });
+    let ui = Ui::start(&group);
+    ui.state_with("the session", |it| it["leases"]["last"]["listed"][0]["holds"][0] == "nightly");
+    let hanging = leader(&group, &ui.verdict("healthy"));
+    let (killed, left) = ((hanging + 1) % 3, (hanging + 2) % 3);
+
+    group.signal(hanging, Signal::STOP);
+    let id = group.members[hanging].id;
+    let state = ui.verdict(&format!("The group works, but member {id} does not answer"));
+    assert_ne!(leader(&group, &state), hanging);
+
+    group.kill(killed);
+    ui.verdict("No majority: 1 of 3 voters answers");
+    let id = group.members[left].id;
+    let state = ui.state_with("locks from the last member", |state| {
+        state["queues"]["last"]["leaderless_source"] == id.to_string()
+    });
+    assert!(has(&member(&state, id)["why"], "no leader is known"), "{state}");
+    assert_eq!(state["queues"]["last"]["listed"][0]["name"], "nightly");
+    assert_eq!(state["leases"]["last"]["count"], 1);
+    assert!(has(&state["leases"]["error"], "only a leader"), "{state}");
+    ui.state_with("an alarm", |it| {
+        items(&it["alarms"]).iter().any(|it| has(&it["text"], "not reached"))
+    });
+
+    group.signal(hanging, Signal::CONT);
+    group.restart(killed);
+    ui.verdict("healthy");
+}
+
+#[test]
+fn the_only_endpoint_can_be_replaced_and_events_outlast_restarts() {
+    let (runtime, mut group) = (Runtime::new().unwrap(), Group::start(3));
+    let ui = Ui::start_with(&group, &group.members[0].address, "127.0.0.1:0");
+    ui.verdict("all 3 members are ready");
+
+    group.kill(0);
+    let new = group.join();
+    let (old, new) = (group.members[0].id, group.members[new].id);
+    ui.state_with("the learner", |state| member(state, new)["role"] == "learner");
+    runtime.block_on(async { group.client().await.replace_member(old).with(new).await.unwrap() });
+    let state = ui.verdict("all 3 members are ready");
+    assert!(member(&state, old).is_null() && member(&state, new)["health"] == "ready", "{state}");
+    assert_eq!(state["strays"][0]["address"], group.members[0].address);
+
+    let removal = format!("member {old} was removed");
+    ui.state_with("several reports of the removal", |state| {
+        events(state, &removal).iter().any(|event| has(&event["by"], " and "))
+    });
+    (1..4).for_each(|at| group.restart(at));
+    let state = ui.verdict("healthy");
+    let term = state["leader"]["term"].as_u64().unwrap();
+    let state =
+        ui.state_with("the last election", |it| !events(it, &format!("term {term}")).is_empty());
+    assert_eq!(events(&state, &removal).len(), 1, "{state}");
+    assert_eq!(events(&state, &format!("member {new} has joined")).len(), 1, "{state}");
+}
+
+#[test]
+fn the_load_does_not_grow_with_pages_and_ends_with_the_last_one() {
+    let (runtime, group) = (Runtime::new().unwrap(), Group::start(1));
+    let client = runtime.block_on(group.client());
+    let requests = || runtime.block_on(async { client.status().await.unwrap().requests });
+    let ui = Ui::start(&group);
+
+    let (before, began) = (requests(), Instant::now());
+    for _ in 0..500 {
+        ui.verdict("healthy");
+    }
+    ui.state_with("three rates", |state| items(&state["requests"]["points"]).len() >= 3);
+    let (caused, seconds) = (requests() - before, began.elapsed().as_secs() + 1);
+    assert!((3..=5 * seconds).contains(&caused), "{caused} requests in {seconds} s");
+
+    let mut last = (requests(), Instant::now());
+    wait_for("three seconds without a request", || {
+        let now = requests();
+        if now != last.0 {
+            last = (now, Instant::now());
+        }
+        (last.1.elapsed() > Duration::from_secs(3)).then_some(())
+    });
+
+    // The first answer after the pause must not be the view from before it.
+    drop(group);
+    let state = ui.state_with("any state", |_| true);
+    assert_ne!(state["verdict"]["level"], "good", "{state}");
+}
+
+#[test]
+fn long_lists_are_cut_and_read_less_often_and_have_the_right_holder() {
+    const WAITERS: u64 = 7_000;
+    let (runtime, group) = (Runtime::new().unwrap(), Group::start(1));
+    let (lease, token) = runtime.block_on(async {
+        let client = group.client().await;
+        let grants = (0..150).map(|_| client.lease_grant(TTL).into_future());
+        let leases = futures::future::try_join_all(grants).await.unwrap();
+        // The key of the holder comes after the keys of its waiters, and its lease after the other leases.
+        let lease = leases.iter().map(|it| it.id).max().unwrap();
+        client.put("quorate/lock/busy/z", "").lease(lease).await.unwrap();
+        let token = client.get("quorate/lock/busy/z").await.unwrap().unwrap().create_revision;
+        let waiters = (0..WAITERS).map(|number| format!("quorate/lock/busy/{number}"));
+        let locks = (0..150).map(|number| format!("quorate/lock/job{number:03}/0"));
+        let keys: Vec<_> = waiters.chain(locks).chain(["quorate/lock/alone".into()]).collect();
+        for keys in keys.chunks(128) {
+            let txn = keys.iter().fold(client.txn(), |txn, key| txn.then(Op::put(key, "")));
+            txn.await.unwrap();
+        }
+        (lease.to_string(), token.to_string())
+    });
+    let state =
+        Ui::start(&group).state_with("the leases", |it| it["leases"]["last"]["count"] == 150);
+    let (queues, leases) = (&state["queues"]["last"], &state["leases"]["last"]);
+    let (busy, next) = (&queues["listed"][0], &queues["listed"][1]);
+    assert_eq!((&busy["name"], &busy["length"]), (&json!("busy"), &json!(WAITERS + 1)));
+    assert_eq!(
+        (&busy["first"][0]["lease"], &busy["first"][0]["token"]),
+        (&json!(lease), &json!(token))
+    );
+    assert_eq!(next["name"], "job000");
+    assert_eq!((&queues["is_complete"], items(&queues["listed"]).len()), (&json!(false), 100));
+    assert_eq!((&leases["listed"][0]["id"], items(&leases["listed"]).len()), (&json!(lease), 100));
+    assert!(
+        state["queues"]["pause_ms"].as_u64().unwrap() >= 5000,
+        "{}",
+        state["queues"]["pause_ms"]
+    );
+}
+
+#[test]
+fn an_open_page_shows_a_killed_leader_and_says_when_its_data_is_old() {
+    let Some(mut browser) = Browser::start() else { return };
+    let mut group = Group::start(3);
+    // No other test can take this port while the command is down.
+    let (endpoints, listen) = (group.addresses().join(","), group.free_address());
+    let ui = Ui::start_with(&group, &endpoints, &listen);
+    browser.open(&ui.url());
+    browser.wait_for_text("#verdict.good", "The group is healthy");
+    browser.evaluate("window.wasNotReloaded = true");
+
+    let killed = leader(&group, &ui.verdict("healthy"));
+    let id = group.members[killed].id;
+    browser.wait_for_text("#leader", &format!("Member {id}"));
+    group.kill(killed);
+    browser.wait_for_text("#verdict.warning", &format!("member {id} does not answer"));
+    let successor = browser.text("#members tr:has(.leader) td");
+    assert!(group.members.iter().any(|it| it.id != id && it.id.to_string() == successor.trim()));
+    browser.wait_for_text("#members tr:has(.bad)", &group.members[killed].address);
+    browser.wait_for_text("#events", &format!("Member {id} does not lead any more"));
+    browser.wait_for_text("#alarms", &format!("member {id} is not reached"));
+
+    ui.process.signal(Signal::STOP);
+    browser.wait_for_text("#verdict", "quorate ui does not answer. The data below is old");
+    ui.process.signal(Signal::CONT);
+    browser.wait_for_text("#verdict", "The group works");
+    drop(ui);
+    browser.wait_for_text("#verdict", "The data below is old");
+    browser.wait_for_text("main.old #members", &group.members[killed].address);
+    let _ui = Ui::start_with(&group, &endpoints, &listen);
+    browser.wait_for_text("main:not(.old) #members", "leader");
+
+    assert_eq!(browser.evaluate("window.wasNotReloaded"), true);
+    assert_eq!(browser.events("Runtime.exceptionThrown"), [] as [&Value; 0]);
+}
+
+#[test]
+fn markup_of_users_stays_text_and_nothing_is_loaded_from_elsewhere() {
+    const NAME: &str = "<img src=x onerror='window.hasRun=1'></td>";
+    const VALUE: &str = "<script>window.hasRun=1</script><a href=y>&amp;";
+    let Some(mut browser) = Browser::start() else { return };
+    let (runtime, group) = (Runtime::new().unwrap(), Group::start(1));
+    let (lock, _leadership) = runtime.block_on(async {
+        let client = group.client().await;
+        let session = client.session(TTL).await.unwrap();
+        let lock = session.lock(NAME).await.unwrap();
+        let keys = client.range(quorate::KeyRange::prefix("quorate/lock/")).await.unwrap();
+        client.put(&keys.entries[0].key, VALUE).lease(session.lease_id()).await.unwrap();
+        client.put(b"quorate/lock/raw\xff%FE/0", &b"\xc3\x28\n"[..]).await.unwrap();
+        let election = session.election("n".repeat(900));
+        (lock, election.campaign("v".repeat(1_000_000)).await.unwrap())
+    });
+    let ui = Ui::start(&group);
+    browser.open(&ui.url());
+    browser.wait_for_text("#queues", NAME);
+    browser.wait_for_text("#leases", NAME);
+    let queues = browser.text("#queues");
+    for text in
+        [VALUE, r"raw\xff\xfe", r"\xc3(\n", "n… (900 bytes)", "v… (1000000 bytes)", "remote client"]
+    {
+        assert!(queues.contains(text), "{text} is not in: {queues}");
+    }
+    assert_eq!(
+        browser.text("#queues tbody tr:nth-child(2) .number").trim(),
+        lock.token().to_string()
+    );
+    assert_eq!(browser.evaluate("document.querySelectorAll('main :is(img, script, a)').length"), 0);
+    assert_eq!(browser.evaluate("window.hasRun"), Value::Null);
+
+    for width in [1280, 800, 360] {
+        browser.emulate(width, 800, "dark");
+        let overflows = "[document.documentElement, ...document.querySelectorAll('.card, .list')]
+            .filter((it) => it.scrollWidth > it.clientWidth).length";
+        assert_eq!(browser.evaluate(overflows), 0, "at a width of {width}");
+    }
+
+    let requests = browser.events("Network.requestWillBeSent");
+    let mut paths: Vec<_> = requests
+        .iter()
+        .map(|it| it["request"]["url"].as_str().unwrap().replace(&ui.url(), "/"))
+        .collect();
+    paths.sort();
+    paths.dedup();
+    assert_eq!(paths, ["/", "/icon.svg", "/page.css", "/page.js", "/state.json"]);
+    // The browser logs each load and each script that the content security policy has blocked.
+    let mut log = browser.events("Log.entryAdded");
+    log.retain(|it| it["entry"]["source"] != "network");
+    log.extend(browser.events("Runtime.exceptionThrown"));
+    assert!(log.is_empty(), "{log:?}");
+}
+
+/// Writes `docs/ui.png`. The dark and the narrow page go to cargo's folder for temporary files of tests.
+#[test]
+#[ignore = "not a test: it makes the picture in the documentation"]
+fn picture() {
+    let mut browser = Browser::start().expect("the picture needs Chromium");
+    let (runtime, mut group) = (Runtime::new().unwrap(), Group::start(3));
+    let ui = Ui::start(&group);
+    browser.open(&ui.url());
+    let mut tasks = JoinSet::new();
+    for worker in 1..=3 {
+        let client = runtime.block_on(group.client());
+        tasks.spawn_on(work(client, worker), runtime.handle());
+    }
+    let after_seconds = |seconds| {
+        ui.state_with("the chart", |it| items(&it["requests"]["points"]).len() >= seconds)
+    };
+    let killed = leader(&group, &after_seconds(18));
+    group.kill(killed);
+    after_seconds(28);
+    browser.wait_for_text("#verdict.warning", "does not answer");
+
+    let mut write = |path: String, width, scheme| {
+        std::fs::write(path, browser.screenshot(width, scheme)).unwrap()
+    };
+    write(format!("{}/../docs/ui.png", env!("CARGO_MANIFEST_DIR")), 1200, "light");
+    write(format!("{}/ui-dark.png", env!("CARGO_TARGET_TMPDIR")), 1200, "dark");
+    write(format!("{}/ui-narrow.png", env!("CARGO_TARGET_TMPDIR")), 400, "light");
+}
+
+/// A process of an application: it is a candidate, wants a lock, and reads and writes.
+async fn work(client: Client, worker: u64) {
+    let session = client.session(Duration::from_secs(30)).await.unwrap();
+    let election = session.election("scheduler");
+    let lock = session.lock(if worker == 1 { "reindex" } else { "billing/nightly" });
+    let load = async {
+        let mut ticks = tokio::time::interval(Duration::from_millis(10));
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        for number in 0_u64.. {
+            ticks.tick().await;
+            let key = format!("orders/{worker}/{number}");
+            // A request can fail while the leader is killed.
+            let _ = tokio::join!(client.put(&key, vec![0; 1000]), client.get(&key));
+        }
+    };
+    let _held = tokio::join!(election.campaign(format!("worker-{worker}")), lock, load);
+}

@@ -1,0 +1,269 @@
+//! Asks the group once a second while a page is open, and publishes one view for all pages.
+//!
+//! ```text
+//! asleep, no connections ──a page asks──▶ rounds ──no page has asked for five seconds──▶ asleep
+//!
+//! a round: start the requests that are due ─▶ take answers for at most half a second ─▶ publish the view
+//! ```
+//!
+//! Invariants
+//! - Each address has at most one request for its status under way, and each kind of read has at most one in all.
+//! - A request can outlast its round, so a member that hangs does not delay the view of the others.
+
+use super::history::History;
+use super::holdings::{self, Costed, Leases, Queues, Reading};
+use super::survey::Survey;
+use super::view;
+use crate::failure::Failure;
+use axum::body::Bytes;
+use quorate::{Client, ClientBuilder, Member, RecentEvent, Result, Status};
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+const ROUND: Duration = Duration::from_secs(1);
+/// How long a round waits for answers before it publishes the view.
+const PATIENCE: Duration = Duration::from_millis(500);
+/// A member that takes longer than this counts as not answering.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The monitor sleeps when no page has asked for this long.
+const AWAKE_FOR: Duration = Duration::from_secs(5);
+/// An older view is not served. A page waits as long for a newer one.
+const VIEW_AGE_MAX: Duration = Duration::from_secs(3);
+
+/// The side of the monitor that the HTTP handlers use.
+#[derive(Clone, Debug)]
+pub(super) struct Feed {
+    /// When a page has last asked.
+    asked: watch::Sender<Instant>,
+    view: watch::Receiver<Option<(Bytes, Instant)>>,
+}
+
+impl Feed {
+    /// Wakes the monitor, and returns a current view as JSON. `None` if the monitor makes none in time.
+    pub(super) async fn current(mut self) -> Option<Bytes> {
+        self.asked.send_replace(Instant::now());
+        let current = self
+            .view
+            .wait_for(|view| view.as_ref().is_some_and(|(_, at)| at.elapsed() < VIEW_AGE_MAX));
+        let view = timeout(VIEW_AGE_MAX, current).await.ok()?.ok()?;
+        view.as_ref().map(|(json, _)| json.clone())
+    }
+}
+
+pub(super) struct Monitor {
+    builder: ClientBuilder,
+    asked: watch::Receiver<Instant>,
+    view: watch::Sender<Option<(Bytes, Instant)>>,
+    requests: JoinSet<Answer>,
+    /// The requests that are under way, and those that were started in this round.
+    running: BTreeSet<Question>,
+    started: BTreeSet<Question>,
+    /// A client for each address that has answered its last request.
+    clients: BTreeMap<String, Client>,
+    survey: Survey,
+    history: History,
+    queues: Reading<Queues>,
+    leases: Reading<Leases>,
+}
+
+/// A request that is sent in each round.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Question {
+    Status { address: String },
+    Members,
+}
+
+/// The result of a request. Those of reads name the group that was read.
+enum Answer {
+    Status { address: String, sent: Instant, report: Result<Box<Report>> },
+    Members(u128, Result<Vec<Member>>, Instant),
+    Queues(u128, Costed<Queues>),
+    Leases(u128, Costed<Leases>),
+}
+
+/// What a member says about itself, with the time of each answer.
+struct Report {
+    client: Client,
+    status: (Status, Instant),
+    events: (Vec<RecentEvent>, Instant),
+}
+
+impl Monitor {
+    pub(super) fn new(builder: ClientBuilder, endpoints: Vec<String>) -> (Self, Feed) {
+        let (asked, view) = (watch::channel(Instant::now()), watch::channel(None));
+        let monitor = Self {
+            builder: builder.only_endpoints().detect_exits(false).timeout(ANSWER_TIMEOUT),
+            asked: asked.1,
+            view: view.0,
+            requests: JoinSet::new(),
+            running: BTreeSet::new(),
+            started: BTreeSet::new(),
+            clients: BTreeMap::new(),
+            survey: Survey::new(endpoints),
+            history: History::new(),
+            queues: Reading::new(),
+            leases: Reading::new(),
+        };
+        (monitor, Feed { asked: asked.0, view: view.1 })
+    }
+
+    pub(super) async fn run(mut self) -> Infallible {
+        while self.asked.changed().await.is_ok() {
+            while self.asked.borrow_and_update().elapsed() < AWAKE_FOR {
+                self.round().await;
+            }
+            self.disconnect();
+        }
+        // The server has ended and reports why.
+        std::future::pending().await
+    }
+
+    async fn round(&mut self) {
+        let began = Instant::now();
+        self.started.clear();
+        loop {
+            // An answer can name new members or a new leader, which are then asked in the same round.
+            self.ask_for_statuses();
+            self.start_reads();
+            match timeout_at(began + PATIENCE, self.requests.join_next()).await {
+                Ok(Some(answer)) => self.take(answer.expect("a request does not panic")),
+                Ok(None) | Err(_) => break,
+            }
+        }
+        let now = Instant::now();
+        self.survey.sample_rate(now);
+        let view = view::view(&self.survey, &self.history, &self.queues, &self.leases, now);
+        self.view.send_replace(Some((view.to_string().into(), now)));
+        sleep_until(began + ROUND).await;
+    }
+
+    /// Ends all requests and connections. A client that is kept would go on checking its endpoint.
+    fn disconnect(&mut self) {
+        self.requests = JoinSet::new();
+        self.running.clear();
+        self.clients.clear();
+        self.survey.forget_answers();
+        self.queues.abort(Instant::now());
+        self.leases.abort(Instant::now());
+    }
+
+    /// Returns `true` if the question is due, and notes that it is asked.
+    fn start(&mut self, question: Question) -> bool {
+        !self.running.contains(&question)
+            && self.started.insert(question.clone())
+            && self.running.insert(question)
+    }
+
+    fn ask_for_statuses(&mut self) {
+        let addresses = self.survey.addresses();
+        self.clients.retain(|address, _| addresses.contains(address));
+        for address in addresses {
+            if self.start(Question::Status { address: address.clone() }) {
+                let client = self.clients.get(&address).cloned();
+                let builder = self.builder.clone().endpoints([&address]);
+                self.requests.spawn(async move {
+                    let sent = Instant::now();
+                    Answer::Status { address, sent, report: report(client, builder).await }
+                });
+            }
+        }
+    }
+
+    fn start_reads(&mut self) {
+        let Some((address, source)) = self.survey.source() else { return };
+        let Some(client) = self.clients.get(address).cloned() else { return };
+        let (source, group, now) = (source.clone(), source.group, Instant::now());
+        if self.queues.start(now) {
+            let (client, source) = (client.clone(), source.clone());
+            self.requests.spawn(async move {
+                Answer::Queues(group, holdings::read_queues(&client, &source).await)
+            });
+        }
+        if source.leader.is_none() {
+            return;
+        }
+        if self.start(Question::Members) {
+            let client = client.clone();
+            self.requests.spawn(async move {
+                Answer::Members(group, client.members().await, Instant::now())
+            });
+        }
+        // The holders of locks are listed first, so the first list of leases waits for the locks.
+        let has_queues = self.queues.last.is_some() || self.queues.error.is_some();
+        if has_queues && self.leases.start(now) {
+            let queues = self.queues.last.iter().flat_map(|(queues, _)| &queues.listed);
+            let holders = queues.filter_map(|queue| queue.first.first()?.lease).collect();
+            self.requests.spawn(async move {
+                Answer::Leases(group, holdings::read_leases(&client, &source, &holders).await)
+            });
+        }
+    }
+
+    fn take(&mut self, answer: Answer) {
+        let shown = self.group();
+        match answer {
+            Answer::Status { address, sent, report } => {
+                self.running.remove(&Question::Status { address: address.clone() });
+                match report {
+                    Ok(report) => self.take_report(address, *report),
+                    Err(error) => {
+                        // A client stays with its group. A new client also accepts another group at the address.
+                        self.clients.remove(&address);
+                        self.survey.failed(&address, Failure::from(error).to_string(), sent);
+                    }
+                }
+            }
+            Answer::Members(group, members, at) => {
+                self.running.remove(&Question::Members);
+                // After a failure the survey lets the last list expire.
+                if let Some(members) = members.ok().filter(|_| shown == Some(group)) {
+                    self.survey.leader_listed(members, at);
+                }
+            }
+            Answer::Queues(group, read) if shown == Some(group) => {
+                self.queues.finish(read, Instant::now())
+            }
+            Answer::Leases(group, read) if shown == Some(group) => {
+                self.leases.finish(read, Instant::now())
+            }
+            Answer::Queues(..) | Answer::Leases(..) => {}
+        }
+    }
+
+    fn take_report(&mut self, address: String, report: Report) {
+        let Report { client, status: (status, at), events } = report;
+        let (member, before) = (status.id, self.group());
+        if self.survey.answered(&address, status, at) {
+            if self.group() != before {
+                // Ids, terms and leases of another group mean something else.
+                self.history = History::new();
+                (self.queues, self.leases) = (Reading::new(), Reading::new());
+            }
+            self.history.add(member, &events.0, events.1);
+        }
+        self.clients.insert(address, client);
+    }
+
+    fn group(&self) -> Option<u128> {
+        self.survey.roster.as_ref().map(|roster| roster.group)
+    }
+}
+
+/// Asks one member for its status and its events. Connects first if there is no client.
+async fn report(client: Option<Client>, builder: ClientBuilder) -> Result<Box<Report>> {
+    let client = match client {
+        Some(client) => client,
+        None => builder.connect().await?,
+    };
+    let status = (client.status().await?, Instant::now());
+    // Version 0.1.0 has neither health nor events. If this request fails, the next one brings the same events.
+    let events = match status.0.health {
+        Some(_) => client.recent_events().await.unwrap_or_default(),
+        None => Vec::new(),
+    };
+    Ok(Box::new(Report { client, status, events: (events, Instant::now()) }))
+}

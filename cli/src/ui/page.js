@@ -1,0 +1,258 @@
+// Fetches the state once a second and shows it. view.rs makes the state.
+//
+// Every string becomes a text node and never markup, because names and values come from the users of the group.
+
+const POLL_MS = 1000;
+const FETCH_TIMEOUT_MS = 5000;
+// Points of the chart that are further apart are not connected, and older data is marked with its age.
+const CURRENT_MS = 4000;
+const NONE = "–";
+
+// ---------------------------------------------------------------------------------------------------- elements
+
+function element(tag, className, ...children) {
+  const made = document.createElement(tag);
+  if (className) made.className = className;
+  made.append(...children.flat().filter(Boolean));
+  return made;
+}
+
+function shape(tag, attributes, ...children) {
+  const made = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  for (const [name, value] of Object.entries(attributes)) made.setAttribute(name, value);
+  made.append(...children);
+  return made;
+}
+
+const small = (...text) => element("small", "", ...text);
+const quiet = (text) => element("span", "quiet", text);
+const note = (level, text) => element("p", `note ${level}`, text);
+const figure = (...text) => element("p", "figure", ...text);
+// A name in a script that runs from right to left must not reorder the words around it.
+const isolated = (text) => element("bdi", "", text);
+
+// Each column is a title and a class. Each row has the content of a cell for each column.
+function table(columns, rows) {
+  const head = columns.map(([title, className]) => element("th", className, title));
+  const body = rows.map((row) => element("tr", "", row.map((content, at) => {
+    const cell = element("td", columns[at][1], element("div", "", content));
+    cell.dataset.title = columns[at][0];
+    return cell;
+  })));
+  return element("table", "", element("thead", "", element("tr", "", head)), element("tbody", "", body));
+}
+
+// Replaces only the nodes that differ, so that selected text and scroll positions stay.
+function patch(old, fresh) {
+  const children = [...fresh.childNodes];
+  while (old.childNodes.length > children.length) old.lastChild.remove();
+  children.forEach((child, at) => {
+    const present = old.childNodes[at];
+    if (!present) old.append(child);
+    else if (present.cloneNode().isEqualNode(child.cloneNode())) patch(present, child);
+    else present.replaceWith(child);
+  });
+}
+
+function fill(id, ...children) {
+  patch(document.getElementById(id), element("div", "", ...children));
+}
+
+// ---------------------------------------------------------------------------------------------------- numbers
+
+const count = (number) => (number === null ? NONE : number.toLocaleString("en-US"));
+
+function bytes(number) {
+  if (number === null) return NONE;
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  const power = Math.min(Math.floor(Math.log2(Math.max(number, 1)) / 10), units.length - 1);
+  const scaled = number / 1024 ** power;
+  return `${Number(scaled.toFixed(scaled < 100 ? 1 : 0))} ${units[power]}`;
+}
+
+function duration(ms) {
+  const units = [["days", 86400], ["h", 3600], ["min", 60]];
+  const [unit, seconds] = units.find(([, seconds]) => ms >= 2000 * seconds) ?? ["s", 1];
+  return `${count(Math.max(0, Math.round(ms / 1000 / seconds)))} ${unit}`;
+}
+
+const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
+// ---------------------------------------------------------------------------------------------------- sections
+
+function showVerdict(level, text) {
+  document.getElementById("verdict").className = level;
+  fill("verdict", text);
+  document.title = `${text} · quorate`;
+}
+
+function alarms({ alarms }) {
+  const items = alarms.map((alarm) =>
+    element("li", alarm.level, `Alarm: ${alarm.text} `, quiet(`· raised by ${alarm.by}`)));
+  return items.length > 0 && element("ul", "", items);
+}
+
+function leader({ leader, revision }) {
+  const facts = [leader && `term ${count(leader.term)}`, revision !== null && `revision ${count(revision)}`];
+  return [figure(leader ? `Member ${leader.id}` : "None known"), small(facts.filter(Boolean).join(" · "))];
+}
+
+function room({ room }) {
+  if (!room) return figure(NONE);
+  const percent = (100 * room.used) / Math.max(room.quota, 1);
+  const level = percent >= 90 ? "bad" : percent >= 80 ? "warning" : "";
+  const filled = shape("rect", { width: `${Math.min(Math.max(percent, 1), 100)}%`, height: "100%" });
+  return [
+    figure(bytes(room.used), quiet(` of ${bytes(room.quota)}`)),
+    shape("svg", { class: `bar ${level}`, "aria-hidden": true }, filled),
+    small(`${Math.floor(percent)} % of the quota, on member ${room.of}`),
+  ];
+}
+
+function requests({ requests: { points, span_ms } }) {
+  const peak = Math.max(0, ...points.map(([, rate]) => rate));
+  // The chart begins with half a minute, and grows to the whole span.
+  const span = Math.min(span_ms, Math.max(1, Math.ceil((points[0]?.[0] ?? 0) / 30000)) * 30000);
+  const runs = [];
+  points.forEach(([age, rate], at) => {
+    if (at === 0 || points[at - 1][0] - age > CURRENT_MS) runs.push([]);
+    runs.at(-1).push([100 - (100 * age) / span, 100 - (95 * rate) / Math.max(peak, 10)]);
+  });
+  const shapes = runs.flatMap((run) => [
+    shape("polygon", { points: [[run[0][0], 100], ...run, [run.at(-1)[0], 100]].join(" ") }),
+    shape("polyline", { points: run.join(" ") }),
+  ]);
+  const chart = { class: "chart", viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true };
+  const last = points.at(-1);
+  return [
+    element("div", "", figure(last && last[0] < CURRENT_MS ? count(last[1]) : NONE), small("with about 3 from this page")),
+    element("div", "", shape("svg", chart, ...shapes), element("div", "axis",
+      small(`${duration(span)} ago`), last && small(`peak ${count(peak)}`), small("now"))),
+  ];
+}
+
+function members({ members, strays }) {
+  const columns = [["Member", "short"], ["Address"], ["Role", "short"], ["Health"], ["Version", "short"],
+    ["Entries behind", "number"], ["In use", "number"], ["Requests/s", "number"]];
+  const rows = members.map((member) => [
+    element("strong", "", member.id),
+    element("span", "mono", member.address),
+    element("span", member.role === "leader" ? "leader" : "", member.role),
+    [element("span", `dot ${member.level}`, member.health), member.why && small(member.why)],
+    member.version ?? NONE,
+    count(member.behind),
+    bytes(member.used),
+    count(member.rate),
+  ]);
+  return [
+    rows.length > 0 ? table(columns, rows) : note("neutral", "The members are listed as soon as one answers."),
+    ...strays.map((stray) => note("neutral", `Endpoint ${stray.address}: ${stray.why}`)),
+  ];
+}
+
+// Says how old a list is and why, unless it is current.
+function freshness({ last, age_ms, pause_ms, error }) {
+  if (!last) return note("neutral", error ? `Not read yet: ${error}.` : "Reading…");
+  const age = `This list is ${duration(age_ms)} old`;
+  if (error) return note("warning", `${age}: ${error}.`);
+  if (pause_ms > CURRENT_MS) return note("neutral", `${age}. To spare the group, it is read every ${duration(pause_ms)}.`);
+  return age_ms > CURRENT_MS && note("warning", `${age}.`);
+}
+
+function contender({ value, owner, lease }) {
+  const process = owner ?? (lease ? `lease ${lease}` : "no lease");
+  return value ? [isolated(value), quiet(` · ${process}`)] : [process];
+}
+
+function queues({ queues }) {
+  if (!queues.last) return freshness(queues);
+  const { listed, contenders, is_complete, leaderless_source } = queues.last;
+  const rows = listed.map(({ kind, name, length, first: [holder, ...waiters] }) => [
+    [isolated(name), small(kind)],
+    [...contender(holder), holder.owner && small(`session ${holder.lease}`)],
+    length === 1 ? NONE : [
+      ...waiters.map((waiter) => element("div", "", contender(waiter))),
+      length > waiters.length + 1 && small(`and ${count(length - waiters.length - 1)} more`),
+    ],
+    holder.token,
+  ]);
+  return [
+    freshness(queues),
+    leaderless_source && note("warning", `Read from member ${leaderless_source}, which knew no leader: holders may have changed or lost their sessions.`),
+    !is_complete && note("neutral", `Only the first ${count(listed.length)} are listed. There are ${count(contenders)} holders and waiters in all.`),
+    rows.length > 0 && table([["Name"], ["Holder"], ["Waiting"], ["Fencing token", "number"]], rows),
+    rows.length === 0 && is_complete && note("neutral", "No lock is held, and no election has a candidate."),
+  ];
+}
+
+function leases({ leases }) {
+  if (!leases.last) return freshness(leases);
+  const { listed, count: all } = leases.last;
+  const rows = listed.map(({ id, owner, holds, remaining_ms, ttl_ms }) => [
+    element("span", "mono", id),
+    owner ?? quiet("unknown"),
+    holds.length === 0 ? NONE : [
+      ...holds.slice(0, 3).map((name) => element("div", "", isolated(name))),
+      holds.length > 3 && small("and more"),
+    ],
+    [duration(remaining_ms), quiet(` of ${duration(ttl_ms)}`)],
+  ]);
+  return [
+    freshness(leases),
+    all > listed.length && note("neutral", `${count(listed.length)} of ${count(all)} are listed, holders first.`),
+    rows.length > 0
+      ? table([["Lease", "short"], ["Process", "short"], ["Holds"], ["Time left", "number"]], rows)
+      : note("neutral", "There is no session and no lease."),
+  ];
+}
+
+function events({ events }) {
+  const items = events.map((event) =>
+    element("li", `dot ${event.level}`, sentence(event.text), small(`${duration(event.age_ms)} ago · ${event.by}`)));
+  return items.length > 0 ? element("ul", "", items) : note("neutral", "No member has reported an event.");
+}
+
+// ---------------------------------------------------------------------------------------------------- polling
+
+const SECTIONS = { alarms, leader, room, requests, members, queues, leases, events };
+const main = document.querySelector("main");
+let shownAt = null;
+let isFetching = false;
+
+function show(state) {
+  showVerdict(state.verdict.level, state.verdict.text);
+  fill("group", state.group && `group ${state.group}`);
+  for (const [id, section] of Object.entries(SECTIONS)) fill(id, section(state));
+  main.classList.remove("old");
+  shownAt = new Date();
+}
+
+function showOld(cause) {
+  const since = shownAt && shownAt.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
+  showVerdict("neutral", since ? `${cause} The data below is old: it is from ${since}.` : cause);
+  main.classList.add("old");
+}
+
+async function poll() {
+  if (isFetching) return;
+  isFetching = true;
+  try {
+    const response = await fetch("state.json", { signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) });
+    if (!response.ok) throw new Error(`status ${response.status}`);
+    show(await response.json());
+  } catch (error) {
+    console.warn(error);
+    showOld("quorate ui does not answer.");
+  } finally {
+    isFetching = false;
+  }
+}
+
+// A browser runs the timers of a hidden tab rarely or not at all.
+document.addEventListener("visibilitychange", () => {
+  if (document.hidden) return;
+  if (shownAt && new Date() - shownAt > CURRENT_MS) showOld("Asking the members…");
+  poll();
+});
+setInterval(poll, POLL_MS);
+poll();

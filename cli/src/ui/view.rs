@@ -1,0 +1,175 @@
+//! Makes the JSON that `page.js` shows.
+//!
+//! Ids and fencing tokens are strings, because JavaScript rounds numbers above 2^53. Times are ages in milliseconds, so
+//! the clocks of the members and of the browser do not have to agree.
+
+use super::history::{self, Entry, History};
+use super::holdings::{Contender, Leases, Queues, Reading};
+use super::survey::{CHART_SPAN, Contact, MemberState, Survey};
+use super::text;
+use super::verdict::{self, Level};
+use quorate::{GroupEvent, LeaderLoss, LeaseId, NodeId, Role, SessionOwner, Status};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::Instant;
+
+pub(super) fn view(
+    survey: &Survey,
+    history: &History,
+    queues: &Reading<Queues>,
+    leases: &Reading<Leases>,
+    now: Instant,
+) -> Value {
+    let (members, leader, roster) = (survey.members(now), survey.leader(), survey.roster.as_ref());
+    let source = survey.source().map(|(_, status)| status);
+    let (level, text) = verdict::verdict(survey, &members);
+    let alarms = verdict::alarms(&members).into_iter().map(|(alarm, by)| {
+        json!({ "level": verdict::level_of(alarm), "text": alarm.to_string(), "by": text::members(by) })
+    });
+    let strays = survey.stray_endpoints().into_iter();
+    let rates = survey.rates.iter().map(|(at, rate)| json!([ms(now - *at), rate.round()]));
+    let no_source = source.is_none().then_some("no member answers");
+    let no_leader = no_source.or(leader.is_none().then_some("only a leader can list them"));
+    let last_queues = queues.last.as_ref().map(|(queues, _)| queues);
+    json!({
+        "verdict": { "level": level, "text": text },
+        "group": roster.map(|roster| format!("{:032x}", roster.group)),
+        "leader": leader.map(|(id, term)| json!({ "id": id.to_string(), "term": term })),
+        "revision": source.map(|status| status.revision),
+        "room": source.map(|it| json!({ "used": it.bytes_in_use, "quota": it.quota, "of": it.id.to_string() })),
+        "members": list(members.iter().map(|it| member(it, leader.map(|(id, _)| id)))),
+        "strays": list(strays.map(|(address, why)| json!({ "address": address, "why": why }))),
+        "requests": { "span_ms": ms(CHART_SPAN), "points": list(rates) },
+        "alarms": list(alarms),
+        "queues": reading(queues, no_source, now, |it| queue_list(it, roster)),
+        "leases": reading(leases, no_leader, now, |it| lease_list(it, last_queues, roster)),
+        "events": list(history.entries(now).map(|(age_ms, entry)| event(age_ms, entry))),
+    })
+}
+
+fn member(member: &MemberState<'_>, leader: Option<NodeId>) -> Value {
+    let (level, health, why, status) = match &member.contact {
+        Contact::Pending => (Level::Neutral, "asking…", None, None),
+        Contact::Silent { why } => (Level::Bad, "does not answer", Some(why.clone()), None),
+        Contact::OnlyLeader { why } => {
+            (Level::Neutral, "reached only by the group", Some(why.clone()), None)
+        }
+        Contact::Answers(status) => match &status.health {
+            None => (
+                Level::Neutral,
+                "answers",
+                Some("its version reports no health".into()),
+                Some(status),
+            ),
+            Some(health) if health.is_ready => (Level::Good, "ready", None, Some(status)),
+            Some(health) => {
+                let problems: Vec<_> = health.problems.iter().map(ToString::to_string).collect();
+                let level = if health.is_alive { Level::Warning } else { Level::Bad };
+                (level, "not ready", Some(problems.join("; ")), Some(status))
+            }
+        },
+    };
+    let is_silent = matches!(member.contact, Contact::Silent { .. });
+    let role = match status.and_then(|status| status.role) {
+        _ if leader == Some(member.id) && !is_silent => "leader".to_owned(),
+        // Another member knows a leader of a later term.
+        Some(Role::Leader) => "former leader".to_owned(),
+        Some(role) => role.to_string(),
+        None => if member.is_voter { "voter" } else { "learner" }.to_owned(),
+    };
+    json!({
+        "id": member.id.to_string(),
+        "address": member.address,
+        "role": role,
+        "level": level,
+        "health": health,
+        "why": why,
+        "version": status.map(|status| &status.version),
+        "used": status.map(|status| status.bytes_in_use),
+        "behind": member.behind,
+        "rate": member.rate.map(f64::round),
+    })
+}
+
+/// The last result of a read with its age. `obstacle` says why the read cannot be repeated now.
+fn reading<T>(
+    reading: &Reading<T>,
+    obstacle: Option<&str>,
+    now: Instant,
+    show: impl FnOnce(&T) -> Value,
+) -> Value {
+    json!({
+        "last": reading.last.as_ref().map(|(value, _)| show(value)),
+        "age_ms": reading.last.as_ref().map(|(_, at)| ms(now - *at)),
+        "pause_ms": ms(reading.pause),
+        "error": obstacle.or(reading.error.as_deref()),
+    })
+}
+
+fn queue_list(queues: &Queues, roster: Option<&Status>) -> Value {
+    let contender = |it: &Contender| {
+        json!({
+            "lease": it.lease.map(|lease| lease.to_string()),
+            "owner": it.lease.and_then(|lease| owner(lease, roster)),
+            "token": it.token.to_string(),
+            "value": it.value,
+        })
+    };
+    let listed = queues.listed.iter().map(|it| {
+        let first = list(it.first.iter().map(contender));
+        json!({ "kind": it.kind, "name": it.name, "length": it.length, "first": first })
+    });
+    json!({
+        "listed": list(listed),
+        "contenders": queues.contenders,
+        "is_complete": queues.is_complete,
+        "leaderless_source": queues.leaderless_source.map(|id| id.to_string()),
+    })
+}
+
+fn lease_list(leases: &Leases, queues: Option<&Queues>, roster: Option<&Status>) -> Value {
+    let listed = leases.listed.iter().map(|lease| {
+        let held = queues.iter().flat_map(|queues| &queues.listed).filter(|queue| {
+            queue.first.first().is_some_and(|holder| holder.lease == Some(lease.id))
+        });
+        json!({
+            "id": lease.id.to_string(),
+            "owner": owner(lease.id, roster),
+            "ttl_ms": ms(lease.ttl),
+            "remaining_ms": ms(lease.remaining),
+            "holds": list(held.map(|queue| json!(queue.name))),
+        })
+    });
+    json!({ "listed": list(listed), "count": leases.count })
+}
+
+fn owner(lease: LeaseId, roster: Option<&Status>) -> Option<String> {
+    match roster?.session_owner(lease)? {
+        SessionOwner::Member(id) => Some(format!("member {id}")),
+        SessionOwner::RemoteClient => Some("remote client".to_owned()),
+        _ => None,
+    }
+}
+
+fn event(age_ms: i64, entry: &Entry) -> Value {
+    let level = match &entry.event {
+        GroupEvent::LeaderLost { cause: LeaderLoss::HandedOver, .. } => Level::Neutral,
+        GroupEvent::LeaderLost { .. } => Level::Warning,
+        GroupEvent::AlarmRaised { alarm } => verdict::level_of(*alarm),
+        GroupEvent::Failed { .. } => Level::Bad,
+        GroupEvent::LeaderFound { .. } | GroupEvent::AlarmCleared { .. } => Level::Good,
+        _ => Level::Neutral,
+    };
+    let members = text::members(entry.seen_by.keys().copied());
+    let relation = if history::is_about_reporter(&entry.event) { "on" } else { "seen by" };
+    let (text, by) = (entry.event.to_string(), format!("{relation} {members}"));
+    json!({ "age_ms": age_ms, "level": level, "text": text, "by": by })
+}
+
+fn list(values: impl Iterator<Item = Value>) -> Value {
+    values.collect()
+}
+
+fn ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

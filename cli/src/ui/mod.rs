@@ -6,8 +6,8 @@
 //!                    survey (members), history (events), holdings (locks, sessions) ──▶ verdict, view
 //! ```
 //!
-//! Only the monitor talks to the group, and only while a page asks for the state. All pages get the same view, so the
-//! load on the group does not depend on their number.
+//! After one check at the start, only the monitor talks to the group, and only while a page asks for the state. All pages
+//! get the same view, so the load on the group does not depend on their number.
 
 mod history;
 mod holdings;
@@ -20,6 +20,7 @@ mod view;
 
 use crate::connection::Connection;
 use crate::failure::Failure;
+use quorate::{ClientBuilder, ErrorKind};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::TcpListener;
@@ -34,15 +35,32 @@ pub(crate) struct Args {
 
 /// Serves the page until the process is ended. The group does not have to be up.
 pub(crate) async fn run(args: Args, connection: &Connection) -> Result<(), Failure> {
-    let (monitor, feed) = monitor::Monitor::new(connection.builder()?, connection.endpoints()?);
+    let (builder, endpoints) = (connection.builder()?, connection.endpoints()?);
     let listener = TcpListener::bind(args.listen).await.map_err(|error| {
         let advice = "choose another address with --listen";
         io::Error::new(error.kind(), format!("cannot listen on {}: {error}: {advice}", args.listen))
     })?;
-    writeln!(io::stdout(), "The page is at http://{}/", listener.local_addr()?)?;
+    let checked = check(builder.clone().endpoints(&endpoints));
+    let (monitor, feed) = monitor::Monitor::new(builder, endpoints);
+    let served = async {
+        writeln!(io::stdout(), "The page is at http://{}/", listener.local_addr()?)?;
+        axum::serve(listener, http::router(feed)).await
+    };
     tokio::select! {
-        served = axum::serve(listener, http::router(feed)) => Ok(served?),
+        // A mistyped endpoint is found at once, so the address of the page is not printed then.
+        biased;
+        Err(failure) = checked => Err(failure),
+        served = served => Ok(served?),
         never = monitor.run() => match never {},
+    }
+}
+
+/// Connects once, and fails if an endpoint or a certificate is wrong, because waiting for the group would not help then.
+async fn check(builder: ClientBuilder) -> Result<(), Failure> {
+    let Err(error) = builder.connect().await else { return Ok(()) };
+    match error.kind() {
+        ErrorKind::InvalidInput | ErrorKind::Unauthenticated => Err(error.into()),
+        _ => Ok(()),
     }
 }
 

@@ -16,7 +16,7 @@ use super::survey::Survey;
 use super::view;
 use crate::failure::Failure;
 use axum::body::Bytes;
-use quorate::{Client, ClientBuilder, Member, RecentEvent, Result, Status};
+use quorate::{Client, ClientBuilder, Error, Member, Reason, RecentEvent, Result, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -213,7 +213,7 @@ impl Monitor {
                     Err(error) => {
                         // A client stays with its group. A new client also accepts another group at the address.
                         self.clients.remove(&address);
-                        self.survey.failed(&address, Failure::from(error).to_string(), sent);
+                        self.survey.failed(&address, describe(&address, error), sent);
                     }
                 }
             }
@@ -251,6 +251,15 @@ impl Monitor {
     fn group(&self) -> Option<u128> {
         self.survey.roster.as_ref().map(|roster| roster.group)
     }
+}
+
+/// The text of an error without the address at its beginning, which the page shows next to it.
+fn describe(address: &str, error: Error) -> String {
+    let text = match error.reason() {
+        Reason::Unreachable { detail } => detail.clone(),
+        _ => Failure::from(error).to_string(),
+    };
+    text.trim_start_matches(&format!("{address}: ")).to_owned()
 }
 
 /// Asks one member for its status and its events. Connects first if there is no client.

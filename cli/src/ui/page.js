@@ -103,7 +103,7 @@ function room({ room }) {
   const level = percent >= 90 ? "bad" : percent >= 80 ? "warning" : "";
   const filled = shape("rect", { width: `${Math.min(Math.max(percent, 1), 100)}%`, height: "100%" });
   return [
-    figure(bytes(room.used), quiet(` of ${bytes(room.quota)}`)),
+    figure(`${bytes(room.used)} `, quiet(`of ${bytes(room.quota)}`)),
     shape("svg", { class: `bar ${level}`, "aria-hidden": true }, filled),
     small(`${Math.floor(percent)} % of the quota, on member ${room.of}`),
   ];
@@ -159,9 +159,12 @@ function freshness({ last, age_ms, pause_ms, error }) {
   return age_ms > CURRENT_MS && note("warning", `${age}.`);
 }
 
-function contender({ value, owner, lease }) {
+// The value is the name of a candidate. A waiter that has none is told from the others by its session.
+function contender({ value, owner, lease }, isHolder) {
   const process = owner ?? (lease ? `lease ${lease}` : "no lease");
-  return value ? [isolated(value), quiet(` · ${process}`)] : [process];
+  return element("div", "",
+    value ? [isolated(value), quiet(` · ${process}`)] : process,
+    owner && (isHolder || !value) && small(`session ${lease}`));
 }
 
 function queues({ queues }) {
@@ -169,9 +172,9 @@ function queues({ queues }) {
   const { listed, contenders, is_complete, leaderless_source } = queues.last;
   const rows = listed.map(({ kind, name, length, first: [holder, ...waiters] }) => [
     [isolated(name), small(kind)],
-    [...contender(holder), holder.owner && small(`session ${holder.lease}`)],
+    contender(holder, true),
     length === 1 ? NONE : [
-      ...waiters.map((waiter) => element("div", "", contender(waiter))),
+      ...waiters.map((waiter) => contender(waiter, false)),
       length > waiters.length + 1 && small(`and ${count(length - waiters.length - 1)} more`),
     ],
     holder.token,

@@ -4,7 +4,7 @@ mod browser;
 
 use crate::kit::{self, Group, PATIENCE, Running, wait_for};
 use browser::Browser;
-use quorate::{Client, Op};
+use quorate::{Client, Node, Op};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -94,13 +94,29 @@ fn leader(group: &Group, state: &Value) -> usize {
 }
 
 #[test]
-fn an_address_that_is_not_loopback_or_is_taken_is_refused() {
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let taken = taken.local_addr().unwrap().to_string();
-    let ui =
-        |listen| kit::run(&mut kit::quorate(&["ui", "--endpoints", &taken, "--listen", listen]));
-    ui("0.0.0.0:0").exits(2, "loopback only");
-    ui(&taken).exits(1, "choose another address with --listen");
+fn a_wrong_address_or_a_missing_certificate_ends_the_command() {
+    let group = Group::start_with(1, true, |_| {});
+    let ui = |listen: &str| group.command(&["ui", "--listen", listen]);
+    kit::run(&mut ui("0.0.0.0:0")).exits(2, "loopback only");
+    kit::run(&mut ui(&group.members[0].address)).exits(1, "choose another address with --listen");
+    kit::run(ui("0").env("QUORATE_ENDPOINTS", "127.0.0.1")).exits(2, "port");
+    kit::run(ui("0").env_remove("QUORATE_CERT").env_remove("QUORATE_KEY")).exits(6, "not trusted");
+}
+
+#[test]
+fn a_founder_that_waits_for_the_others_is_shown_with_the_reason() {
+    let (runtime, group) = (Runtime::new().unwrap(), Group::start(0));
+    let founders = [group.free_address(), group.free_address()];
+    let ui = Ui::start_with(&group, &founders[0], "127.0.0.1:0");
+    let found = |at: usize| {
+        let node = Node::builder(group.path(&at.to_string())).listen(&founders[at]);
+        runtime.spawn(node.form(founders.clone()).into_future())
+    };
+    let _first = found(0);
+    let state = ui.state_with("the founder", |it| has(&it["strays"][0]["why"], "is starting"));
+    assert!(has(&state["verdict"]["text"], "No member answers"), "{state}");
+    let _second = found(1);
+    ui.verdict("all 2 members are ready");
 }
 
 #[test]

@@ -94,7 +94,9 @@ impl Connection {
             (Some(cert), key) => Tls::new(authority).identity(&cert, key.as_ref().unwrap_or(&cert)),
             (None, None) => Tls::new(authority),
             (None, Some(_)) => {
-                return Err(Failure::usage("--key needs its certificate: add --cert (QUORATE_CERT)"));
+                return Err(Failure::usage(
+                    "--key needs its certificate: add --cert (QUORATE_CERT)",
+                ));
             }
         };
         let names: Vec<_> = self.member_names.iter().flat_map(|it| typed::list(it)).collect();

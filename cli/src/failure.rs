@@ -6,7 +6,6 @@ use std::{fmt, io};
 /// The exit codes of `quorate` itself. Scripts rely on the numbers, and docs/cli.md lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
-    Success = 0,
     Failed = 1,
     Usage = 2,
     NotFound = 3,
@@ -47,6 +46,11 @@ impl Failure {
         Self { code, message: String::new() }
     }
 
+    /// Ends the process with the code that a shell reports after this signal.
+    pub(crate) fn of_signal(signal: i32) -> Self {
+        Self::silent(u8::try_from(128 + signal).unwrap_or(u8::MAX))
+    }
+
     pub(crate) fn code(&self) -> u8 {
         self.code
     }
@@ -85,8 +89,9 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// The library's messages name its Rust methods. These are the flags that do the same.
-const FLAGS_OF_METHODS: [(&str, &str); 3] = [
+/// Words in the library's messages, which name Rust methods and not flags, and the hint for each.
+const HINTS: [(&str, &str); 4] = [
+    ("CertificateRequired", "give this client a certificate with --cert and --key"),
     ("plaintext()", "the flag for plaintext() is --plaintext"),
     ("tls()", "the flags for tls() are --cacert, --cert and --key"),
     ("`Tls::new`", "the flags for these files are --cacert, --cert and --key"),
@@ -95,8 +100,8 @@ const FLAGS_OF_METHODS: [(&str, &str); 3] = [
 impl From<quorate::Error> for Failure {
     fn from(error: quorate::Error) -> Self {
         let text = error.to_string();
-        let hints = FLAGS_OF_METHODS.iter().filter(|(method, _)| text.contains(method));
-        hints.fold(Self::new(exit_of(&error), &text), |failure, (_, flags)| failure.hint(flags))
+        let hints = HINTS.iter().filter(|(words, _)| text.contains(words));
+        hints.fold(Self::new(exit_of(&error), &text), |failure, (_, hint)| failure.hint(hint))
     }
 }
 
@@ -111,5 +116,17 @@ fn exit_of(error: &quorate::Error) -> Exit {
         ErrorKind::Compacted => Exit::Compacted,
         ErrorKind::NoSpace => Exit::NoSpace,
         _ => Exit::Failed,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_plain_text_names_the_flags() {
+        let reason = Reason::PlaintextRefused { address: "a.example:7401".to_owned() };
+        let text = Failure::from(quorate::Error::from(reason)).to_string();
+        assert!(text.contains("--plaintext") && text.contains("--cacert"), "{text}");
     }
 }

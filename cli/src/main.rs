@@ -1,40 +1,151 @@
 //! The command line of quorate: parses the arguments, runs one command, and turns its result into an exit code.
 
+mod backup;
+mod check;
 mod connection;
+mod escape;
+mod exclusive;
 mod failure;
+mod keys;
+mod leases;
+mod members;
+mod output;
+mod progress;
+mod status;
+mod survey;
 mod typed;
 mod ui;
 
 use clap::{Parser, Subcommand};
 use connection::Connection;
+use failure::Failure;
+use output::Output;
 use std::process::ExitCode;
+
+const EXIT_CODES: &str = "Exit codes: 0 success, 1 failed, 2 wrong input, 3 not found, 4 unavailable, \
+    5 outcome of a write unknown,\n6 refused, 7 degraded, 8 revision not in the history, 9 no space.";
 
 /// See into a quorate group, and operate it.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version)]
+#[command(name = "quorate", version, after_help = EXIT_CODES)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
+    /// Print JSON instead of tables
+    #[arg(long, global = true)]
+    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Ask each member how it is; works without a majority
+    Status,
+    /// Tell by the exit code whether the group is healthy (0), degraded (7) or unavailable (4)
+    Health,
+    /// Show the recent changes of leader, members and alarms
+    Events,
+    /// List the members as the leader sees them
+    Members,
+    /// Make a learner a voter, when it has caught up
+    Promote(members::Promote),
+    /// Replace a voter by a learner, in one change
+    Replace(members::Replace),
+    /// Remove a member for good
+    Remove(members::One),
+    /// Hand the leadership of the group to a voter
+    MoveLeader(members::One),
+    /// Read a key, or all keys with a prefix
+    Get(keys::Get),
+    /// Write a key
+    Put(keys::Put),
+    /// Delete a key, or all keys with a prefix
+    Delete(keys::Delete),
+    /// Print the changes of a key, or of all keys with a prefix
+    Watch(keys::Watch),
+    /// List or revoke leases
+    Leases(leases::Args),
+    /// Run a command while holding a lock
+    Lock(exclusive::Args),
+    /// Run a command while leading an election
+    Elect(exclusive::Elect),
+    /// Write the state of the group into a file
+    Backup(backup::Save),
+    /// Verify a backup, and show what it contains
+    Inspect(backup::Inspect),
+    /// Make the data folder of a founder of a new group from a backup
+    Restore(backup::Restore),
+    /// Make a new group from the folder of a stopped member, after a majority is lost for good
+    Recover(backup::Recover),
+    /// Measure a disk and the network, and judge them against the heartbeat
+    Check(check::Args),
     /// Serve a live page about the group on loopback
     Ui(ui::Args),
 }
 
-#[tokio::main]
-async fn main() -> ExitCode {
-    let Arguments { command, connection } = Arguments::parse();
-    let result = match command {
-        Command::Ui(args) => ui::run(args, &connection).await,
-    };
+impl Command {
+    async fn run(self, connection: &Connection, out: Output) -> Result<(), Failure> {
+        match self {
+            Self::Status => status::status(connection, out).await,
+            Self::Health => status::health(connection, out).await,
+            Self::Events => status::events(connection, out).await,
+            Self::Members => members::list(connection, out).await,
+            Self::Promote(args) => members::promote(args, connection, out).await,
+            Self::Replace(args) => members::replace(args, connection, out).await,
+            Self::Remove(args) => members::remove(args, connection, out).await,
+            Self::MoveLeader(args) => members::move_leader(args, connection, out).await,
+            Self::Get(args) => keys::get(args, connection, out).await,
+            Self::Put(args) => keys::put(args, connection, out).await,
+            Self::Delete(args) => keys::delete(args, connection, out).await,
+            Self::Watch(args) => keys::watch(args, connection, out).await,
+            Self::Leases(args) => leases::run(args, connection, out).await,
+            Self::Lock(args) => exclusive::lock(args, connection, out).await,
+            Self::Elect(args) => exclusive::elect(args, connection, out).await,
+            Self::Backup(args) => until_interrupted(backup::save(args, connection, out)).await,
+            Self::Inspect(args) => backup::inspect(args, out).await,
+            Self::Restore(args) => backup::restore(args, out).await,
+            Self::Recover(args) => until_interrupted(backup::recover(args, out)).await,
+            Self::Check(args) => check::run(args, connection, out).await,
+            Self::Ui(args) => ui::run(args, connection).await,
+        }
+    }
+}
+
+/// Drops `work` on SIGINT or SIGTERM, so that its destructors delete its temporary files.
+#[cfg(unix)]
+async fn until_interrupted(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let (interrupt, terminate) = (SignalKind::interrupt(), SignalKind::terminate());
+    let (mut interrupts, mut terminations) = (signal(interrupt)?, signal(terminate)?);
+    tokio::select! {
+        result = work => result,
+        _ = interrupts.recv() => Err(Failure::of_signal(interrupt.as_raw_value())),
+        _ = terminations.recv() => Err(Failure::of_signal(terminate.as_raw_value())),
+    }
+}
+
+#[cfg(not(unix))]
+async fn until_interrupted(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    work.await
+}
+
+fn main() -> ExitCode {
+    let Arguments { command, json, connection } = Arguments::parse();
+    let out = Output::new(json);
+    // Many commands can run at once on a large host, so the runtime does not get a thread for each core.
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    let result = runtime.map_err(Failure::from).and_then(|runtime| {
+        let result = runtime.block_on(command.run(&connection, out));
+        // A lookup of a name that hangs must not delay the exit.
+        runtime.shutdown_background();
+        result
+    });
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            eprintln!("quorate: {failure}");
+            out.failure(&failure);
             failure.code().into()
         }
     }

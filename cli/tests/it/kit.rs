@@ -53,6 +53,14 @@ pub fn quorate(args: &[&str]) -> Command {
     command
 }
 
+/// Gives `outer` the changes that `inner` makes to the environment, for a program that starts the built command.
+pub fn copy_environment<'a>(inner: &Command, outer: &'a mut Command) -> &'a mut Command {
+    inner.get_envs().fold(outer, |outer, (name, value)| match value {
+        Some(value) => outer.env(name, value),
+        None => outer.env_remove(name),
+    })
+}
+
 /// Runs a command to its end, with an empty standard input.
 #[track_caller]
 pub fn run(command: &mut Command) -> Ran {
@@ -142,13 +150,26 @@ impl Running {
             let text = stream.text();
             let mut lines = text.split_inclusive('\n');
             let line = lines.find(|line| line.contains(words) && line.ends_with('\n'));
-            assert!(line.is_some() || !has_ended, "no {words:?}: {}{}", self.stdout(), self.stderr());
+            assert!(
+                line.is_some() || !has_ended,
+                "no {words:?}: {}{}",
+                self.stdout(),
+                self.stderr()
+            );
             line.map(|line| line.trim_end().to_owned())
         })
     }
 
+    pub fn type_in(&mut self, text: &str) {
+        self.child.stdin.as_mut().unwrap().write_all(text.as_bytes()).unwrap();
+    }
+
+    pub fn pid(&self) -> Pid {
+        Pid::from_child(&self.child)
+    }
+
     pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        kill_process(self.pid(), signal).unwrap();
     }
 
     /// Waits until the process has ended, and all processes that share its output have closed that.

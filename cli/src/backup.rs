@@ -1,0 +1,334 @@
+//! `backup`, `inspect`, `restore` and `recover`: the commands for the state of a group in a file.
+//!
+//! A backup gets its name last: it is written to a temporary file, synced and verified first. So a file with the
+//! requested name is always a whole backup.
+
+use crate::connection::Connection;
+use crate::failure::{Exit, Failure};
+use crate::output::{Output, Table, hex};
+use crate::survey::{Survey, confirm_majority};
+use crate::{progress, typed};
+use indicatif::HumanBytes;
+use quorate::{Backup, BackupInfo, Client, Restored, Revision};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+use tempfile::NamedTempFile;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Save {
+    /// The file to write
+    file: PathBuf,
+    /// Replace the file if it exists
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Inspect {
+    /// The backup
+    file: PathBuf,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Restore {
+    /// The backup
+    file: PathBuf,
+    /// The new data folder
+    dir: PathBuf,
+    #[command(flatten)]
+    bump: Bump,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Recover {
+    /// The data folder of a member that is left. The member has to be stopped
+    data_dir: PathBuf,
+    /// The folder of that member's log, if it has one of its own
+    #[arg(long, value_name = "DIR")]
+    log_dir: Option<PathBuf>,
+    /// The new data folder
+    #[arg(long, value_name = "NEW_DIR")]
+    into: PathBuf,
+    /// Keep the state in this file too, to restore it on the other founders
+    #[arg(long, value_name = "FILE")]
+    backup: Option<PathBuf>,
+    #[command(flatten)]
+    bump: Bump,
+}
+
+#[derive(Debug, clap::Args)]
+struct Bump {
+    /// How far the revisions of the new group begin above the old ones; the same on all founders
+    #[arg(long = "bump", value_name = "REVISIONS", value_parser = typed::number)]
+    #[arg(default_value_t = Backup::REVISION_BUMP)]
+    revisions: u64,
+}
+
+pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Result<(), Failure> {
+    check_target(&args.file, args.force, "choose another name, or add --force to replace it")?;
+    let draft = Draft::create_in(folder_of(&args.file))?;
+    let (client, confirmed) = choose_source(connection, out).await?;
+    let info = draft.fill(async |file| client.backup(file).await).await?;
+    // The client may have changed to a member that lags, after the read.
+    let is_current = confirmed.is_some_and(|revision| info.revision >= revision);
+    if confirmed.is_some() && !is_current {
+        out.note("warning: the backup is from a member that lags, and lacks the latest writes");
+    }
+    draft.persist(&args.file, args.force)?;
+    let mut value = info_json(&info);
+    value["is_current"] = is_current.into();
+    if out.is_json() { out.json(&value) } else { info_table(&info).print(out) }
+}
+
+/// Returns a client, and the revision that a majority has confirmed. Without a majority, the client uses the member
+/// that has applied most.
+async fn choose_source(
+    connection: &Connection,
+    out: Output,
+) -> Result<(Client, Option<Revision>), Failure> {
+    let spinner = progress::spinner("asking for a majority");
+    let client = connection.connect().await?;
+    let error = match confirm_majority(&client).await {
+        Ok(revision) => return Ok((client, Some(revision))),
+        Err(error) if error.is_retryable() => error,
+        Err(error) => return Err(error.into()),
+    };
+    let survey = Survey::take(connection).await?;
+    drop(spinner);
+    out.note(format!(
+        "warning: no majority answers ({error}), so the backup may lack the latest writes"
+    ));
+    let newest = survey.answers().max_by_key(|answer| answer.status.applied_index);
+    Ok((newest.map_or(client, |answer| answer.client.clone()), None))
+}
+
+pub(crate) async fn inspect(args: Inspect, out: Output) -> Result<(), Failure> {
+    let spinner = progress::spinner("verifying");
+    let info = Backup::inspect(&args.file).await?;
+    drop(spinner);
+    if out.is_json() { out.json(&info_json(&info)) } else { info_table(&info).print(out) }
+}
+
+pub(crate) async fn restore(args: Restore, out: Output) -> Result<(), Failure> {
+    let restored = restore_into(&args.file, &args.dir, &args.bump).await?;
+    let steps = [
+        "Restore the same file on each other founder, and compare the new state hash.".to_owned(),
+        "Stop the old group, if it still runs.".to_owned(),
+        format!(
+            "Start the service on the new folders, here {}, with `form` and the addresses of all \
+             founders.",
+            args.dir.display()
+        ),
+    ];
+    print_restored(&restored, &steps, out)
+}
+
+pub(crate) async fn recover(args: Recover, out: Output) -> Result<(), Failure> {
+    let Recover { data_dir, log_dir, into, backup, bump } = &args;
+    let is_old = |old: &PathBuf| {
+        fs::canonicalize(into).is_ok_and(|new| fs::canonicalize(old).is_ok_and(|old| old == new))
+    };
+    if is_old(data_dir) || log_dir.as_ref().is_some_and(is_old) {
+        return Err(Failure::usage(
+            "--into names a folder of the old member: name a new one, and keep the old one until \
+             the new group works",
+        ));
+    }
+    if let Some(file) = backup {
+        check_target(file, false, "choose another name")?;
+    }
+    // The parent of the new folder may be read-only, as that of a volume is. So the temporary file is inside it.
+    let _folder = NewFolder::create(into)?;
+    let draft = Draft::create_in(backup.as_deref().map_or(into, folder_of))?;
+    draft.fill(async |file| Backup::from_folder(data_dir, log_dir.as_deref(), file).await).await?;
+    let restored = restore_into(draft.path(), into, bump).await?;
+    if let Some(file) = backup {
+        let kept = draft.persist(file, false);
+        kept.map_err(|it| it.hint(format!("{} is restored all the same", into.display())))?;
+    }
+    print_restored(&restored, &steps_after_recovery(&args, restored.backup.revision), out)
+}
+
+fn steps_after_recovery(args: &Recover, revision: Revision) -> Vec<String> {
+    let (old, new) = (args.data_dir.display(), args.into.display());
+    let mut steps = vec![
+        "Make sure that no member of the old group starts again: it could go on beside the new one."
+            .to_owned(),
+        format!(
+            "If other members are left, recover each, and go on with the one that has the highest \
+             revision, unless it was cut off as the leader. This one has {revision}."
+        ),
+    ];
+    let start = format!("Start the service on {new}, with an empty log folder if it uses one, and");
+    match &args.backup {
+        Some(file) => {
+            let bump = match args.bump.revisions {
+                Backup::REVISION_BUMP => String::new(),
+                other => format!(" --bump {other}"),
+            };
+            steps.push(format!(
+                "Copy {} to each other founder, and run `quorate restore FILE NEW_DIR{bump}` there.",
+                file.display()
+            ));
+            steps.push(format!(
+                "{start} `form` with the addresses of all founders. Start them too."
+            ));
+        }
+        None => {
+            steps.push(format!("{start} `form` with only its own address."));
+            steps.push(
+                "Start the other members with empty folders and `join`, and run `quorate promote` \
+                 for each."
+                    .to_owned(),
+            );
+        }
+    }
+    steps.push(format!("Restart the remote clients. Keep {old} until the new group works."));
+    steps
+}
+
+async fn restore_into(file: &Path, folder: &Path, bump: &Bump) -> Result<Restored, Failure> {
+    let _spinner = progress::spinner("restoring");
+    Ok(Backup::restore_with(file, folder, bump.revisions).await?)
+}
+
+fn print_restored(restored: &Restored, steps: &[String], out: Output) -> Result<(), Failure> {
+    if out.is_json() {
+        return out.json(&json!({
+            "backup": info_json(&restored.backup),
+            "revision": restored.revision,
+            "state_hash": hex(restored.state_hash),
+            "next_steps": steps,
+        }));
+    }
+    let mut table = info_table(&restored.backup);
+    table.row(["new revision", &restored.revision.to_string()]);
+    table.row(["new state hash", &hex(restored.state_hash)]);
+    table.print(out)?;
+    out.raw("\nNext steps:\n")?;
+    steps.iter().zip(1..).try_for_each(|(step, number)| out.line(format!("{number}. {step}")))
+}
+
+fn info_json(info: &BackupInfo) -> Value {
+    json!({
+        "group_name": info.group_name,
+        "group": hex(info.group),
+        "revision": info.revision,
+        "compact_revision": info.compact_revision,
+        "keys": info.keys,
+        "leases": info.leases,
+        "bytes": info.bytes,
+        "state_hash": hex(info.state_hash),
+    })
+}
+
+fn info_table(info: &BackupInfo) -> Table {
+    let mut table = Table::default();
+    table.row(["group name", &info.group_name]);
+    table.row(["group", &hex(info.group)]);
+    table.row(["revision", &info.revision.to_string()]);
+    table.row(["compact revision", &info.compact_revision.to_string()]);
+    table.row(["keys", &info.keys.to_string()]);
+    table.row(["leases", &info.leases.to_string()]);
+    table.row(["size", &HumanBytes(info.bytes).to_string()]);
+    table.row(["state hash", &hex(info.state_hash)]);
+    table
+}
+
+/// Refuses a name for a backup before the long work begins.
+fn check_target(file: &Path, may_replace: bool, advice: &str) -> Result<(), Failure> {
+    let name = file.display();
+    if file == Path::new("-") {
+        return Err(Failure::usage("a backup is verified after it is written: name a file, not -"));
+    }
+    let is_file = fs::symlink_metadata(file).ok().map(|found| found.is_file());
+    if is_file == Some(false) || name.to_string().ends_with(std::path::is_separator) {
+        return Err(Failure::usage(format!(
+            "{name} is not a regular file: name the file to write"
+        )));
+    }
+    if is_file.is_some() && !may_replace {
+        return Err(Failure::usage(format!("{name} exists: {advice}")));
+    }
+    Ok(())
+}
+
+fn folder_of(file: &Path) -> &Path {
+    file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn cannot(what: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::from(error).context(format!("cannot {what} {}", path.display()))
+}
+
+/// A folder that is removed again if this process has created it, and nothing was restored into it.
+struct NewFolder<'a>(Option<&'a Path>);
+
+impl<'a> NewFolder<'a> {
+    fn create(path: &'a Path) -> Result<Self, Failure> {
+        if path.is_dir() {
+            return Ok(Self(None));
+        }
+        fs::create_dir_all(path).map_err(cannot("create", path))?;
+        sync_folder(folder_of(path))?;
+        Ok(Self(Some(path)))
+    }
+}
+
+impl Drop for NewFolder<'_> {
+    fn drop(&mut self) {
+        // This fails for a folder that is not empty, as it should.
+        let _ = self.0.map(fs::remove_dir);
+    }
+}
+
+/// A backup under a temporary name, which only its owner can read. Dropping it deletes the file.
+struct Draft(NamedTempFile);
+
+impl Draft {
+    fn create_in(folder: &Path) -> Result<Self, Failure> {
+        let file = tempfile::Builder::new().prefix(".quorate-backup-").tempfile_in(folder);
+        file.map(Self).map_err(|error| cannot("write into", folder)(error.kind().into()))
+    }
+
+    fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    /// Lets `write` fill the file, syncs it, and reads it back.
+    async fn fill(
+        &self,
+        write: impl AsyncFnOnce(&mut tokio::fs::File) -> quorate::Result<BackupInfo>,
+    ) -> Result<BackupInfo, Failure> {
+        let mut file = tokio::fs::File::from_std(self.0.as_file().try_clone()?);
+        let bar = progress::bytes("writing the backup");
+        let show = async || bar.set_position(self.0.as_file().metadata().map_or(0, |it| it.len()));
+        let written = progress::track(&bar, write(&mut file), show).await?;
+        file.sync_all().await.map_err(cannot("sync", self.path()))?;
+        drop(bar);
+        let _spinner = progress::spinner("verifying");
+        if Backup::inspect(self.path()).await? != written {
+            return Err(Failure::new(
+                Exit::Failed,
+                "the file differs from the backup that was sent",
+            ));
+        }
+        Ok(written)
+    }
+
+    fn persist(self, file: &Path, may_replace: bool) -> Result<(), Failure> {
+        let renamed =
+            if may_replace { self.0.persist(file) } else { self.0.persist_noclobber(file) };
+        renamed.map_err(|failed| cannot("write", file)(failed.error))?;
+        sync_folder(folder_of(file))
+    }
+}
+
+/// A new name survives a loss of power only after its folder is synced.
+fn sync_folder(folder: &Path) -> Result<(), Failure> {
+    if !cfg!(unix) {
+        return Ok(()); // other systems cannot open a folder as a file
+    }
+    fs::File::open(folder).and_then(|it| it.sync_all()).map_err(cannot("sync", folder))
+}

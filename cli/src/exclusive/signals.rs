@@ -1,0 +1,56 @@
+//! Receives the signals that are passed on to the command, and SIGCHLD.
+
+use rustix::process::Signal;
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
+use std::{fs, io, thread};
+use tokio::sync::mpsc;
+
+const PASSED_ON: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
+/// The `si_code` of a signal that no process has sent.
+const SI_KERNEL: i32 = 0x80;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Received {
+    /// SIGCHLD: a child may have ended.
+    Child,
+    /// Ctrl-C or Ctrl-\. The terminal has sent it to the whole process group.
+    FromKeyboard(Signal),
+    Other(Signal),
+}
+
+#[derive(Debug)]
+pub(super) struct Signals(mpsc::Receiver<Received>);
+
+impl Signals {
+    /// A signal that this process ignores, as under `nohup`, gets no handler. The command then ignores it too.
+    pub(super) fn listen() -> io::Result<Self> {
+        let status = fs::read_to_string("/proc/self/status")?;
+        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+        let ignored = ignored.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
+        let is_heeded = |signal: &i32| ignored.unwrap_or(0) & (1 << (signal - 1)) == 0;
+        let heeded = PASSED_ON.into_iter().filter(is_heeded).chain([SIGCHLD]);
+        let mut signals = SignalsInfo::<WithRawSiginfo>::new(heeded)?;
+        let (sender, receiver) = mpsc::channel(16);
+        thread::Builder::new().spawn(move || {
+            for info in signals.forever() {
+                let Some(signal) = Signal::from_named_raw(info.si_signo) else { continue };
+                let received = match info.si_signo {
+                    SIGCHLD => Received::Child,
+                    SIGINT | SIGQUIT if info.si_code == SI_KERNEL => Received::FromKeyboard(signal),
+                    _ => Received::Other(signal),
+                };
+                if sender.blocking_send(received).is_err() {
+                    return;
+                }
+            }
+        })?;
+        Ok(Self(receiver))
+    }
+
+    /// Cancel safe.
+    pub(super) async fn next(&mut self) -> Received {
+        self.0.recv().await.expect("the thread runs as long as the receiver exists")
+    }
+}

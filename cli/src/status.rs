@@ -1,0 +1,189 @@
+//! `status`, `health` and `events`: the commands that show how a group is, also without a majority.
+
+use crate::connection::Connection;
+use crate::failure::{Exit, Failure};
+use crate::output::{Output, Table, hex, millis, or_dash, rounded};
+use crate::progress;
+use crate::survey::{Answer, Row, Survey, confirm_majority};
+use futures::future::select_ok;
+use indicatif::HumanBytes;
+use quorate::Status;
+use serde_json::{Value, json};
+use std::time::SystemTime;
+
+pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), Failure> {
+    let survey = take_survey(connection).await?;
+    if out.is_json() {
+        return out.json(&json!({
+            "group": hex(survey.newest.group),
+            "leader": survey.leader(),
+            "voters": survey.newest.voters,
+            "quorum": survey.newest.quorum,
+            "members": survey.rows.iter().map(member_json).collect::<Vec<_>>(),
+            "stray_endpoints": survey.stray_endpoints,
+        }));
+    }
+    let mut table = Table::new(&[
+        "ID", "ADDRESS", "ROLE", "STATE", "TERM", "APPLIED", "REVISION", "IN USE", "QUOTA",
+        "VERSION",
+    ]);
+    for row in &survey.rows {
+        let cells = match &row.answer {
+            Ok(answer) => member_cells(&answer.status),
+            Err(_) => vec!["-".to_owned(), "no answer".to_owned()],
+        };
+        table.row([row.id.to_string(), row.address.clone()].into_iter().chain(cells));
+    }
+    table.print(out)?;
+    out.line("")?;
+    out.line(summary(&survey))?;
+    problems(&survey).iter().try_for_each(|problem| out.line(problem))
+}
+
+async fn take_survey(connection: &Connection) -> Result<Survey, Failure> {
+    let _spinner = progress::spinner("asking the members");
+    Survey::take(connection).await
+}
+
+fn member_cells(status: &Status) -> Vec<String> {
+    let state = status.health.as_ref().map(|it| if it.is_ready { "ready" } else { "not ready" });
+    vec![
+        or_dash(status.role),
+        or_dash(state),
+        status.term.to_string(),
+        or_dash(status.applied_index),
+        status.revision.to_string(),
+        HumanBytes(status.bytes_in_use).to_string(),
+        HumanBytes(status.quota).to_string(),
+        status.version.clone(),
+    ]
+}
+
+fn member_json(Row { id, address, answer }: &Row) -> Value {
+    let status = match answer {
+        Ok(answer) => &answer.status,
+        Err(failure) => {
+            let error = failure.to_string();
+            return json!({ "id": id, "address": address, "answers": false, "error": error });
+        }
+    };
+    let health = status.health.as_ref();
+    let problems = health.iter().flat_map(|it| &it.problems).map(ToString::to_string);
+    let alarms =
+        status.alarms.iter().map(|it| json!({ "name": it.name(), "text": it.to_string() }));
+    json!({
+        "id": id,
+        "address": address,
+        "answers": true,
+        "version": status.version,
+        "format_level": status.format_level,
+        "role": status.role,
+        "leader": status.leader,
+        "term": status.term,
+        "last_index": status.last_index,
+        "committed_index": status.committed_index,
+        "applied_index": status.applied_index,
+        "revision": status.revision,
+        "compact_revision": status.compact_revision,
+        "state_hash": hex(status.state_hash),
+        "bytes_in_use": status.bytes_in_use,
+        "bytes_on_disk": status.bytes_on_disk,
+        "quota": status.quota,
+        "requests": status.requests,
+        "is_ready": health.map(|it| it.is_ready),
+        "problems": problems.collect::<Vec<_>>(),
+        "alarms": alarms.collect::<Vec<_>>(),
+    })
+}
+
+fn summary(survey: &Survey) -> String {
+    let Status { group, voters, quorum, .. } = &survey.newest;
+    let leader = survey.leader().map_or("no leader".to_owned(), |id| format!("member {id} leads"));
+    let line = format!("group {}: {leader}", hex(*group));
+    if voters.is_empty() {
+        return line; // version 0.1.0 does not report them
+    }
+    let answering = survey.answers().filter(|it| voters.contains(&it.status.id)).count();
+    format!("{line}; {answering} of {} voters answer, and a majority is {quorum}", voters.len())
+}
+
+/// One line for each thing that needs the attention of the operator.
+fn problems(survey: &Survey) -> Vec<String> {
+    let mut lines = Vec::new();
+    for Row { id, answer, .. } in &survey.rows {
+        match answer {
+            Ok(Answer { status, .. }) => {
+                let unready = status.health.iter().filter(|health| !health.is_ready);
+                lines.extend(unready.map(|health| format!("member {id} is {health}")));
+                lines.extend(status.alarms.iter().map(|it| format!("alarm of member {id}: {it}")));
+            }
+            Err(failure) => lines.push(format!("member {id} does not answer: {failure}")),
+        }
+    }
+    lines.extend(survey.stray_endpoints.iter().map(|text| format!("endpoint: {text}")));
+    lines
+}
+
+pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), Failure> {
+    let (has_majority, problems) = match take_survey(connection).await {
+        Ok(survey) => {
+            let failed_read = read_through_any(&survey).await.err();
+            (failed_read.is_none(), failed_read.into_iter().chain(problems(&survey)).collect())
+        }
+        Err(failure) if failure.is(Exit::Unavailable) => (false, vec![failure.to_string()]),
+        Err(failure) => return Err(failure),
+    };
+    let (verdict, exit) = match (has_majority, problems.is_empty()) {
+        (true, true) => ("healthy", None),
+        (true, false) => ("degraded", Some(Exit::Degraded)),
+        (false, _) => ("unavailable", Some(Exit::Unavailable)),
+    };
+    out.either(verdict, &json!({ "health": verdict, "problems": problems }))?;
+    if !out.is_json() {
+        problems.iter().try_for_each(|problem| out.line(problem))?;
+    }
+    exit.map_or(Ok(()), |exit| Err(Failure::silent(exit as u8)))
+}
+
+/// A member reports its leader for some heartbeats after the majority is lost, so only a read proves a majority.
+async fn read_through_any(survey: &Survey) -> Result<(), String> {
+    let _spinner = progress::spinner("reading through a majority");
+    let led = survey.answers().filter(|answer| answer.status.leader.is_some());
+    let reads: Vec<_> = led.map(|answer| Box::pin(confirm_majority(&answer.client))).collect();
+    if reads.is_empty() {
+        return Err("no member that answers knows a leader".to_owned());
+    }
+    select_ok(reads).await.map(drop).map_err(|error| format!("a linearizable read fails: {error}"))
+}
+
+pub(crate) async fn events(connection: &Connection, out: Output) -> Result<(), Failure> {
+    let client = connection.connect().await?;
+    let member = client.status().await?.id;
+    let events = client.recent_events().await?;
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the time is only shown, to compare it with logs"
+    )]
+    let now = SystemTime::now();
+    let time = |age| {
+        let time = now.checked_sub(age).filter(|time| *time >= SystemTime::UNIX_EPOCH);
+        time.map(|time| humantime::format_rfc3339_millis(time).to_string())
+    };
+    if out.is_json() {
+        let events = events.iter().map(|it| {
+            json!({
+                "number": it.number,
+                "time": time(it.age),
+                "age_ms": millis(it.age),
+                "event": it.event,
+                "text": it.event.to_string(),
+            })
+        });
+        return out.json(&json!({ "member": member, "events": events.collect::<Vec<_>>() }));
+    }
+    let mut table = Table::new(&["TIME", "AGO", &format!("EVENT, AS MEMBER {member} SAW IT")]);
+    for it in &events {
+        table.row([or_dash(time(it.age)), rounded(it.age), it.event.to_string()]);
+    }
+    table.print(out)
+}

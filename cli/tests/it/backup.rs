@@ -1,0 +1,114 @@
+//! Tests of `backup`, `inspect`, `restore` and `recover`.
+
+use crate::kit::{Group, Running, quorate, run, wait_for};
+use rustix::process::Signal;
+use std::fs;
+use std::path::Path;
+
+fn names_in(folder: &str) -> Vec<String> {
+    let entries = fs::read_dir(folder).unwrap();
+    entries.map(|it| it.unwrap().file_name().into_string().unwrap()).collect()
+}
+
+#[test]
+fn backup_is_verified_never_overwritten_silently_and_restored() {
+    let group = Group::start(1);
+    let (folder, file) = (group.path("backups"), group.path("backups/state"));
+    group.run(&["backup", &file]).exits(1, "cannot write into");
+    fs::create_dir(&folder).unwrap();
+    group.run(&["backup", &folder, "--force"]).exits(2, "not a regular file");
+    group.run(&["put", "a", "1"]).ok();
+    let saved = group.run(&["backup", &file, "--json"]).ok().json();
+    assert!(saved["keys"] == 1 && saved["is_current"] == true, "{saved}");
+
+    group.run(&["put", "b", "2"]).ok();
+    group.run(&["backup", &file]).exits(2, "--force");
+    let unused = group.free_address();
+    group
+        .run(&["backup", &file, "--force", "--endpoints", &unused, "--timeout", "1ms"])
+        .exits(4, "");
+    let inspect = || run(&mut quorate(&["inspect", &file, "--json"]));
+    assert_eq!(inspect().ok().json()["state_hash"], saved["state_hash"]);
+    group.run(&["backup", &file, "--force"]).ok();
+    assert_eq!(inspect().ok().json()["keys"], 2);
+
+    let waiting = Running::start(&mut group.command(&[
+        "backup",
+        &format!("{file}2"),
+        "--endpoints",
+        &unused,
+    ]));
+    wait_for("the temporary file", || (names_in(&folder).len() == 2).then_some(()));
+    waiting.signal(Signal::TERM);
+    waiting.finish().exits(143, "");
+    assert_eq!(names_in(&folder), ["state"]);
+
+    let restore = |folder: &Path| run(quorate(&["restore", &file, "--bump", "1000"]).arg(folder));
+    let new = Group::start_with(1, false, |folder| {
+        assert!(restore(folder).ok().stdout.contains("Next steps"));
+        restore(folder).exits(2, "");
+    });
+    let read = new.run(&["get", "b", "--json"]).ok().json();
+    assert_eq!(read["entries"][0]["value"], "2");
+    assert!((1000..2000).contains(&read["revision"].as_u64().unwrap()), "{read}");
+
+    let mut bytes = fs::read(&file).unwrap();
+    bytes.pop();
+    fs::write(&file, bytes).unwrap();
+    inspect().exits(1, "byte");
+    restore(Path::new(&group.path("from damaged"))).exits(1, "byte");
+}
+
+#[test]
+fn group_without_a_majority_is_backed_up_with_a_warning_and_recovered() {
+    let mut group = Group::start(3);
+    group.run(&["put", "a", "kept"]).ok();
+    // The linearizable read makes this member apply the write.
+    group.run(&["get", "a", "--endpoints", &group.members[0].address]).ok();
+    group.kill(1);
+    group.kill(2);
+    let online = group.run(&["backup", &group.path("online"), "--json", "--timeout", "3s"]);
+    let online = online.exits(0, "no majority answers").json();
+    assert!(online["keys"] == 1 && online["is_current"] == false, "{online}");
+
+    let (old, file) = (group.path("member-0"), group.path("recovered"));
+    let recover = |old: &str, new: &Path, flags: &[&str]| {
+        run(quorate(&["recover", old, "--into"]).arg(new).args(flags))
+    };
+    let unused = group.path("unused");
+    recover(&old, Path::new(&unused), &[]).exits(1, &old);
+    group.kill(0);
+    recover(&old, Path::new(&old), &[]).exits(2, "name a new one");
+    recover(&old, Path::new(&unused), &["--backup", &group.path("online")]).exits(2, "exists");
+    let mistyped = recover(&group.path("mistyped"), Path::new(&unused), &[]);
+    assert!(mistyped.code != Some(0) && mistyped.stderr.contains("mistyped"), "{mistyped:?}");
+    assert!(!Path::new(&unused).exists() && !Path::new(&group.path("mistyped")).exists());
+
+    let three = Group::start_with(3, false, |folder| match Path::new(&file).exists() {
+        false => {
+            assert!(recover(&old, folder, &["--backup", &file]).ok().stdout.contains("restore"))
+        }
+        true => drop(run(quorate(&["restore", &file]).arg(folder)).ok()),
+    });
+    let one = Group::start_with(1, false, |folder| {
+        assert_eq!(recover(&old, folder, &["--json"]).ok().json()["backup"]["keys"], 1);
+        assert!(names_in(folder.to_str().unwrap()).iter().all(|it| !it.contains("backup")));
+    });
+    for new in [three, one] {
+        assert_eq!(new.run(&["get", "a", "--value-only"]).ok().stdout, "kept");
+        let written = new.run(&["put", "b", "new", "--json"]).ok().json();
+        assert!(written["revision"].as_u64() > Some(1_000_000_000));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_with_a_log_folder_of_its_own_is_recovered() {
+    let folder = tempfile::tempdir().unwrap();
+    let [data, log, new] = ["data", "log", "new"].map(|it| folder.path().join(it));
+    let node = quorate::Node::builder(&data).log_dir(&log).solo().await.unwrap();
+    node.client().put("a", "1").await.unwrap();
+    node.shutdown().await.unwrap();
+    let mut command = quorate(&["recover", "--json"]);
+    let recovered = run(command.arg(&data).arg("--log-dir").arg(&log).arg("--into").arg(&new));
+    assert_eq!(recovered.ok().json()["backup"]["keys"], 1);
+}

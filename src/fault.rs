@@ -70,6 +70,8 @@ named! {
         LevelRaised,
         // The process of another member has ended.
         LeaderEnded, SessionsEnd,
+        // The leader hands the leadership over.
+        HandOverBegins, HandOverArrives,
     }
 }
 

@@ -3,9 +3,13 @@
 mod free_space;
 mod integrity;
 mod levels;
+#[cfg(feature = "metrics")]
+mod meters;
+mod operating;
 mod reports;
 #[cfg(feature = "tls")]
 mod secure;
+mod tracing_writes;
 
 use super::*;
 use crate::api::{Command, Request};

@@ -372,6 +372,18 @@ impl Group {
         work::read_constantly(worker, client);
     }
 
+    /// Has a client of the member `asked` request that the member `successor` leads.
+    pub fn move_leader(&mut self, asked: usize, successor: usize) {
+        let member = &self.members[asked];
+        let (Some(client), Some(id)) =
+            (member.with(Node::client), self.members[successor].with(Node::id))
+        else {
+            return;
+        };
+        let _context = member.host.runtime.as_ref().map(Runtime::enter);
+        work::move_leader(client, id, self.setup.heartbeat * 20);
+    }
+
     /// Starts one write at every healthy member. Returns false if any of them does not run.
     pub fn probe(&mut self) -> bool {
         let clients: Vec<_> = self.healthy().map(|it| it.with(Node::client)).collect();

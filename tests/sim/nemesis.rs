@@ -54,11 +54,14 @@ enum Fault {
     ClientsOut,
     /// The process of the remote clients is paused.
     ClientPause,
+    /// An operator asks for another leader. The member that is to lead may be killed or paused during the hand-over.
+    MoveLeader,
 }
 
 /// The faults of normal runs. `Suspend` is only used by runs that search for a certain bug, because sessions give no
 /// guarantees on a suspended machine.
-const ALL: [Fault; 25] = [
+const ALL: [Fault; 26] = [
+    Fault::MoveLeader,
     Fault::Wipe,
     Fault::Distrust,
     Fault::Differ,
@@ -87,7 +90,8 @@ const ALL: [Fault; 25] = [
 ];
 
 /// The faults of the scenario `takeover`.
-const TAKEOVER: [Fault; 10] = [
+const TAKEOVER: [Fault; 11] = [
+    Fault::MoveLeader,
     Fault::Resets,
     Fault::ClientsOut,
     Fault::Refuse,
@@ -324,6 +328,14 @@ impl Nemesis {
                 if group.now >= self.clients_notice {
                     group.pause_clients(true);
                     self.ends.push((until, End::ClientPause));
+                }
+            }
+            Fault::MoveLeader => {
+                let asked = self.dice.roll(group.members.len() as u64) as usize;
+                group.move_leader(asked, victim);
+                if self.dice.percent(30) {
+                    let happens = *self.dice.pick(&[Happens::Kill, Happens::Stall]);
+                    group.points.arm(Point::HandOverArrives, happens, self.dice.roll(2));
                 }
             }
             Fault::Kill => {

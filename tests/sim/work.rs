@@ -159,6 +159,11 @@ pub fn probe(mut worker: Worker, client: Client) {
     });
 }
 
+/// Asks once for another leader. Other faults can make that fail, so the result does not matter.
+pub fn move_leader(client: Client, successor: quorate::NodeId, timeout: Duration) {
+    tokio::spawn(async move { drop(client.move_leader(successor).timeout(timeout).await) });
+}
+
 /// Runs a remote client, which uses one member after another.
 pub fn remote(mut worker: Worker, addresses: Vec<String>) {
     tokio::spawn(async move {

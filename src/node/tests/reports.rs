@@ -11,15 +11,15 @@ use tokio::time::{Instant, sleep};
 const ALONE: &str = "QUORATE_TEST_ALONE";
 
 /// Members with folders and addresses of their own. Some may be stopped.
-struct Group {
-    folder: tempfile::TempDir,
-    addresses: Vec<String>,
+pub(super) struct Group {
+    pub(super) folder: tempfile::TempDir,
+    pub(super) addresses: Vec<String>,
     heartbeat: Duration,
-    nodes: Vec<Option<Node>>,
+    pub(super) nodes: Vec<Option<Node>>,
 }
 
 impl Group {
-    async fn start(count: usize, heartbeat: Duration) -> Self {
+    pub(super) async fn start(count: usize, heartbeat: Duration) -> Self {
         let addresses = free_addresses(count);
         let folder = tempfile::tempdir().unwrap();
         let mut group = Self { folder, addresses, heartbeat, nodes: Vec::new() };
@@ -35,19 +35,20 @@ impl Group {
     fn starting(&self, index: usize) -> impl Future<Output = Result<Node>> + use<> {
         let builder = Node::builder(self.folder.path().join(index.to_string()));
         let builder = builder.listen(&*self.addresses[index]).heartbeat(self.heartbeat);
-        builder.form(self.addresses.clone())
+        // On a busy machine requests are slow, and the tests of the log expect no such records.
+        builder.slow_request(Duration::MAX).form(self.addresses.clone())
     }
 
-    async fn restart(&mut self, index: usize) {
+    pub(super) async fn restart(&mut self, index: usize) {
         let started = timeout(LONG, self.starting(index)).await.expect("it hangs");
         self.nodes[index] = Some(started.unwrap());
     }
 
-    async fn stop(&mut self, index: usize) {
+    pub(super) async fn stop(&mut self, index: usize) {
         self.nodes[index].take().expect("it runs").shutdown().await.unwrap();
     }
 
-    fn node(&self, index: usize) -> &Node {
+    pub(super) fn node(&self, index: usize) -> &Node {
         self.nodes[index].as_ref().expect("it runs")
     }
 
@@ -55,7 +56,7 @@ impl Group {
         self.node(index).status().leader
     }
 
-    async fn leader(&self) -> usize {
+    pub(super) async fn leader(&self) -> usize {
         let leads = |node: &Option<Node>| {
             node.as_ref().is_some_and(|node| node.status().leader == Some(node.id()))
         };
@@ -63,7 +64,7 @@ impl Group {
     }
 }
 
-fn free_addresses(count: usize) -> Vec<String> {
+pub(super) fn free_addresses(count: usize) -> Vec<String> {
     let port = |_| std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let ports: Vec<_> = (0..count).map(port).collect();
     ports.iter().map(|port| port.local_addr().unwrap().to_string()).collect()
@@ -147,11 +148,11 @@ async fn the_status_keeps_the_leader_while_the_group_is_idle() {
 
 /// Runs `test` again in a child process, where no other test writes log records. Returns `true` in the child, and
 /// `false` in the parent after the child has passed.
-fn is_alone(test: &str) -> bool {
+pub(super) fn is_alone(test: &str) -> bool {
     if std::env::var_os(ALONE).is_some() {
         return true;
     }
-    let test = format!("node::tests::reports::{test}");
+    let test = format!("node::tests::{test}");
     let mut process = Process::new(std::env::current_exe().unwrap());
     let process = process.args(["--exact", &test, "--nocapture"]).env(ALONE, "1");
     let output = process.output().unwrap();
@@ -191,7 +192,7 @@ async fn work(group: &Group) {
 
 #[test]
 fn a_healthy_group_logs_nothing_after_its_start() {
-    if !is_alone("a_healthy_group_logs_nothing_after_its_start") {
+    if !is_alone("reports::a_healthy_group_logs_nothing_after_its_start") {
         return;
     }
     let records = process_log();
@@ -211,7 +212,7 @@ fn a_healthy_group_logs_nothing_after_its_start() {
 
 #[test]
 fn a_member_that_is_down_is_logged_once_and_once_when_it_is_back() {
-    if !is_alone("a_member_that_is_down_is_logged_once_and_once_when_it_is_back") {
+    if !is_alone("reports::a_member_that_is_down_is_logged_once_and_once_when_it_is_back") {
         return;
     }
     let records = process_log();

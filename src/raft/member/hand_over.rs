@@ -10,6 +10,7 @@
 
 use crate::api::Response;
 use crate::error::{Error, Reason};
+use crate::fault::{Point, point};
 use crate::logging::{Library, quietly};
 use crate::raft::Types;
 use crate::raft::consensus::context::MemberContext;
@@ -50,6 +51,7 @@ fn answering(
 /// Tells openraft to hand the leadership over. Returns `false` if openraft has ended.
 async fn begin(context: &MemberContext, successor: u64) -> bool {
     context.vitals.note_hand_over(context.leader.current().term);
+    point(Point::HandOverBegins);
     let trigger = context.raft.trigger();
     quietly(Library::Openraft, trigger.transfer_leader(successor)).await.is_ok()
 }

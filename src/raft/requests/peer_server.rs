@@ -204,6 +204,7 @@ impl PeerServer {
     async fn transfer(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {
         let request: TransferLeaderRequest<Types> = read(body)?;
         speaks_for(from, request.from_leader())?;
+        point(Point::HandOverArrives);
         self.context.vitals.note_hand_over(request.from_leader().leader_id.term);
         let answer = self.context.raft.handle_transfer_leader(request);
         let answer = quietly(Library::Openraft, answer).await;

@@ -103,6 +103,7 @@ named! {
         ExitWithoutProof, ExitWithoutGrace, NoSignOfLife, StartEndsOtherSessions, EarlierRenewalsIgnored,
         // Connections of remote clients that have closed.
         ClientWithoutGrace, OldConnectionCounts, ClientDoesNotPing, ClientOutlivesConnection, BoundWithoutPromise,
+        LateRenewalBinds,
     }
 }
 

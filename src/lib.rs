@@ -26,7 +26,7 @@
 //!
 #![cfg_attr(
     feature = "node",
-    doc = "- [`Node`] is a member of a group, inside this process. [`NodeBuilder`] starts one."
+    doc = "- [`Node`] is a member of a group, inside this process. [`NodeBuilder`] starts one, and so do [`NodeOptions`] from a file or the environment."
 )]
 #![cfg_attr(
     feature = "node",

@@ -29,8 +29,9 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// - [`Reason::NotCaughtUp`] if the member does not answer the leader, or has not caught up before the timeout.
-    /// - [`Reason::MemberNotFound`] if there is no member with this id, and [`Reason::BadMembers`] if it is a learner.
+    /// - [`Reason::BadMembers`] if the member is a learner, or does not answer the leader.
+    /// - [`Reason::MemberNotFound`] if there is no member with this id.
+    /// - A retryable error if the member has not caught up with the log before the timeout.
     /// - If the leader has version 0.1.0, which does not know this request.
     ///
     /// After a timeout the leadership may still move. The call can be repeated.

@@ -4,7 +4,7 @@
 //! Node ─┬─ tokio runtime of its own ─┬─ openraft, network, leases, reads
 //!       │                            └─ listener: gateway for clients, server for members
 //!       ├─ threads quorate-log, quorate-state and quorate-flush, which write to the disk
-//!       └─ data folder: LOCK · raft/ (log, vote, identity) · state-000001/ · CURRENT
+//!       └─ data folder: LOCK · raft/ (log, vote, identity; or in `log_dir`) · state-000001/ · CURRENT
 //! ```
 //!
 //! With a runtime of its own a member still answers heartbeats while the application blocks its executor.

@@ -183,6 +183,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::ClientWithoutGrace
         | Bug::OldConnectionCounts
         | Bug::ClientDoesNotPing
+        | Bug::LateRenewalBinds
         | Bug::ClientOutlivesConnection => "takeover",
         Bug::LevelRaisedTooEarly => "versions",
         Bug::ShrinkWithoutTail | Bug::ShrinkNotSynced => "defragmentation",

@@ -85,7 +85,7 @@ pub(crate) struct WatchMultiplexer {
     range_bytes: AtomicUsize,
     ids: AtomicU64,
     progress: Arc<Mutex<Progress>>,
-    pub(in crate::client) staleness: Arc<Staleness>,
+    pub(crate) staleness: Arc<Staleness>,
     runtime: RuntimeHandle,
     /// Owns the task, which ends when this is dropped.
     _task: JoinSet<()>,

@@ -91,8 +91,8 @@ async fn the_leadership_does_not_move_to_a_learner_a_stranger_or_a_member_that_i
 
     let down = group.node((leader + 1) % 3).id();
     group.stop((leader + 1) % 3).await;
-    let refused = client.move_leader(down).timeout(STEADY * 8).await.unwrap_err();
-    assert_eq!(*refused.reason(), Reason::NotCaughtUp { node: down, behind: None });
+    let refused = client.move_leader(down).timeout(LONG).await.unwrap_err();
+    assert!(refused.to_string().contains("does not answer the leader"), "{refused}");
     assert_eq!(group.node(leader).status().term, term, "no election was begun");
 
     let alarm = Alarm::Unreachable { member: down };
@@ -192,7 +192,7 @@ async fn health_answers_while_the_threads_of_the_member_are_blocked() {
     let (mut tasks, mut releases) = (JoinSet::new(), Vec::new());
     for _ in 0..2 {
         let (release, released) = std::sync::mpsc::channel::<()>();
-        tasks.spawn_on(async move { drop(released.recv()) }, &node.runtime.handle());
+        tasks.spawn_on(async move { released.recv().is_ok() }, &node.runtime.handle());
         releases.push(release);
     }
     until("it counts as dead", || !node.health().is_alive).await;

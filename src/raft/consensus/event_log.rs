@@ -56,10 +56,10 @@ impl EventLog {
         if events.recent.len() == EVENTS_MAX {
             events.recent.pop_front();
         }
-        events.recent.push_back((Instant::now(), event.clone()));
-        events.count += 1;
         // Sending fails if there is no subscriber.
         events.subscribers.iter().for_each(|subscribers| drop(subscribers.send(event.clone())));
+        events.recent.push_back((Instant::now(), event));
+        events.count += 1;
     }
 
     /// The alarms that are raised now.

@@ -177,7 +177,7 @@ pub(crate) fn copy(state: &State, view: View) -> Result<Loaded, Fault> {
 }
 
 /// Converts an entry for the `mvcc` module.
-fn plain(entry: &Entry) -> mvcc::CommittedEntry {
+pub(crate) fn plain(entry: &Entry) -> mvcc::CommittedEntry {
     let body = match &entry.payload {
         EntryPayload::Blank => EntryBody::Blank,
         EntryPayload::Normal(payload) => EntryBody::Command(Arc::clone(&payload.proposal)),

@@ -127,7 +127,9 @@ impl LogHealth {
     }
 
     fn read<T>(&self, read: impl FnOnce(&SharedLog) -> Option<T>) -> Option<T> {
-        read(&*self.shared.upgrade()?.lock().unwrap_or_else(PoisonError::into_inner))
+        let shared = self.shared.upgrade()?;
+        let shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
+        read(&shared)
     }
 }
 

@@ -16,18 +16,15 @@
 //! - All functions block, and need no runtime.
 
 use super::folders::{MemberFolders, refusal};
-use crate::codec::layout::Layout;
 use crate::error::{Error, Fault, Reason};
 use crate::lmdb::{FolderLock, MAP_STEP};
-use crate::mvcc::{
-    BackupOrigin, BackupReader, CommittedEntry, Core, EntryBody, Generations, RecentFlushes, Store,
-    View,
-};
+use crate::mvcc::{BackupOrigin, BackupReader, Core, Generations, RecentFlushes, Store, View};
+use crate::raft::Entry;
 use crate::raft::bootstrap::identity::{Base, Records, random_u64};
 use crate::raft::consensus::config::Retention;
-use crate::raft::format::{entry_bytes, log_id, position};
+use crate::raft::consensus::state_machine::plain;
+use crate::raft::format::{entry_bytes, log_id};
 use crate::raft::log::LogStore;
-use crate::raft::{Entry, EntryPayload};
 use crate::types::{BackupInfo, Revision};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -166,7 +163,7 @@ impl StoppedMember {
             for entry in self.read_entries(&missing)? {
                 // Apply one entry at a time, because a small entry that deletes a range can change many keys.
                 core.charge(entry_bytes(&entry));
-                core.apply(&[as_committed(&entry)])?;
+                core.apply(&[plain(&entry)])?;
                 if core.bytes() >= FLUSH_BYTES {
                     flush(&mut core)?;
                 }
@@ -227,15 +224,6 @@ fn lock(folder: &Path) -> Result<FolderLock, Fault> {
 fn base_of(view: &View) -> Option<Base> {
     let revision = view.revision();
     (revision > Revision::FIRST).then(|| Base { revision: revision.get(), hash: view.hash() })
-}
-
-fn as_committed(entry: &Entry) -> CommittedEntry {
-    let body = match &entry.payload {
-        EntryPayload::Blank => EntryBody::Blank,
-        EntryPayload::Normal(payload) => EntryBody::Command(Arc::clone(&payload.proposal)),
-        EntryPayload::Membership(membership) => EntryBody::Membership(membership.to_bytes()),
-    };
-    CommittedEntry { position: position(&entry.log_id), body }
 }
 
 /// Writes the applied changes to the tables, and frees their memory.

@@ -134,7 +134,13 @@ async fn wait_for_successor(
             return Err(Reason::LeaderChanged.into());
         }
         if asked.elapsed() > context.timing.election_max() {
-            let behind = matched.map(|it| last.unwrap_or(0).saturating_sub(it.unwrap_or(0)));
+            let Some(matched) = matched else {
+                let detail = format!(
+                    "member {successor} does not answer the leader: start it, or choose another voter"
+                );
+                return Err(Reason::BadMembers { detail }.into());
+            };
+            let behind = Some(last.unwrap_or(0).saturating_sub(matched.unwrap_or(0)));
             return Err(Reason::NotCaughtUp { node: successor.into(), behind }.into());
         }
         sleep(context.timing.heartbeat / LOOKS_PER_HEARTBEAT).await;

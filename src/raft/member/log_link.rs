@@ -23,7 +23,7 @@ const VERSION: &str = "1";
 
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct LogLink {
+pub(crate) struct LogLink {
     pub(super) token: u128,
     /// How often the member has started with both folders. An older copy of a folder has a lower number.
     pub(super) starts: u64,
@@ -60,7 +60,8 @@ impl LogLink {
         }
     }
 
-    fn decode(mut rest: &[u8]) -> Option<Self> {
+    /// Decodes all that follows the first line of the file.
+    pub(crate) fn decode(mut rest: &[u8]) -> Option<Self> {
         let sum = u32::from_str_radix(line(&mut rest, "crc32c ")?, 16).ok()?;
         (sum == crc32c::crc32c(rest)).then_some(())?;
         let token = u128::from_str_radix(line(&mut rest, "token ")?, 16).ok()?;

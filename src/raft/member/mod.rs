@@ -19,7 +19,7 @@ pub(crate) mod hand_over;
 mod leader_tasks;
 mod log_files;
 pub(crate) mod log_limits;
-mod log_link;
+pub(crate) mod log_link;
 pub(crate) mod membership;
 mod monitor;
 mod process_exits;

@@ -290,7 +290,7 @@ impl Deadline {
             _ if self.connection.is_some() && bug(Bug::OldConnectionCounts) => {}
             // This renewal has arrived after a newer one. Ignore its connection, which the client may have closed
             // since.
-            Some(late) if late.number < self.renewal => {}
+            Some(late) if late.number < self.renewal && !bug(Bug::LateRenewalBinds) => {}
             Some(binding) => {
                 self.renewal = binding.number;
                 // If the renewal names an earlier term, leave the lease unbound. The renewal may be a delayed one from

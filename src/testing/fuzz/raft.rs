@@ -125,7 +125,7 @@ fn round_trips<T: Layout + Debug>(bytes: Bytes) -> Option<T> {
     Some(record)
 }
 
-/// Decodes the messages and stored records with which nodes create a new group or join a group.
+/// Decodes the messages and stored records with which nodes create a new group, join a group, or find their log.
 pub(crate) fn founding(input: &[u8]) {
     let Some((what, bytes)) = input.split_first() else { return };
     match what {
@@ -138,6 +138,11 @@ pub(crate) fn founding(input: &[u8]) {
         2 => cold::<BootstrapRecord>(bytes, use_record),
         3 => cold::<u64>(bytes, |_| {}),
         4 => cold::<Joined>(bytes, |joined| use_record(&joined.founding)),
+        5 => {
+            // Put the correct checksum in front. Otherwise the decoder would refuse nearly every input at once.
+            let head = format!("crc32c {:08x}\n", crc32c::crc32c(bytes));
+            drop(super::member::log_link::LogLink::decode(&[head.as_bytes(), bytes].concat()));
+        }
         _ => {}
     }
 }

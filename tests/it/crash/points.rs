@@ -8,7 +8,7 @@
 //!
 //! Most points are reached all the time. For the others, each round creates the situations that lead to them: a member
 //! misses so much of the log that it needs a snapshot, or the transfer of that snapshot times out; a leader writes
-//! entries that no other member gets; leases expire; history is compacted, and files are defragmented; the state of a
+//! entries that no other member gets; the leadership is moved; leases expire; history is compacted, and files are defragmented; the state of a
 //! member is damaged and marked as untrusted. The test fails if a point did not fire in both ways.
 
 use super::check::check;
@@ -144,6 +144,7 @@ impl Run {
     /// Creates all situations that lead to rare points.
     fn create_rare_situations(&mut self) {
         self.change_leader();
+        self.move_leader();
         self.compact_history();
         self.overwrite_lost_entries();
         let member = self.dice.roll(3);
@@ -161,6 +162,19 @@ impl Run {
         self.take_down(leader);
         self.wait_for_writes(10);
         self.bring_up(&[leader]);
+    }
+
+    /// Has each member ask for the leadership in turn, so that each begins a hand-over and receives one.
+    fn move_leader(&mut self) {
+        if [Point::HandOverBegins, Point::HandOverArrives].iter().all(|it| !self.left.contains(it))
+        {
+            return;
+        }
+        for member in [0, 1, 2, 0] {
+            self.bring_up(&[member]);
+            self.group.tell(member, "lead");
+            self.wait_for_writes(20);
+        }
     }
 
     fn compact_history(&mut self) {

@@ -87,6 +87,8 @@ async fn obey(node: &Node) {
                 // The compaction may fail like any request. The test checks its effect.
                 let _ = node.client().compact(rest.parse::<u64>().unwrap().into()).await;
             }
+            // A member can be killed during the hand-over, so the request may fail.
+            "lead" => drop(node.client().move_leader(node.id()).await),
             "status" => say_status(node),
             "leases" => {
                 let leases = node.client().lease_list().await;

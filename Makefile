@@ -70,6 +70,7 @@ sim-long:
 ROUNDS ?= 50
 takeover:
 	cargo run --locked --example takeover -- $(ROUNDS)
+	bench/cut-off $(or $(CARGO_TARGET_DIR),target)/debug/examples/takeover $(ROUNDS)
 	cargo run --locked --release -p quorate-bench -- \
 		compare --quick --workloads failover --peers none --heartbeat-ms 200 --rounds $(ROUNDS)
 

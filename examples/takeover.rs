@@ -214,7 +214,8 @@ impl Drop for Group {
 #[tokio::main]
 async fn member(folder: &Path, own: &str, founders: &[String]) -> Result {
     until_the_end(async {
-        let node = Node::builder(folder).listen(own).form(founders).await?;
+        // `bench/cut-off` starts members on addresses that are not loopback.
+        let node = Node::builder(folder).listen(own).plaintext().form(founders).await?;
         let session = node.client().session(TTL).await?;
         node.ready().await?;
         campaign(&session, "worker", own).await

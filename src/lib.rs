@@ -112,6 +112,7 @@ pub mod _docs {
     #[doc = "[docs/recipes.md]: recipes#distributed-lock\n[docs/operations.md]: operations#replacing-a-member\n\n"]
     #[doc = include_str!("../docs/guarantees.md")]
     pub mod guarantees {}
+    #[doc = "[docs/options.md]: options\n[docs/kubernetes.md]: kubernetes\n[docs/cli.md]: cli\n"]
     #[doc = "[docs/tls.md]: tls\n[docs/recovery.md]: recovery\n[docs/guarantees.md]: guarantees#sessions-and-locks\n\n"]
     #[doc = include_str!("../docs/operations.md")]
     pub mod operations {}

@@ -225,7 +225,7 @@ fn info_json(info: &BackupInfo) -> Value {
 
 fn info_table(info: &BackupInfo) -> Table {
     let mut table = Table::default();
-    table.row(["group name", &info.group_name]);
+    table.row(["group name", if info.group_name.is_empty() { "-" } else { &info.group_name }]);
     table.row(["group", &hex(info.group)]);
     table.row(["revision", &info.revision.to_string()]);
     table.row(["compact revision", &info.compact_revision.to_string()]);

@@ -107,6 +107,13 @@ pub(crate) async fn replace(
         None if members.iter().any(|it| it.id == old) => only_learner(&members)?,
         None => return Err(quorate::Error::from(Reason::MemberNotFound { node: old }).into()),
     };
+    // The group would accept this, and be left with one voter less.
+    let is_voter = |id| members.iter().any(|it| it.id == id && it.is_voter);
+    if is_voter(old) && is_voter(new) {
+        return Err(Failure::usage(format!(
+            "member {new} is a voter already: name a learner with --with, or use `quorate remove {old}`"
+        )));
+    }
     let change = async |timeout| client.replace_member(old).with(new).timeout(timeout).await;
     let waiter = CatchUp { client: &client, learner: new, wait: args.wait, out };
     waiter.repeat(connection.timeout(), change).await?;

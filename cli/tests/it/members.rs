@@ -90,6 +90,9 @@ fn lost_member_is_replaced_at_its_own_address() {
     let mut group = Group::start(3);
     let (lost, address) = (group.members[2].id, group.members[2].address.clone());
     group.run(&["replace", &address]).exits(2, "no learner");
+    group
+        .run(&["replace", &address, "--with", &group.members[0].address])
+        .exits(2, "voter already");
     group.kill(2);
     let new = group.join_at(address.clone());
     let new = group.members[new].id;
@@ -99,7 +102,9 @@ fn lost_member_is_replaced_at_its_own_address() {
     group.run(&["remove", &address]).exits(2, "several members have this address");
     let replaced = group.run(&["replace", &address, "--json"]).ok().json();
     assert_eq!(replaced, json!({ "removed": lost, "promoted": new }));
-    assert_eq!(ids_with(&group, "is_voter"), [group.members[0].id, group.members[1].id, new]);
+    let mut voters = [group.members[0].id, group.members[1].id, new];
+    voters.sort();
+    assert_eq!(ids_with(&group, "is_voter"), voters);
     group.run(&["replace", &lost.to_string(), "--with", &new.to_string()]).ok();
     wait_for_health(&group, 0);
 }

@@ -80,16 +80,11 @@ fn findings(leader: NodeId, members: &[MemberState<'_>]) -> Option<(Level, Strin
     let voters = members.iter().filter(|member| member.is_voter);
     let working = voters.clone().filter(|it| !is_silent(it) && !is_unready(it)).count();
     let needed = voters.count() / 2 + 1;
-    let kinds: [(&dyn Fn(&MemberState<'_>) -> bool, _); 2] = [
-        (&is_silent, ["does not answer", "do not answer"]),
-        (&is_unready, ["is not ready", "are not ready"]),
+    let faults = [
+        clause(members, is_silent, ["does not answer", "do not answer"]),
+        clause(members, is_unready, ["is not ready", "are not ready"]),
     ];
-    let faults = kinds.into_iter().filter_map(|(has_fault, verbs)| {
-        let ids: Vec<_> = members.iter().filter(|it| has_fault(it)).map(|it| it.id).collect();
-        let verb = verbs[usize::from(ids.len() > 1)];
-        (!ids.is_empty()).then(|| format!("{} {verb}", text::members(ids)))
-    });
-    let faults = faults.collect::<Vec<_>>().join(", and ");
+    let faults = faults.into_iter().flatten().collect::<Vec<_>>().join(", and ");
     if faults.is_empty() {
         let alarm = alarms.keys().next()?;
         return Some((Level::Warning, format!("The group works, but has an alarm: {alarm}.")));
@@ -102,6 +97,17 @@ fn findings(leader: NodeId, members: &[MemberState<'_>]) -> Option<(Level, Strin
     }
     let margin = if working == needed { " One more failure can stop it." } else { "" };
     Some((Level::Warning, format!("The group works, but {faults}.{margin}")))
+}
+
+/// Names the members that have a fault, with the verb for one or for several. `None` if no member has it.
+fn clause(
+    members: &[MemberState<'_>],
+    has_fault: impl Fn(&MemberState<'_>) -> bool,
+    verbs: [&str; 2],
+) -> Option<String> {
+    let ids: Vec<_> = members.iter().filter(|it| has_fault(it)).map(|it| it.id).collect();
+    let verb = verbs[usize::from(ids.len() > 1)];
+    (!ids.is_empty()).then(|| format!("{} {verb}", text::members(ids)))
 }
 
 fn without_findings(leader: NodeId, members: &[MemberState<'_>]) -> String {

@@ -74,13 +74,18 @@ fn has(text: &Value, words: &str) -> bool {
     text.as_str().is_some_and(|text| text.contains(words))
 }
 
+/// The state has ids as strings.
+fn is_id(text: &Value, id: u64) -> bool {
+    text.as_str().is_some_and(|text| text.parse() == Ok(id))
+}
+
 fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// The row of a member.
 fn member(state: &Value, id: u64) -> &Value {
-    let row = items(&state["members"]).iter().find(|it| it["id"] == id.to_string());
+    let row = items(&state["members"]).iter().find(|it| is_id(&it["id"], id));
     row.unwrap_or(&Value::Null)
 }
 
@@ -90,7 +95,7 @@ fn events<'a>(state: &'a Value, words: &str) -> Vec<&'a Value> {
 
 /// The position of the leader among the members.
 fn leader(group: &Group, state: &Value) -> usize {
-    group.members.iter().position(|it| state["leader"]["id"] == it.id.to_string()).unwrap()
+    group.members.iter().position(|it| is_id(&state["leader"]["id"], it.id)).unwrap()
 }
 
 #[test]
@@ -176,7 +181,7 @@ fn a_hanging_member_and_a_lost_majority_are_shown_with_the_last_locks() {
     ui.verdict("No majority: 1 of 3 voters answers");
     let id = group.members[left].id;
     let state = ui.state_with("locks from the last member", |state| {
-        state["queues"]["last"]["leaderless_source"] == id.to_string()
+        is_id(&state["queues"]["last"]["leaderless_source"], id)
     });
     assert!(has(&member(&state, id)["why"], "no leader is known"), "{state}");
     assert_eq!(state["queues"]["last"]["listed"][0]["name"], "nightly");

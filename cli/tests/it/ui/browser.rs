@@ -44,7 +44,7 @@ impl Browser {
             let note = "Chromium is neither on PATH nor named by the variable CHROMIUM";
             assert!(["CI", "THOROUGH"].iter().all(|it| env::var_os(it).is_none()), "{note}");
             // The test harness would hide the output of `eprintln`.
-            writeln!(std::io::stderr(), "skipped: {note}").unwrap();
+            let _ = writeln!(std::io::stderr(), "skipped: {note}");
             return None;
         };
         let folder = tempfile::tempdir().unwrap();

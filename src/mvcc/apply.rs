@@ -132,7 +132,7 @@ pub(crate) struct Core {
     active: Arc<Memtable>,
     /// The memtable that is being flushed.
     frozen: Option<Arc<Memtable>>,
-    /// Changes that were flushed recently.
+    /// A read cache of the changes that were flushed recently.
     recent: RecentFlushes,
     clients: Clients,
     lease_keys: LeaseKeyCounts,
@@ -194,7 +194,8 @@ impl Core {
         let mut checkpoints = Vec::new();
         let outcomes = entries.iter().map(|entry| {
             let outcome = writer.entry(entry);
-            // A checkpoint is taken per entry and not per batch, because members form different batches.
+            // Take checkpoints at fixed log indexes and not at the end of a batch. Members compare their checkpoints,
+            // and each member splits the log into batches differently.
             checkpoints.extend(writer.checkpoint(entry.position.index));
             outcome
         });
@@ -223,8 +224,8 @@ impl Core {
         self.active.bytes()
     }
 
-    /// Adds `bytes`, the size of the log entries that are applied next, to the size of the active memtable. The whole
-    /// size is counted, because the memtable holds keys and values as slices, which keep their whole entry in memory.
+    /// Adds `bytes`, the size of the log entries that are applied next, to the size of the active memtable. The entries
+    /// count in full, because the keys and values in the memtable are slices that keep their whole log entry in memory.
     pub(crate) fn charge(&self, bytes: usize) {
         self.active.add_bytes(bytes);
     }
@@ -312,7 +313,7 @@ impl<'core> Writer<'core> {
         }
     }
 
-    /// Carries out a command. If the same request was applied before, returns its kept answer instead.
+    /// Applies a command. If the client's request was applied before, returns its kept answer instead.
     fn command_once(
         &mut self,
         origin: Option<&RequestOrigin>,
@@ -346,8 +347,8 @@ impl<'core> Writer<'core> {
     }
 
     fn command(&mut self, command: &Command, term: u64) -> Result<Applied, OpError> {
-        // Decide whether space is short from the replicated flag that the leader sets with `SpaceAlarm`, and not from
-        // this member's disk. All members must give the same answer, but their free space differs.
+        // Use the replicated flag that the leader sets with a `SpaceAlarm` command, and not the free space of this
+        // member's disk. Free space differs between members, but all of them must give the same answer.
         if self.head.is_short_of_room && command.needs_space() {
             return Err(Reason::NoSpace.into());
         }
@@ -581,7 +582,7 @@ fn check_order(applied: Option<LogPosition>, next: LogPosition) -> Result<(), Fa
 }
 
 impl Store {
-    /// Applies entries and flushes them at once. Tests use the result as the reference for a state that flushes later.
+    /// Applies entries and flushes them at once. Tests compare the resulting state with one whose flushes are delayed.
     #[cfg(any(test, feature = "fuzz"))]
     pub(crate) fn apply(&self, entries: &[CommittedEntry]) -> Result<Batch, Fault> {
         let mut core = Core::new(self.clone(), 0)?;

@@ -8,17 +8,17 @@
 //! ```
 //!
 //! [`BackupReader`] produces a backup from a [`View`]. [`BackupVerifier`] checks one that arrives in pieces of any
-//! size, and trusts nothing in it. The reader passes its own output to a verifier, so that a damaged disk is noticed
-//! when the backup is taken and not when it is needed.
+//! size, and trusts nothing in it. The reader passes its own output to a verifier, so that damaged rows are noticed
+//! when the backup is taken and not only when it is restored.
 //!
 //! The verifier checks that the rows match each other in three ways:
 //! - the hashes of the rows add up to the hash in the *head*, the row with the counters of the state;
 //! - each *large value* (a value with a row of its own) belongs to one current key or one change in the history;
 //! - the leases that the keys name agree with the table `lease_keys`, which lists the keys of each lease.
 //!
-//! The verifier stores no rows for this. Each check keeps a *sum*: it adds the hashes of what is expected and subtracts
-//! the hashes of what is found, so the sum must be 0 at the end. Whether the named leases exist is checked only when
-//! the backup is restored.
+//! These checks need no stored rows. Each one keeps a *sum*: it adds the hashes of what is expected and subtracts the
+//! hashes of what is found, so the sum must be 0 at the end. Whether the named leases exist is checked only when the
+//! backup is restored.
 //!
 //! Invariants
 //! - The error for a damaged backup contains the byte offset of the damage, and the row if it is known.
@@ -110,7 +110,8 @@ impl BackupReader {
     }
 }
 
-/// Converts damage in the backup to a fault of this member, because the rows come from its own disk.
+/// Converts a `BackupDamaged` error to one that reports this member's state as damaged. The rows of the backup were
+/// just read from the member's disk, so the damage is there.
 fn of_this_member(fault: Fault) -> Fault {
     match fault.reason() {
         Reason::BackupDamaged { detail, .. } => Fault::damaged(detail.clone()),
@@ -386,7 +387,7 @@ impl BackupTotals {
         Ok(())
     }
 
-    /// The head, if all sums and counters match it.
+    /// Checks the sums and counters against each other and against the head. Returns the head.
     fn check(&self) -> Result<Head, &'static str> {
         let head = self.head.ok_or("the backup has no head")?;
         self.format.ok_or("the backup has no format")?;
@@ -424,8 +425,8 @@ fn of_large(key: &[u8], image: &Image) -> u128 {
 
 /// Hashes a large value together with its key and the position of its put.
 ///
-/// A damaged backup can have a short value, which belongs inline, in the table of large values. No key or change can
-/// refer to such a value, so nothing cancels its hash in `BackupTotals::large` and the backup is refused.
+/// `value` is `Inline` only in a damaged backup whose table of large values contains a short value. No key or change
+/// can refer to such a row, so its hash keeps `BackupTotals::large` from reaching 0 and the backup is refused.
 fn of_value(key: &[u8], at: Position, value: &StoredValue) -> u128 {
     let digest = match value {
         StoredValue::Large { digest, .. } => *digest,

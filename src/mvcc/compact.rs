@@ -14,14 +14,19 @@
 //!                its tombstone in `gone`, if the key was not created again
 //! ```
 //!
-//! Each change contains the state that it replaced, so no read at or above C needs a row below C. Physical compaction
-//! always continues at the front of `ev`, so it does not have to store its progress. The row of a large value is
-//! deleted when compaction reaches the change that *replaced* the value, so a key never loses its current value.
+//! A read at revision R takes a key's state from the key's first change after R, which contains the state that it
+//! replaced. If there is no such change, the read takes the current state. So no read at or above C needs a row of `ev`
+//! below C.
+//!
+//! A large value can still be current when the put that wrote it is compacted. Its row is therefore deleted later,
+//! together with the change that *replaced* the value.
+//!
+//! Physical compaction does not store its progress: it always continues with the first remaining row of `ev`.
 //!
 //! History can also be compacted by age, although the state machine has no clock. The leader proposes a
 //! [`HistoryTick`](crate::api::Command::HistoryTick) command at regular intervals, and the state records which revision
 //! was the newest at each of the last few ticks. Each tick compacts up to the oldest of these revisions. A new leader
-//! measures its own interval, so a change of leader delays compaction by at most one interval.
+//! restarts the timer for the next tick, so a change of leader delays compaction by at most one interval.
 
 use super::apply::Writer;
 use super::head::Head;
@@ -91,9 +96,10 @@ pub(super) fn step(env: &lmdb::Env, tables: Tables, rows_max: usize) -> Result<b
     Ok(dead.len() < rows_max)
 }
 
-/// The size of the history that even a full compaction leaves behind: the changes of revision `newest` and the values
-/// that they replaced. These can be compacted only after a later revision exists. Returns 0 if rows of older revisions
-/// have not been deleted yet.
+/// The size of the history that remains after a compaction up to revision `newest`: the changes of this revision and
+/// the values that they replaced. Compaction can delete them only after a later revision exists.
+///
+/// Returns 0 while the history still has rows of older revisions.
 pub(super) fn bytes_held(txn: &RoTxn<'_>, tables: Tables, newest: Revision) -> Result<u64, Fault> {
     let start = tables::position_key(Position::start_of(newest));
     let (all, start) = (Bound::Unbounded, &start[..]);
@@ -172,8 +178,8 @@ impl Store {
     /// The approximate size of all rows. LMDB reuses the space of deleted rows before the file grows.
     ///
     /// If the history is compacted up to the newest revision, the data that this revision replaced does not count.
-    /// Compaction can delete that data only after one more write. If the data counted, it could keep the storage quota
-    /// exceeded, so that this write is rejected and the space is never freed.
+    /// Compaction can delete that data only after one more write has created a newer revision. If the data counted, the
+    /// storage quota could stay exceeded and block exactly this write, so the space would never be freed.
     pub(crate) fn bytes_in_use(&self) -> Result<u64, Fault> {
         let txn = self.env.read_txn()?;
         let pages = self.bytes_of_rows(&txn)?;

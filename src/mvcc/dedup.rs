@@ -94,7 +94,7 @@ fn cost(answer: &[u8]) -> usize {
     ANSWER_BYTES + answer.len()
 }
 
-/// What a client without its kept answers adds to the hash of the state.
+/// What a client adds to the hash of the state, not counting its kept answers.
 fn client_hash(id: u64, lowest_outstanding: u64, active_tick: u64) -> u128 {
     let mut bytes = vec![HASHED_CLIENT];
     id.write(&mut bytes);
@@ -230,9 +230,10 @@ impl Clients {
             // The answer was encoded by `bytes_of`, so it can be decoded unless its row was damaged.
             return Ok(Some(kept.map_err(|_| Table::Dedup.corrupt(&id.to_be_bytes()))?));
         }
-        // Limit how far the number of a write can be ahead of the lowest outstanding number. With a limit on the count
-        // of kept answers instead, later writes could fill it and the lowest outstanding write would be rejected. The
-        // client would be stuck, because the later answers are dropped only after that write is answered.
+        // Limit how far the number of a write can be ahead of the lowest outstanding number. This also bounds the count
+        // of kept answers. A direct limit on that count could block the client forever: the answers to later writes
+        // could reach the limit, so that the client's oldest write is rejected, and those answers are dropped only
+        // after the oldest write is answered.
         let is_far =
             sequence.saturating_sub(client.lowest_outstanding) >= limits::OUTSTANDING_MAX as u64;
         let is_full = self.bytes > ALL_BYTES_MAX
@@ -263,7 +264,8 @@ impl Clients {
         client.bytes += cost(&answer);
         self.bytes += cost(&answer);
         if let Some(before) = client.answers.insert(sequence, answer) {
-            // A write is applied twice only if the simulation injects a bug.
+            // The write already had an answer, so it was applied twice. This happens only with a bug that a simulation
+            // test injects on purpose.
             head.subtract(answer_hash(id, sequence, &before));
             client.bytes -= cost(&before);
             self.bytes -= cost(&before);

@@ -33,7 +33,8 @@ use crate::types::{Changes, Event, KeyValue, Revision};
 use bytes::Bytes;
 use std::ops::Bound;
 
-/// The maximum number of rows per step. A watch of a quiet key in a busy group reads many rows without a match.
+/// The maximum number of rows per step. The byte limit counts only matching events, so without this limit a step of a
+/// watch that rarely matches could read the whole history.
 const ROWS_MAX: usize = 4096;
 /// The fixed overhead that each event counts towards the byte limit of a step, on top of its key and values.
 const EVENT_BYTES: usize = 128;
@@ -262,7 +263,8 @@ impl<'step> EventCollector<'step> {
         Events { changes: self.whole, next, fragment: false, more: false }
     }
 
-    /// Ends the step before the row at a position.
+    /// Ends the step before the row at `at`. If the step has already passed the end of its first revision, it ends
+    /// earlier, before the whole revision of `at`.
     fn stop_before(mut self, at: Position) -> Events {
         let began = self.cursor.next;
         let fragment = at.revision == began.revision && at > began;
@@ -274,7 +276,7 @@ impl<'step> EventCollector<'step> {
     }
 }
 
-/// The position of the first change of a group. Revision 1 is that of the empty group.
+/// The position of the first change of a group: 2.0, because an empty group is already at revision 1.
 fn first_change() -> Position {
     Position::start_of(Revision::FIRST.next())
 }

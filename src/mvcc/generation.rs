@@ -18,9 +18,9 @@
 //! - A process never gives a new state a number that it has already used or found in the same data folder. A node can
 //!   still be deleting a state minutes after its shutdown. If a new node in the same process and folder reused the
 //!   number, the old node would delete the state of the new one.
-//! - States are published one at a time. The caller ensures this.
-//! - A folder with states but without `CURRENT` is refused, and so is one whose `CURRENT` names a missing state. If a
-//!   new, empty state was created there, the member would lack entries that it has acknowledged to its group.
+//! - Only one draft at a time is *published* (made the current state). The code that uses this module must ensure this.
+//! - A folder with states but without `CURRENT` is refused, and so is one whose `CURRENT` names a missing state. If the
+//!   node started with an empty state instead, the member would lack entries that it has acknowledged to its group.
 //! - `RESTORING` exists before the first restored file and is removed when all of them are durable. A node refuses a
 //!   folder that contains `RESTORING`.
 //! - `UNTRUSTED` is removed only after `CURRENT` names another state.
@@ -43,16 +43,17 @@ const FIRST: u64 = 1;
 const RESTORED: u64 = FIRST + 1;
 const MARK: &str = "RESTORING";
 const UNTRUSTED: &str = "UNTRUSTED";
-/// The suffix of a new file before it replaces the old one.
+/// The suffix of the temporary file that is written first and then renamed, to replace a file atomically.
 const DRAFT: &str = "draft";
 /// The folder of the log, or the file that says where the log is. Another module creates it.
 const LOG: &str = "raft";
-/// The names of a log that is being moved, and of a log in a folder of its own.
+/// Other names that belong to the Raft log. The operator renames `raft` to `raft.move` to have the log moved.
+/// `raft-log` holds the log in a separate log folder.
 const OTHER_LOGS: [&str; 2] = ["raft.move", "raft-log"];
 
-/// The highest state number that this process has used in each data folder. An entry is needed as long as a stopped
-/// node may still be deleting states in its folder. This module cannot tell how long that is, so the entries, which are
-/// small, are never removed.
+/// The highest state number that this process has used in each data folder. A new node must not reuse a number while a
+/// stopped node may still be deleting the state with that number. This module cannot tell when the deletion ends, so it
+/// never removes an entry. The entries are small.
 static GIVEN: Mutex<BTreeMap<PathBuf, Arc<AtomicU64>>> = Mutex::new(BTreeMap::new());
 
 /// Returns the counter with the highest state number that this process has used in a folder. The counter is raised to
@@ -169,7 +170,7 @@ impl Generations {
         Ok(())
     }
 
-    /// Prepares the publication of a draft, so that only one rename is left. After an error the current state remains.
+    /// Prepares the publication of a draft, so that only one rename is left. After an error `CURRENT` is unchanged.
     pub(crate) fn prepare(&self, draft: &Path) -> Result<PreparedState<'_>, Fault> {
         let number = draft.file_name().and_then(|name| parse(&name.to_string_lossy()));
         let is_draft = |number: &u64| self.path(*number) == draft && *number > self.number();
@@ -331,7 +332,7 @@ fn is_of_member(text: &str) -> bool {
     [CURRENT, UNTRUSTED, LOG].contains(&text) || OTHER_LOGS.contains(&text) || parse(text).is_some()
 }
 
-/// Whether a restore creates files of this name.
+/// Whether a restore creates a file or folder with this name.
 fn is_restored(text: &str) -> bool {
     text == name(RESTORED) || text == CURRENT || text == draft_of(CURRENT)
 }

@@ -74,7 +74,8 @@ impl Layout for Head {
     }
 }
 
-/// The newest revision at each of the last `HistoryTick` commands, the latest first; 0 before the first command.
+/// For each of the last `HistoryTick` commands, the revision of the state when the command was applied. The latest
+/// command comes first. Elements that no command has filled yet are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct TickRevisions(pub(super) [u64; HISTORY_TICKS]);
 
@@ -166,7 +167,7 @@ impl MetaRow for Head {
 }
 
 impl Head {
-    /// The hash of the state: the sum over all rows, and the counters and settings of this head.
+    /// The hash of the state: the sum of the hashes of all rows, plus a hash of the counters and settings in this head.
     pub(super) fn state_hash(&self) -> u128 {
         let mut bytes = vec![HASHED_SETTINGS];
         self.revision.write(&mut bytes);

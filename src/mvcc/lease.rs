@@ -93,7 +93,7 @@ impl Writer<'_> {
             if deleted >= ENDED_KEYS_MAX {
                 break;
             }
-            // Another command may have revoked the lease meanwhile.
+            // The lease may be gone: another command can have revoked it since the leader proposed this expiry.
             if let Some(keys) = self.end_lease(id)? {
                 deleted += keys;
                 ended.push(id);

@@ -30,9 +30,10 @@
 //!   every change that is older than the memtables of the version. If it also sees changes that are newer than the
 //!   version, the reader starts again with a newer version ([`View::open`](super::view::View::open)).
 //! - The history in the memtables continues the history in the tables without a gap.
-//! - The cache of recent flushes has no gap either: each dropped entry is older than all remaining entries, and deletes
-//!   are cached too. Otherwise a lookup could find an outdated state of a key.
-//! - Indexed memtables are older than small ones. All memtables use the same seed, so that a key has one hash.
+//! - The cache of recent flushes contains the newest change of every key that was changed since its oldest entry, even
+//!   if that change is a delete. Otherwise a lookup could find an outdated state of a key.
+//! - Indexed memtables are older than small ones. All memtables use the same hash seed, so a lookup hashes its key only
+//!   once.
 
 use super::records::{Image, LeaseRow, StoredValue};
 use super::versioned_map::{MapEntry, Range, VersionedMap, pack_slot, unpack_slot};
@@ -51,7 +52,8 @@ const ENTRY_BYTES: usize = 384;
 /// The changes that were applied since the last memtable was frozen.
 #[derive(Debug)]
 pub(super) struct Memtable {
-    /// The changes by key. The map numbers its entries in the order of revisions, except in a [`merged`] memtable.
+    /// The changes by key. The map numbers its entries as they are added, which is in the order of revisions, except in
+    /// a [`merged`] memtable.
     pub(super) changes: VersionedMap<MemtableChange>,
     /// Leases by the key of their row. `None` stands for a lease that has ended.
     pub(super) leases: VersionedMap<Option<LeaseRow>>,
@@ -122,8 +124,8 @@ impl Memtable {
     }
 
     pub(super) fn put_change(&self, key: Bytes, change: MemtableChange) {
-        // Count the previous value, which can be a copy from the tables, but not the new value. That is a slice of its
-        // log entry, and `Core::charge` has already added the size of the whole entry.
+        // Count the size of the previous value, which can be a copy that was read from the tables. The new value is
+        // already counted: it is a slice of its log entry, and `Core::charge` has added the size of the whole entry.
         let prev = match change.prev.as_ref().map(|image| &image.value) {
             Some(StoredValue::Inline(value)) => value.len(),
             _ => 0,
@@ -380,7 +382,8 @@ impl RecentFlushes {
         }
     }
 
-    /// Like `newest_change`, but returns `None` without a lookup if `at` is older than all changes in this cache.
+    /// Like `newest_change`, for a caller that only wants the change at `at`. Returns `None` without a lookup if `at`
+    /// is older than all changes in this cache.
     pub(super) fn newest_change_since(&self, key: &[u8], at: Position) -> Option<&MemtableChange> {
         let may_be_here = self.begin.is_some_and(|begin| begin <= at);
         may_be_here.then(|| self.newest_change(key)).flatten()
@@ -409,8 +412,8 @@ impl RecentFlushes {
         }
         let first = if parts.len() == 1 { Arc::clone(flushed) } else { Arc::new(merged(&parts)) };
         let small = std::iter::once(first).chain(older.cloned()).collect::<Vec<_>>();
-        // Move all of `small` to the index if the merged memtable has become large. In that case `small` contains
-        // nothing else: each older memtable was small enough to be merged by the loop above.
+        // If the merged memtable has reached `INDEXED_BYTES`, move it to the index. It is then the only element of
+        // `small`, because the loop above has merged all older small memtables into it.
         if small[0].bytes() >= INDEXED_BYTES {
             let indexed = Arc::new(self.indexed.followed_by(small.iter().rev()));
             return Self::new(Arc::default(), indexed);
@@ -473,7 +476,8 @@ impl IndexedFlushes {
         }
     }
 
-    /// Adds newer memtables, from the oldest to the newest, and drops the oldest ones above the size limit.
+    /// Returns a copy of this index with the memtables `newer` added, which are given from the oldest to the newest.
+    /// The copy omits as many of the oldest memtables as needed to stay within `RECENT_BYTES`.
     fn followed_by<'a>(&self, newer: impl IntoIterator<Item = &'a Arc<Memtable>>) -> Self {
         let newer: Vec<_> = newer.into_iter().collect();
         let all = self.parts.iter().map(|part| &part.memtable).chain(newer.iter().copied());

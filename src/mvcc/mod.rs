@@ -12,8 +12,8 @@
 //! ```
 //!
 //! Each command that changes a key creates a revision. An empty group is at revision 1. The table `latest` contains the
-//! current state of each key. The table `ev` contains the history as changes, and each change contains the state that
-//! it replaced. The *position* 2.0 stands for change 0 of revision 2. The table `gone` has the position of the last
+//! current state of each key. The table `ev` contains the history as changes, and each change also contains the key's
+//! previous state. The *position* 2.0 stands for change 0 of revision 2. The table `gone` has the position of the last
 //! change of each deleted key:
 //!
 //! ```text

@@ -5,11 +5,12 @@
 //!        └─ count
 //! ```
 //!
-//! Sorting comes before the limit, so a page with a limit has the first entries of the whole range.
+//! The whole range is sorted before the limits are applied, so a page has the entries that come first in the sort
+//! order.
 //!
 //! `count` is the number of keys in the range, regardless of filters and limits. To count them, the scan must go to the
-//! end of the range. A caller that reads page by page can ask for entries only ([`Shows::Entries`]). If such a page is
-//! sorted by ascending key, the scan stops at the end of the page.
+//! end of the range. A caller that reads page by page can ask for the entries without the count ([`Shows::Entries`]).
+//! If such a page is sorted by ascending key, the scan stops at the end of the page.
 
 use super::read::{Reader, ScanLimit, key_value};
 use super::records::Image;

@@ -35,7 +35,7 @@ use crate::types::{
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// The operations that a transaction will carry out.
+/// The operations that a transaction will run: those of the branches that its comparisons have selected.
 pub(super) struct Plan<'op> {
     /// Whether all comparisons held.
     pub(super) succeeded: bool,
@@ -225,12 +225,12 @@ impl<'a> Budget<'a> {
 
     /// An upper bound for the size of the page of a range.
     fn page_bytes(&mut self, range: &RangeOp) -> Result<usize, OpError> {
-        // Read `moved` more entries than the limit of the range. The operation will see the earlier writes of its
-        // transaction, which are not in `self.state` yet. Each of these writes can delete a key of the page or move it
-        // back in the sort order, and then one more entry enters the page.
+        // The range operation will see the earlier writes of its transaction, which are not in `self.state` yet. Each
+        // of these writes can delete a key of the page or move it back in the sort order, and then one more entry
+        // enters the page. So raise the limit of the range by `moved`, the number of these writes.
         //
-        // A read at an old revision sees none of these writes, so `moved` is 0. The first write begins a new revision,
-        // so from then on the revision at which the transaction began is old too.
+        // A range at an old revision sees none of these writes, so `moved` is 0. After the transaction's first write,
+        // which begins a new revision, even the revision at which the transaction began counts as old.
         let changes = self.deleted + self.put.len() as u64;
         let now = self.state.revision;
         let state = Reader { revision: if changes > 0 { now.next() } else { now }, ..*self.state };

@@ -171,7 +171,7 @@ impl<'a> Reader<'a> {
             None => self.image(key)?,
         };
         match image {
-            // The state that was found is newer than `at`, so a change of this key is missing from the history.
+            // With a complete history the state cannot be newer than `at`, so a change of this key is missing.
             Some(image) if image.modified.revision > at => Err(Table::Events.missing(key)),
             image => Ok(image),
         }
@@ -362,7 +362,7 @@ pub(super) fn key_value(key: Bytes, image: &Image, value: Bytes) -> KeyValue {
     }
 }
 
-/// A value that is compared or sorted counts towards the scan limit: as one key per this many bytes.
+/// When a transaction compares or sorts a value, each `VALUE_BYTES` of it count as one key towards the `ScanLimit`.
 const VALUE_BYTES: usize = 4096;
 /// The maximum number of keys that a write can scan.
 pub(super) const READ_KEYS_MAX: u64 = if cfg!(test) { 20_000 } else { limits::READ_KEYS_MAX };
@@ -627,8 +627,9 @@ impl<'a> Reader<'a> {
         Ok(newest.filter(|at| self.is_kept(*at)))
     }
 
-    /// Chooses where to start following the key's chain of changes back to `from`: at its first change in the index
-    /// `kidx` at or after `from`. If there is none, starts at `newest`, the key's newest change in the tables.
+    /// Chooses where a backward search for position `from` starts in the key's chain of changes. This is the key's
+    /// first change at or after `from` that is in the index `kidx`. If there is none, it is `newest`, the key's newest
+    /// change in the tables.
     fn nearest(&self, key: &[u8], from: Position, newest: Position) -> Result<Position, Fault> {
         let bound = tables::history_key(key, from);
         let Some((row_key, _)) = self.tables.seek(self.txn, Table::History, &bound)? else {

@@ -21,7 +21,8 @@
 //! are also in the index table `kidx`, so that a search in a long chain needs few steps.
 //!
 //! A [restored](super::restore) state has keys but no history. Each readable revision must have a row in the history,
-//! so the restore writes a *marker* row for its revision. Compaction deletes the marker like a change.
+//! so the restore writes a *marker* row for the revision of the restored state. Compaction deletes the marker like a
+//! change.
 //!
 //! The rows of `kidx` and `lease_keys` are empty and have no checksum. They are checked against the rows that they
 //! refer to.
@@ -37,7 +38,7 @@ use crate::types::{LeaseId, Revision};
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The version byte of all rows, except for a head row with `HEAD_WITH_LEVEL`.
+/// The version byte of a row. Only the head row can have another one, `HEAD_WITH_LEVEL`.
 pub(super) const VERSION: u8 = 1;
 /// The key in the table `meta` of the [head](super::head), the row with the counters and settings of the state.
 pub(super) const HEAD_KEY: &[u8] = b"head";
@@ -391,8 +392,8 @@ impl TableRow for Tombstone {
     const TABLE: Table = Table::Tombstones;
 }
 
-/// A value that is too long to be stored inline in its `Image`. The row also contains the user key: the snapshot reader
-/// looks up this key, to leave out values that only compacted history refers to.
+/// A value that is too long to be stored inline in its `Image`. The row also contains the user key that the value was
+/// put under. The snapshot reader uses this key to find out whether the value is still needed after a compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LargeValue {
     pub(super) key: Bytes,
@@ -494,7 +495,8 @@ impl MetaRow for Format {
     const KEY: &'static [u8] = b"format";
 }
 
-/// The first hashed byte for each kind of row, so that two kinds never hash the same bytes.
+/// The hash input of each kind of row begins with a different one of these bytes, so that rows of two kinds never have
+/// the same input.
 const HASHED_KEY: u8 = 1;
 const HASHED_LEASE: u8 = 2;
 pub(super) const HASHED_SETTINGS: u8 = 3;

@@ -8,8 +8,8 @@
 //!
 //! Clients of the new group can still hold numbers from the old group: revisions, which are also fencing tokens, and
 //! ids of leases and clients. The new group starts a new log, but must not issue any of these numbers again. The
-//! restore therefore adds `bump` to each of the three counters. `bump` must be more than any of them can have advanced
-//! in the old group since the backup was taken.
+//! restore therefore adds `bump` to each of the three counters. The user chooses `bump`. It must be larger than the
+//! amount by which any of the counters has advanced in the old group since the backup was taken.
 //!
 //! The new history (the table `ev`) has only a marker row at the new revision, so a watch from a revision of the old
 //! group fails with `Compacted`.
@@ -42,7 +42,8 @@ pub(crate) struct Restorer {
     tables: Tables,
     verifier: BackupVerifier,
     bump: u64,
-    /// The part of the backup's hash that comes from its registered clients.
+    /// The sum of the hashes of the backup's registered clients. The new state drops these clients, so `finish`
+    /// subtracts this sum from its hash.
     forgotten: u128,
 }
 

@@ -141,7 +141,7 @@ impl SnapshotReader {
                 return Ok(Next::Rows(index, Bound::Excluded(key.to_vec()), seen));
             }
         }
-        // Without this check neither the receiver nor this member would notice a missing row.
+        // Compare the number of rows seen with LMDB's own count. A damaged page can hide rows from the scan.
         check_count(&state, table, seen)?;
         Ok(Next::Rows(index + 1, Bound::Unbounded, 0))
     }
@@ -169,7 +169,8 @@ fn is_needed(view: &View, table: Table, key: &[u8], row: &[u8]) -> Result<bool, 
         Table::Values => {
             let at = tables::parse_position_key(key).ok_or_else(|| table.corrupt(key))?;
             let Some(before) = kept.get().checked_sub(1).filter(|_| at.revision < kept) else {
-                // The put is not compacted. So the value is current, or a later change in the history refers to it.
+                // The put of this value is not compacted, so the value is needed: it is current, or a later change in
+                // the history refers to it.
                 return Ok(true);
             };
             // The put of this value is compacted. The value is needed only if the key still had it just before the
@@ -334,8 +335,8 @@ fn of_draft(error: LoadError) -> LoadError {
 /// Checks a newly loaded state, so that damaged data does not spread between members. The hashes of the rows must add
 /// up to the hash in the head. The index rows, which have no checksum, must match the rows that they refer to.
 ///
-/// If the state `is_small`, runs the more thorough `View::verify` instead. A node runs `View::verify` on a small state
-/// at each start, so a weaker check here could accept a state with which the next start fails.
+/// If `is_small` is set, runs the more thorough `View::verify` instead. A node runs `View::verify` on a small state
+/// each time it starts, so a weaker check here could accept a state that makes the next start fail.
 pub(super) fn check_sums(view: &View, is_small: bool) -> Result<(), LoadError> {
     const WHAT: &str = "the rows of the snapshot do not match each other";
     let wrong = |_| LoadError::Malformed(WHAT);

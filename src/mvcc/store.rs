@@ -37,7 +37,8 @@ use std::time::Duration;
 
 /// The maximum number of simultaneous views. Each `View` holds a read transaction of LMDB.
 const VIEWS_MAX: u32 = 1024;
-/// The number of read transactions that views cannot take. They are reserved for applying, opening and checks.
+/// The number of read transactions that views cannot take. They are reserved for applying entries, opening the state
+/// and checking it.
 const READERS_SPARE: u32 = 16;
 
 /// A state on disk. Cheap to clone.
@@ -138,10 +139,11 @@ impl Store {
         self.env.info().map_size as u64
     }
 
-    /// Commits the unchanged state again, so that the next sync makes it durable. A node does this at its start, in
-    /// case a sync failed in its previous run. After a failed sync the kernel marks the unwritten pages as clean, so
-    /// later syncs skip them and the last commit can remain in the page cache only. Only the thread that writes the
+    /// Commits the unchanged state again, so that the next sync makes it durable. Only the thread that writes the
     /// tables may call this.
+    ///
+    /// A node does this at its start, in case a sync failed in its previous run. After a failed sync the kernel marks
+    /// the unwritten pages as clean and later syncs skip them, so the last commit may exist only in the page cache.
     pub(crate) fn commit_again(&self) -> Result<(), Fault> {
         let mut txn = self.env.write_txn()?;
         let head: Head = self.tables.meta(&txn)?;
@@ -294,14 +296,15 @@ pub(crate) struct Flush {
 }
 
 impl Flush {
-    /// The log index of the tables after this flush.
+    /// The index of the last log entry whose effects are in the tables after this flush.
     pub(crate) fn index(&self) -> Option<u64> {
         self.head.applied.map(|at| at.index)
     }
 
-    /// Returns the read cache of recent flushes, with this flush added. Moves the old cache out of `self` so that its
-    /// memory can be freed: a defragmentation can keep this `Flush` for a long time, to write it to its copy of the
-    /// tables later.
+    /// Returns the read cache of recent flushes, with this flush added.
+    ///
+    /// The old cache is moved out of `self`, so that a `Flush` that lives long does not keep the cache in memory. A
+    /// defragmentation keeps each `Flush` until it can write the flush to its copy of the tables.
     pub(crate) fn take_recent(&mut self) -> RecentFlushes {
         std::mem::take(&mut self.recent).followed_by(&self.memtable)
     }
@@ -318,7 +321,7 @@ impl Flush {
         EMPTY_BYTES + self.memtable.bytes() + clients
     }
 
-    /// Whether this flush was created for these tables.
+    /// Whether this flush was created for `store`.
     pub(crate) fn is_for(&self, store: &Store) -> bool {
         self.store.is(store)
     }

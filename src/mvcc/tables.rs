@@ -15,10 +15,10 @@
 //! Integers in keys are big-endian, so that LMDB sorts them by value. A position is a revision (`u64`) and the number
 //! of the change in it (`u32`).
 //!
-//! User keys vary in length, so `kidx` escapes them (`esc`). Otherwise a row of the key `a` could sort between the rows
-//! of the key `a\0`, because the position after `a` can begin with a zero byte too. In an escaped key each byte `00`
-//! becomes `00 FF`, and `00 01` marks the end. No escaped key is a prefix of another one, and escaped keys sort like
-//! the original ones:
+//! User keys vary in length, so `kidx` escapes them (`esc`). Otherwise the rows of the keys `a` and `a\0` could be
+//! interleaved, because the position that is appended to `a` can also begin with a zero byte. In an escaped key each
+//! byte `00` becomes `00 FF`, and `00 01` marks the end. No escaped key is a prefix of another one, and escaped keys
+//! sort like the original ones:
 //!
 //! ```text
 //! a      61 00 01            a\0    61 00 FF 00 01            ab     61 62 00 01
@@ -314,8 +314,8 @@ impl Tables {
         row: &[u8],
     ) -> Result<(), Fault> {
         match self.rows(table).put_with_flags(txn, PutFlags::APPEND, key, row) {
-            // The table already has a row with this key or a higher one. Report it as damage: a flush appends only new
-            // revisions, so the existing row would belong to a revision that the tables have not reached.
+            // The table already has a row with this key or a higher one. Report it as damage: a flush appends only
+            // revisions that are newer than the tables, so no such row can exist in intact tables.
             Err(heed::Error::Mdb(heed::MdbError::KeyExist)) => Err(table.corrupt(key)),
             written => Ok(written?),
         }

@@ -10,9 +10,9 @@
 //! at the end       ─▶ the hash of the state, computed from all rows
 //! ```
 //!
-//! The row counts and the hash are needed to detect a missing row. A checksum detects only a changed row, and to a
-//! lookup a missing row looks like a key that does not exist. Comparing the members' stored hashes does not detect it
-//! either, because each member updates its hash as it applies writes, and does not recompute it from the rows.
+//! Only the row counts and the recomputed hash can detect a missing row. A checksum detects only a changed row, and a
+//! lookup takes a missing row for a key that does not exist. The hashes that members compare with each other do not
+//! change when a row is lost, because they are updated by writes and not computed from the rows on disk.
 //!
 //! [`View::verify`] also checks the references between the tables. It runs for small states at each start, and after
 //! each step of the tests. `latest` has the current keys, `gone` the deleted keys, `ev` the history of changes, `kidx`
@@ -49,8 +49,8 @@ use crate::types::Revision;
 use std::borrow::Borrow;
 use std::ops::Bound;
 
-/// States up to this size are verified completely when they are opened or received. The checksums of single rows would
-/// not reveal a missing row.
+/// States up to this size are verified completely when they are opened or received. For a larger state this would take
+/// too long.
 pub(crate) const VERIFIED_BYTES: u64 = 32 << 20;
 
 /// The tables whose rows are part of the hash. The other tables contain the history and indexes.
@@ -324,7 +324,8 @@ fn first_kept(state: &Reader<'_>) -> Revision {
 }
 
 /// Checks the history of each key: each change replaced the state that the previous change wrote, and the last change
-/// wrote the current state. Exactly one row must refer to each change that is not compacted.
+/// wrote the current state. Each change that is not compacted must be referred to exactly once: by the key's next
+/// change, or by its row in `latest` or `gone`.
 fn check_chains(state: &Reader<'_>) -> Result<(), Fault> {
     // `all` sums the hashed positions of all changes, and `known` those that rows refer to. The sums must be equal.
     let (mut all, mut known) = (0u128, 0u128);

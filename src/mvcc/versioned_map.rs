@@ -29,8 +29,9 @@ use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering as Memory};
 use std::sync::{Arc, OnceLock};
 
 /// The base size of the chunks of `ChunkedList`. The first chunk holds at least this many entries, the second exactly
-/// this many, and each further chunk twice as many as the previous one. Also the minimum number of slots in a hash
-/// table.
+/// this many, and each further chunk twice as many as the previous one.
+///
+/// This is also the minimum number of slots in a hash table.
 const FIRST_CHUNK: u64 = 64;
 /// Enough chunks for all entry numbers.
 const CHUNKS: usize = 26;
@@ -104,7 +105,8 @@ impl<V> VersionedMap<V> {
     fn back_to(&self, before: u32) -> BackLinks {
         let back = |number: u32| self.entry(number).and_then(|entry| entry.back);
         let count = |number: u32| back(number).map_or(0, |back| back.count);
-        // Follow two `far` links from `before`. If both skip equally many entries, the new `far` link spans both.
+        // Follow the `far` link of `before`, and then the `far` link of the entry that it leads to. If both links skip
+        // equally many entries, the new `far` link leads to where the second one ends. Otherwise it leads to `before`.
         let long_links = back(before).and_then(|first| Some((first.far, back(first.far)?.far)));
         let have_equal_length = |(first, second): &(u32, u32)| {
             count(before) - count(*first) == count(*first) - count(*second)
@@ -246,7 +248,8 @@ impl<'a, V> Iterator for Range<'a, V> {
             })?;
             let (run, left) = &mut self.runs[least];
             let first = *run.get(left.next()?)?;
-            // Each key is in exactly one run. A key that was added after this version is skipped.
+            // No other run contains this key, so there are no duplicates to skip. But the key may have been added after
+            // `self.version`: then it has no visible entry and is left out.
             let newest =
                 self.map.entry(first).and_then(|it| self.map.newest(&it.key, self.version));
             if let Some(newest) = newest {
@@ -349,7 +352,8 @@ impl<T> ChunkedList<T> {
 /// A hash table from keys to their newest entries.
 ///
 /// A slot contains the hash of its key and the number of the entry. A lookup compares the hashes first, and so rarely
-/// reads an entry of another key. This matters because most lookups in a memtable are misses.
+/// reads an entry of another key. Most lookups are for keys that are not in the map, and these usually read no entry at
+/// all.
 #[derive(Debug)]
 struct HashIndex {
     seed: u64,

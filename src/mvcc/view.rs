@@ -258,8 +258,9 @@ impl StateVersion {
         *revision != Revision::FIRST && !is_compacted
     }
 
-    /// An opaque value that changes when a `HistoryTick` has an effect. A member compares two such values to notice a
-    /// tick. A `Compact` command does not change the value as long as `has_aging_history` stays true.
+    /// An opaque value that changes when a `HistoryTick` has an effect. A member compares the value with an earlier one
+    /// to notice that a tick was applied. A `Compact` command changes the value only if it makes `has_aging_history`
+    /// false.
     pub(crate) fn history_ticks(&self) -> impl PartialEq + use<> {
         (self.head.history_ticks, self.has_aging_history())
     }
@@ -308,7 +309,7 @@ impl Store {
 }
 
 impl Reader<'_> {
-    /// Carries out a plan without writes.
+    /// Runs the plan of a read-only transaction. Panics if the plan contains a write.
     pub(super) fn run(&self, plan: &Plan<'_>) -> Result<TxnOutcome, Fault> {
         let results = plan.steps.iter().map(|step| match step {
             PlanStep::Get(get) => Ok(OpResult::Get(self.get(&get.key, get.at)?)),

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! A connection is closed after [`ConnectionTimeouts::stall`] if the peer stops in the middle of a frame, or does not
-//! read what is written to it. Between two frames the peer may be silent for [`ConnectionTimeouts::idle`]. Each byte
-//! that moves restarts the timeout.
+//! read what is written to it. Between two frames the peer may be silent for [`ConnectionTimeouts::idle`]. The timeouts
+//! restart whenever bytes are received or sent.
 //!
 //! Invariants
 //! - [`Connection::poll_next`] returns each frame once, and whole. It must not be called again after an error.
@@ -125,7 +125,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.received.clone()
     }
 
-    /// Sets the limits for the following frames. Members call this after the handshake, which has a smaller size limit.
+    /// Sets the limits for the following frames. A connection between members uses this to raise its size limit after
+    /// the handshake.
     pub(super) fn set_limits(&mut self, limits: FrameLimits, timeouts: ConnectionTimeouts) {
         self.limits = limits;
         self.timeouts = timeouts;
@@ -198,7 +199,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         while !self.outgoing.is_empty() {
             ready!(self.poll_write(cx))?;
         }
-        // The flush needs the stall timeout too: TLS has its own buffer, and does not report progress in sending it.
+        // With TLS the stream has a buffer of its own, so the flush can also block if the peer does not read. The flush
+        // reports no partial progress, so it has to finish as a whole within the stall timeout.
         let Poll::Ready(flushed) = Pin::new(&mut self.stream).poll_flush(cx) else {
             ready!(self.writing.poll_expired(cx, self.timeouts.stall));
             return Poll::Ready(Err(ConnectionError::Stalled));

@@ -27,12 +27,12 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// The size of everything before the checksum.
+/// The size of the head of a frame: all fields before the checksum.
 pub(super) const HEAD_BYTES: usize = 16;
 const CRC_BYTES: usize = 4;
 const LEN_BYTES: usize = 4;
 const FLAG_CRC: u8 = 1;
-/// A payload of at least this size keeps its part of the receive buffer, and is not copied.
+/// The decoder returns a payload of at least this size as a slice of the receive buffer. It copies smaller payloads.
 const OWN_BUFFER_BYTES: usize = 64 * 1024;
 
 /// The type of a frame. The module's table has the details.

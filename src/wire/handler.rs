@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::watch;
 use tower::util::BoxCloneSyncService;
 
-/// Answers callers. If a method panics, only that call or that connection fails, and the server goes on.
+/// Decides which connections a server accepts, and answers their calls. If a method panics, only that call or that
+/// connection fails, and the server goes on.
 pub(crate) trait Handler: Send + Sync + 'static {
     /// Decides whether to accept a connection, given the caller's first handshake message.
     fn welcome(&self, preamble: &Preamble) -> Welcome;

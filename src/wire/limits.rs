@@ -10,9 +10,9 @@
 
 use std::time::Duration;
 
-/// The largest payload of an Rpc request: a batch of a few of the largest writes.
+/// The largest payload of an Rpc request: enough for a batch of a few of the largest writes.
 pub(crate) const RPC_REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// The largest payload of an Rpc response: a transaction that reads a few of the largest pages.
+/// The largest payload of an Rpc response: enough for a transaction with a few range reads of the maximum size.
 pub(crate) const RPC_RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The largest payload on a Raft connection. An append carries 1-2 MiB, or a single entry, which may be larger.
 pub(crate) const RAFT_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -26,7 +26,7 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of a TCP connect to one IP address. A host name may resolve to several addresses.
 pub(super) const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// If a host name has several addresses: how long the caller waits for one address before it also tries the next. This
-/// is short, because the timeout of a whole Raft call is one second.
+/// is short, so that a Raft call can try several addresses within its timeout of one second.
 pub(super) const CANDIDATE_HEAD_START: Duration = Duration::from_millis(200);
 /// The back-off after the first failed attempt to connect. It doubles with each further failure, up to
 /// [`BACK_OFF_MAX`].
@@ -50,8 +50,8 @@ pub(crate) struct ServerLimits {
     /// than an idle one.
     pub(crate) rpc_idle: Duration,
     /// How long a Raft or Snapshot connection may be idle, and how long a call on it may take. This must exceed the
-    /// longest call timeout, but not by much: each network failure leaves a dead connection behind, which counts
-    /// against the limit of connections until this time has passed.
+    /// longest call timeout. It should not be much longer, because a network failure leaves dead connections behind,
+    /// and these count against the limit of connections until they time out.
     pub(crate) peer_idle: Duration,
     /// The most simultaneous handshakes. Further connections wait in the kernel's queue.
     pub(crate) handshakes: usize,
@@ -70,9 +70,11 @@ pub(crate) struct ServerLimits {
     /// of their own.
     pub(crate) follows: usize,
     /// The memory budget of one Rpc connection, for requests that are being handled and responses that are being
-    /// written. The default fits a few of the largest messages. A finished response that does not fit has to wait, and
-    /// meanwhile counts against a second budget of the same size. The budgets are per connection, so that a client that
-    /// reads slowly harms only itself.
+    /// written. The default is enough for a few of the largest messages. Each connection has its own budget, so that a
+    /// client that reads slowly harms only itself.
+    ///
+    /// A finished response that does not fit into the budget has to wait. Waiting responses count against a second
+    /// budget of the same size.
     pub(crate) bytes_in_flight: usize,
 }
 

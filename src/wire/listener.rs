@@ -49,10 +49,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// The pause after a failed `accept`. If the process has no free file descriptors, the next attempt would fail at once.
+/// The pause after a failed `accept`. It prevents a busy loop while the process has no free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// An open port. Callers can connect, and wait until [`serve`] answers them.
+/// An open port. Callers can already connect, but get no answer until the listener is passed to [`serve`].
 #[derive(Debug)]
 pub(crate) struct Listener {
     port: BoundPort,

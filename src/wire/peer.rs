@@ -14,9 +14,9 @@
 //! handshake also agrees on a *format level*: the version number of the log, storage and message formats.
 //!
 //! Invariants
-//! - A response belongs to the request with the same id. If the caller has dropped that call, it skips the response and
-//!   keeps the connection open. If it closed the connection instead, a member that always answers too late would have
-//!   to do a new handshake for each call, and would be slower still.
+//! - A response belongs to the request with the same id. If the caller has dropped the future of that call, it skips
+//!   the response and keeps the connection open. Closing it would force a new handshake for each call to a member that
+//!   always answers too late, which would slow that member down further.
 //! - The caller closes the connection after an error, and if a request was sent only in part. It also closes it if too
 //!   many calls are [unanswered](Unanswered), or if nothing arrived for the whole timeout of a call.
 //! - If a request could not be sent, the call fails with [`Reason::Unreachable`], or with the reason for which the
@@ -92,8 +92,9 @@ pub(crate) struct PeerClient {
     dialer: Dialer,
     introduce: Introduce,
     connection: Option<Connection<Socket>>,
-    /// The highest format level that the callee allows the group to use, as of the latest handshake. This equals
-    /// `supported`, unless the callee has set the feature bit `HOLDS_LEVEL` to prevent an upgrade of the formats.
+    /// The highest format level that the callee allows the group to use, as of the latest handshake. Normally this
+    /// equals `supported`. It is `Level::FIRST` if the callee has set the feature bit `HOLDS_LEVEL` to prevent an
+    /// upgrade of the formats.
     level: Level,
     /// The highest format level that both members support, as of the latest handshake.
     supported: Level,
@@ -105,14 +106,15 @@ pub(crate) struct PeerClient {
     unanswered: Unanswered,
 }
 
-/// An attempt to connect. [`PeerClient`] keeps it in a mutex only in order to be `Sync`, which this future is not. No
-/// task ever waits for the lock.
+/// An attempt to connect. This future is not `Sync`, so [`PeerClient`] wraps it in a mutex to stay `Sync` itself. The
+/// mutex is never locked, only accessed with `get_mut`.
 type Connecting = BoxFuture<'static, Result<(Connection<Socket>, Endpoint), Error>>;
 
 /// Tracks the calls on a connection that the caller has dropped and the callee has not answered yet.
 #[derive(Debug, Default)]
 struct Unanswered {
-    /// The id of the last answered call. On a new connection, the id of the last call on earlier connections.
+    /// The id of the last answered call. A new connection starts with the id of the latest call so far, so that calls
+    /// on earlier connections do not count as unanswered.
     last_answered: u64,
     /// The deadline of the first request that was sent after the last answer arrived. If no further answer arrives by
     /// this time, the connection counts as broken.

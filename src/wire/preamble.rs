@@ -55,7 +55,8 @@ pub(crate) struct Endpoint {
     pub(crate) group: u128,
     /// The id of the node; 0 for a client.
     pub(crate) node: u64,
-    /// The format levels that this end accepts. A callee that accepts the connection names only the agreed level.
+    /// The format levels that this end accepts. In the reply of a callee that accepts the connection, this is just the
+    /// one agreed level.
     pub(crate) levels: Levels,
     /// The feature bits of this end, such as [`HOLDS_LEVEL`]. The receiver ignores unknown bits.
     pub(crate) features: u64,
@@ -262,7 +263,7 @@ impl PreambleStatus {
                 actual: NodeId::from(callee.node),
                 expected: NodeId::from(expected),
             },
-            // The next two refusals are permanent for the caller's id: the node has to join again, with a new id.
+            // The next two refusals are permanent: the calling node has to join the group again under a new id.
             Self::CallerRemoved => Reason::MemberRemoved { node: caller_id },
             Self::IncarnationRefused => Reason::IncarnationRefused { node: caller_id },
             Self::TimingDiffers => Reason::TimingDiffers,

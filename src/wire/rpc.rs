@@ -114,7 +114,8 @@ impl RpcClient {
         }
     }
 
-    /// Ends all pending watch calls, and closes their connection. The member then frees its state for these watches.
+    /// Ends all pending watch calls, and closes `follows`, the connection that carries them. The member then frees its
+    /// state for these watches.
     pub(crate) fn close_follows(&self) {
         self.0.sender.close_follows();
     }

@@ -27,14 +27,16 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 /// How many connections the kernel queues before they are accepted.
 const BACKLOG: u32 = 1024;
 
-/// The kernel sends a TCP keepalive probe to a caller that is silent for this time, and again at each interval below.
+/// The kernel sends a TCP keepalive probe to a caller that has been silent for this time, and repeats the probe every
+/// `KEEPALIVE_INTERVAL`.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long sent data may stay unacknowledged before the connection is closed.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(120);
 
-/// How long `refuses_connections` waits for the port of an exiting process to close, and its pause between attempts.
+/// How long `refuses_connections` waits for the port of an exiting process to close. `ENDING_PAUSE` is its first pause
+/// between two attempts.
 const ENDING: Duration = Duration::from_millis(100);
 const ENDING_PAUSE: Duration = Duration::from_millis(2);
 
@@ -112,7 +114,7 @@ pub(crate) async fn refuses_connections(address: &str, security: &Security) -> b
                 Err(io::ErrorKind::ConnectionRefused) => refused += 1,
                 // The port has accepted the connection, and was closed before `connect` returned.
                 Err(io::ErrorKind::ConnectionReset) => is_reset = true,
-                // This host cannot use the address family, for example because IPv6 is disabled.
+                // Ignore an address that this host cannot use, for example because IPv6 is disabled.
                 Err(io::ErrorKind::AddrNotAvailable) => {}
                 Err(_) => return false,
             }
@@ -142,7 +144,7 @@ pub(super) async fn is_same_port(one: &str, other: &str) -> bool {
     one.iter().any(|address| other.contains(address))
 }
 
-/// Opens a port at `address`. This succeeds even if the port was in use a moment ago.
+/// Opens a port at `address`. This succeeds even if another server closed the same port a moment ago.
 ///
 /// A name may have several addresses: `localhost` often has 127.0.0.1 and ::1. The port is opened on all of them that
 /// belong to this machine, because a caller may know or try only one.
@@ -250,8 +252,8 @@ async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
             Ok(lookup_host((format!("{ip}%{interface}"), port)).await?.collect())
         }
         Host::Name(name) => {
-            // If the lookup of a name with a trailing dot fails, try again without the dot. The dot tells the resolver
-            // to skip this machine's search domains. That works with DNS, but matches no entry in `/etc/hosts`.
+            // A trailing dot tells the resolver to skip this machine's search domains. DNS understands it, but a name
+            // with the dot matches no entry in `/etc/hosts`. So if the lookup fails, try again without the dot.
             let (short, has_dot) = name.strip_suffix('.').map_or((name, false), |it| (it, true));
             let is_local = short.eq_ignore_ascii_case("localhost");
             match lookup_host((if is_local { short } else { name }, port)).await {
@@ -335,7 +337,8 @@ mod tests {
         assert!(refuses().await);
     }
 
-    /// Without these options, the connection of a machine that lost its power would stay open.
+    /// Without TCP keepalive and a user timeout, the server would keep a connection open after the caller's machine has
+    /// lost power.
     #[cfg(all(target_os = "linux", not(feature = "sim")))]
     #[tokio::test]
     async fn an_accepted_connection_has_keepalive_and_a_user_timeout() {

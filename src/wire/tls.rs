@@ -10,10 +10,12 @@
 //!  a member's certificate:  signed by the authority, and valid for one of the names of members
 //! ```
 //!
-//! A member's certificate is recognized by a subject alternative name, the *name of members*, which by default all
-//! members share. This name lets a client distinguish a member from other processes that have certificates of the
-//! authority. It need not be a host name: the addresses of a group change, so a check against them could fail on a
-//! member that does not know the latest addresses yet.
+//! A certificate counts as a member's if it has a certain subject alternative name, the *name of members*. By default
+//! all members share this name. It lets a client distinguish a member from other processes that have certificates of
+//! the same authority.
+//!
+//! The name is not compared with the peer's address. The addresses of a group change, and a member that does not know
+//! the latest ones yet would refuse a valid peer.
 //!
 //! Invariants
 //! - The files are read again when a connection is opened, but at most once a second. If the new files fail the checks
@@ -23,7 +25,8 @@
 //! - New files do not affect open connections.
 //! - TLS session resumption is off, so each connection is checked with the current certificates.
 //! - No error, no log record and no `Debug` output shows a part of a private key.
-//! - The rest of the program may use rustls with its own settings. [`provider`] says why this crate does not interfere.
+//! - The rest of the program may use rustls with its own settings. [`provider`] explains how this crate avoids a
+//!   conflict.
 //!
 //! | file | what it is |
 //! |---|---|
@@ -108,8 +111,8 @@ struct State {
     loaded: Option<Loaded>,
     /// When the files were last read.
     read: Option<Instant>,
-    /// Whether a thread is reading the files. Only one thread reads at a time, so that a slow file system cannot block
-    /// all threads.
+    /// Whether a thread is reading the files. No further reload starts meanwhile, so that a slow file system blocks
+    /// only one thread.
     is_reloading: bool,
     /// The last warning about the current files, and when it was logged.
     warned: Option<(String, Instant)>,

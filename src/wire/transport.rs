@@ -1,4 +1,4 @@
-//! Carries tarpc's messages in our own frames. tarpc's types never reach the wire.
+//! Carries the messages of tarpc, the RPC library, in quorate's own frames. tarpc's types are never serialized.
 //!
 //! ```text
 //! client   CallSender ── OutgoingCall ──▶ tarpc ──▶ ClientTransport ══▶ frames

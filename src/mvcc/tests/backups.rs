@@ -249,7 +249,7 @@ fn undamaged_rows_of_another_state_are_refused() {
 /// Changes a row, given its table, key and content.
 type Edit<'a> = dyn FnMut(u8, &mut Vec<u8>, &mut Vec<u8>) + 'a;
 
-/// A manipulated backup with correct checksums must not lead to a state that no sequence of writes can create.
+/// A restore must refuse rows that no sequence of writes can create, even if their checksums are correct.
 #[test]
 fn manipulated_rows_with_correct_checksums_are_refused() {
     let header = whole().windows(4).position(|it| it == b"QSNP").unwrap();
@@ -455,8 +455,9 @@ fn an_empty_state_and_a_restored_state_can_be_restored() {
     assert_eq!(all_keys(&twice.view().unwrap()), all_keys(&lab().view()));
 }
 
-/// A restore begins the history with a marker row at the compact revision. The test writes a marker where it is
-/// invalid: as the first row but above the compact revision (revision 2), and as a later row (revision 3).
+/// A restore begins the history with a marker row at the compact revision. The test writes a marker in two invalid
+/// places: at revision 2, which is the first row but above the compact revision, and at revision 3, which is not the
+/// first row.
 #[test]
 fn a_restore_marker_inside_the_history_is_refused() {
     for revision in [2u64, 3] {

@@ -285,14 +285,14 @@ fn a_transaction_with_a_too_large_answer_is_rejected_without_effect() {
     let reads = |ops: Vec<Op>| lab.view().query(&txn([], ops, [])).unwrap();
     assert_eq!(reads(gets(11).collect()).unwrap().results.len(), 11);
     too_large(reads(gets(12).collect()));
-    // A page ends at 4 MiB.
+    // Each page holds up to 4 MiB, so three pages fit into an answer and four do not.
     let pages = |count: usize| (0..count).map(|_| Op::range(KeyRange::prefix("k")));
     assert!(reads(pages(3).collect()).is_ok());
     too_large(reads(pages(4).collect()));
-    // Nested transactions count too.
+    // The results of nested transactions count towards the size of the answer.
     too_large(reads((0..6).map(|_| Op::txn([], gets(2), [])).collect()));
 
-    // Reads of values that the same transaction has put count too.
+    // A read of a value that the same transaction has put counts towards the size of the answer.
     let own = |count: usize| {
         [Op::put("mine", value.clone())].into_iter().chain((0..count).map(|_| Op::get("mine")))
     };
@@ -341,7 +341,8 @@ fn entries_that_move_into_a_page_count_for_the_answer_limit() {
     lab.txn([], all, []).expect("it is not reckoned larger than it can be");
 }
 
-/// The limit exists because every member runs the comparisons and reads of a write, and applies nothing else meanwhile.
+/// A transaction that writes may scan only a limited number of keys, because every member runs its comparisons and
+/// reads, and cannot apply other entries meanwhile.
 #[test]
 fn a_write_that_scans_too_many_keys_is_rejected() {
     let mut lab = Lab::with_map(MAP_BYTES);

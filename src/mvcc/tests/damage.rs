@@ -89,7 +89,8 @@ fn a_flipped_byte_of_a_row_leads_to_a_fault_or_the_right_answer() {
     lab.view().verify().unwrap();
 }
 
-/// A page without a count does not read the rest of the range, which can have a million keys.
+/// A range read that does not ask for the key count stops at the end of its page. The test damages a later row, so a
+/// read that goes further fails.
 #[test]
 fn a_page_without_count_reads_no_rows_after_its_end() {
     let mut lab = Lab::new();
@@ -268,7 +269,7 @@ impl Pages {
         page + self.short(page + 16 + 2 * number)
     }
 
-    /// Removes the last key of a leaf page.
+    /// The damage (a file offset and the bytes to write there) that removes the last key of a leaf page.
     fn without_last_key(&self, leaf: usize) -> (usize, Vec<u8>) {
         (leaf + 12, vec![self.0[leaf + 12].wrapping_sub(2)])
     }

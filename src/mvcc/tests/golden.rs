@@ -96,10 +96,10 @@ fn the_golden_trace() {
         assert!(lab.store().compact_step(100).unwrap());
     }
 
-    // 11: a revoke without keys creates no revision.
+    // 11: revoking a lease that has no keys creates no revision.
     assert_eq!(lab.apply(Command::Revoke(lease)), Ok(Applied::Revoked { revision: rev(7) }));
 
-    // 12: a revoke with keys creates a revision.
+    // 12: revoking a lease that has keys creates a revision.
     let lease = lab.grant();
     assert_eq!(lab.run(Op::put("c", "2").lease(lease)).unwrap().1, 8);
     assert_eq!(lab.run(Op::put("d", "1").lease(lease)).unwrap().1, 9);

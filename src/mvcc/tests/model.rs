@@ -1,8 +1,8 @@
 //! Runs random commands on a simple model and on the real state machine, and compares the two after every step.
 //!
-//! The model keeps a map with the whole state of each revision, and a list of all events. A transaction works on a
-//! copy, which is dropped if an operation fails. The model shares no code with the implementation: it has no chains of
-//! changes, no escaping, no plans and no encoded rows.
+//! The model is as simple as possible, so that it is unlikely to have the same bugs as the real state machine. It
+//! stores a full copy of all keys for each revision, and a list of all events. A transaction works on a copy of the
+//! keys, which is dropped if an operation fails.
 
 use super::kit::{Lab, TERM, is_thorough, rows, txn};
 use super::lazy::Lazy;

@@ -151,7 +151,7 @@ fn a_folder_with_a_state_is_refused_by_the_loader() {
     assert!(fault.to_string().contains("format is missing"), "{fault}");
 }
 
-/// The stream of [`lab`]. It is created only once.
+/// The snapshot of the state that [`lab`] builds. It is created only once.
 fn whole() -> &'static [u8] {
     static WHOLE: OnceLock<Vec<u8>> = OnceLock::new();
     WHOLE.get_or_init(|| stream(lab().view(), 1 << 20).concat())

@@ -15,8 +15,8 @@
 //! and renewals of leases one `KeepAlive`.
 //!
 //! Invariants
-//! - All requests of one call wait for the same step on the server, such as a round to a quorum, so none of them delays
-//!   another.
+//! - All requests of one call wait for the same step on the server, such as a round trip to a quorum. So a fast request
+//!   never has to wait for a slow one in its batch.
 //! - A background task of the client sends the batches. If one caller's future sent a batch, and that caller stopped
 //!   polling the future, all requests in the batch would hang.
 //! - A request that is still queued when its caller's deadline passes, or when its caller drops the future, is never
@@ -50,9 +50,8 @@ use tokio::time::Instant;
 const SLOTS: u32 = 2;
 /// The number of calls with forwarded writes that may be in flight.
 const FORWARDING_SLOTS: u32 = 4;
-/// A call that takes longer than this releases its slot, so that the queued requests can be sent: the server may be
-/// able to answer them sooner, and an extra call costs little compared with such a delay. A call with forwarded writes
-/// never releases its slot early.
+/// A call that takes longer than this releases its slot, so that the queued requests can be sent without waiting for
+/// its answer. A call with forwarded writes is the exception: it keeps its slot until it ends.
 const SLOW: Duration = Duration::from_millis(if cfg!(test) { 3000 } else { 20 });
 /// The most calls of one kind that may be in flight, including calls that have taken longer than `SLOW`.
 const CALLS_MAX: usize = 64;
@@ -67,14 +66,14 @@ const SHARED_BYTES: usize = 64 * 1024;
 pub(super) enum BatchKind {
     /// A serializable read, which the member answers at once.
     LocalRead,
-    /// A linearizable read, which needs a round to a quorum.
+    /// A linearizable read, which needs a round trip to a quorum.
     QuorumRead,
     /// A write, which waits until its log entry is committed and applied.
     Write,
     /// A write that a follower forwards to the leader. It cannot share a call with ordinary writes, because the flag
     /// `forwarded`, which forbids the receiver to forward it again, applies to the whole call.
     ForwardedWrite,
-    /// A renewal of leases, which needs a round to a quorum.
+    /// A renewal of leases, which needs a round trip to a quorum.
     Renewal,
     /// A renewal that a follower forwards to the leader.
     ForwardedRenewal,
@@ -106,9 +105,11 @@ impl BatchKind {
 
     /// How many slots the next call takes. `queued` is the number of requests that wait for a call.
     ///
-    /// If all queued reads or renewals fit into one call, that call takes all slots, so that later requests accumulate
-    /// until it is answered. The answer comes fast, so they do not wait long. A call with writes takes only one slot,
-    /// so that such calls overlap. Otherwise the server's disk would be idle between them.
+    /// A call with reads or renewals takes all slots, unless the queue holds enough requests to fill the call. Later
+    /// requests then accumulate until it is answered, which does not take long.
+    ///
+    /// A call with writes takes only one slot, so that several such calls overlap. Otherwise the server's disk would be
+    /// idle between them.
     fn slots(self, queued: usize) -> u32 {
         if self.is_write() || queued >= self.requests_max() { 1 } else { SLOTS }
     }
@@ -356,7 +357,8 @@ async fn send_batch(
 ) {
     let latest = batch.iter().map(|request| request.deadline).max();
     let latest = latest.unwrap_or_else(Instant::now);
-    // Connect before taking the requests: after `request.take()`, a caller has to assume that its request was sent.
+    // Connect before calling `request.take()`, which marks a request as sent. If connecting fails, each caller then
+    // still knows that its request was not sent.
     let connected =
         unless(pin!(sender.timer(latest)), pin!(sender.connect(kind.is_renewal()))).await;
     let connected = connected.unwrap_or_else(|()| Err(sender.timed_out()));
@@ -379,8 +381,9 @@ async fn send_batch(
     let answered = async {
         let call = sender.exchange(kind, requests, latest);
         if kind == BatchKind::ForwardedWrite {
-            // Keep the slot even after `SLOW`, so that later writes stay in the queue if the leader hangs. The follower
-            // can forward unsent writes to the next leader without the risk that they are applied twice.
+            // Keep the slot even after `SLOW`, so that later writes stay in the queue if the leader hangs. Because they
+            // were never sent, the follower can forward them to the next leader without the risk that they are applied
+            // twice.
             let answers = call.await;
             drop(slot);
             return answers;

@@ -59,7 +59,7 @@ pub(super) struct RemoteServer {
 #[derive(Debug)]
 pub(super) struct LazyConnection {
     server: Arc<RemoteServer>,
-    /// Set if sessions are renewed over the connection.
+    /// Tracks this connection and reports when it closes. `None` if the client does not renew sessions over it.
     renewals: Option<RenewalConnections>,
     state: Arc<watch::Sender<State>>,
     tasks: Mutex<JoinSet<()>>,
@@ -83,7 +83,8 @@ impl OpenChannel {
         self.received.count()
     }
 
-    /// Retires this connection, so that the next call opens another. Returns `false` if it was retired or had ended.
+    /// Retires this connection, so that the next call opens another. Returns `false` if the connection had already been
+    /// retired or had ended.
     pub(super) fn retire(&self) -> bool {
         retire(&self.state, |state| state.generation == self.generation)
     }
@@ -131,7 +132,7 @@ impl LazyConnection {
     /// If this future is dropped, the attempt to connect continues in the background, and other calls can use it.
     pub(super) async fn channel(&self, runtime: &Handle) -> Result<OpenChannel, Error> {
         let mut state = self.state.subscribe();
-        // The connection may end just after it was opened, or just before this task looks at it, so try twice.
+        // Try twice: the connection can end between `connect_if_due` and the check below, which then finds `Idle`.
         for _ in 0..2 {
             self.connect_if_due(runtime);
             let settled = state.wait_for(|state| !matches!(state.phase, Phase::Connecting)).await;

@@ -69,7 +69,8 @@ struct RenewalState {
     connections: u64,
     /// How many renewals were sent so far.
     renewals: u64,
-    /// The highest Raft term in any answer of a member. While it is 0, the leader binds no session of this client.
+    /// The highest Raft term in any answer of a member; 0 before the first answer. Each renewal carries this term, and
+    /// a renewal with term 0 binds no session.
     term: u64,
     /// The connections to which sessions may be bound, by their numbers.
     bound: BTreeMap<u64, BoundConnection>,
@@ -80,8 +81,8 @@ struct RenewalState {
 struct BoundConnection {
     /// tarpc keeps the connection open as long as this handle exists.
     channel: Channel,
-    /// When the client sent the first renewal that could bind a session to this connection. If a session is bound, such
-    /// a renewal has arrived, which proves that the connection was still open at this time.
+    /// When the client sent the first renewal that could bind a session to this connection. If a session is bound to
+    /// the connection, one of these renewals has arrived, so the connection was open at least until `since`.
     since: Instant,
     /// When the latest renewal was sent over the connection.
     used: Instant,
@@ -126,9 +127,10 @@ impl RenewalConnections {
         self.state().bound.len() > 1
     }
 
-    /// Stops watching the connections that have carried no renewal since the time `renewed`. The caller must ensure
-    /// that no session is still bound to them: for every session, a renewal sent at `renewed` or later must have been
-    /// acknowledged.
+    /// Stops watching the connections that have carried no renewal since the time `renewed`.
+    ///
+    /// No session may still be bound to such a connection. So call this only after each session has had a successful
+    /// renewal that was sent at `renewed` or later.
     pub(crate) fn release_unused_since(&self, renewed: Instant) {
         self.state().bound.retain(|_, connection| connection.used >= renewed);
     }
@@ -264,7 +266,8 @@ impl Drop for OpenConnection {
         let Some(BoundConnection { since, .. }) = state.bound.remove(&self.number) else { return };
         let was_open = self.pinged.map_or(since, |pinged| pinged.max(since));
         let (member, dialed) = (self.member, std::mem::take(&mut self.dialed));
-        // It does not matter which side has ended the connection: the member sees it close in either case.
+        // Report `Closed` even if the client itself has ended the connection. The member sees a close in either case,
+        // and tells the leader.
         let change = match self.is_goodbye || bug(Bug::ClientOutlivesConnection) {
             true => ConnectionChange::Rebind,
             false => ConnectionChange::Closed { member, dialed, was_open, noticed: Instant::now() },

@@ -30,8 +30,8 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 /// connection. TCP would notice that only after a quarter of an hour.
 const PROBE: Duration = Duration::from_secs(2);
 
-/// How many connections are tried for one request. The first may have broken unnoticed, so the client tries a second
-/// connection if the request is still unsent.
+/// How many connections are tried for one request. An open connection may turn out to be broken. If the request was not
+/// sent on it, the client tries once more with a new connection.
 const ATTEMPTS: usize = 2;
 
 /// Sends requests to one server. An `RpcClient` owns the sender, and shares it with tasks that end with that client.
@@ -42,7 +42,7 @@ pub(super) struct CallSender {
     calls: LazyConnection,
     /// The connection for watches and lease renewals. All other requests use `calls`.
     follows: LazyConnection,
-    /// Set if sessions are renewed over `follows`.
+    /// Tracks the connections over which sessions are renewed. `None` if this client does not track them.
     renewals: Option<RenewalConnections>,
     is_probing: AtomicBool,
 }
@@ -191,7 +191,7 @@ impl CallSender {
         })
     }
 
-    /// Checks a connection on which no bytes arrived during a call, by sending a status request. If no bytes arrive
+    /// Sends a status request to test a connection on which no bytes arrived during a whole call. If no bytes arrive
     /// within `PROBE` either, later calls use a new connection.
     fn probe(self: &Arc<Self>, connection: &LazyConnection, open: OpenChannel) {
         let Ok(mut payload) = encode(&Request::Status) else { return };

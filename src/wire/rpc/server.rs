@@ -136,8 +136,8 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
                 let serve = move |_, incoming| async move { Ok(context.reply(incoming).await) };
                 let mut handler = Box::pin(request.execute(tarpc::server::serve(serve)));
                 // Poll the handler once in this task: if it finishes at once, that saves a spawn and a thread switch.
-                // But the poll delays later requests on this connection. So a large request always gets its own task,
-                // and so does every request once this task has used up its tokio coop budget.
+                // This poll delays later requests on the connection, so it is skipped for a large request, and when
+                // this task has used up its budget in tokio's cooperative scheduling.
                 if !(is_small && has_budget_remaining())
                     || poll_immediate(&mut handler).await.is_none()
                 {

@@ -263,7 +263,7 @@ async fn reads_whose_answers_do_not_fit_together_are_sent_again_alone() {
     server.shutdown(TIMEOUT).await;
 }
 
-/// A background task sends queued reads, so it does not matter that their callers do not poll.
+/// A background task sends the queued reads, so callers that stop polling their futures do not block the queue.
 #[tokio::test]
 async fn reads_that_are_not_polled_do_not_delay_others() {
     let (_echo, _server, client) = kit().await;

@@ -243,7 +243,8 @@ async fn a_client_of_another_group_is_refused() {
     kit.assert_serves().await;
 }
 
-/// A member that is starting does not know its group yet, so the client learns it later, by `expect_group`.
+/// The client cannot always learn the group id from the handshake, because a starting member does not know its group
+/// yet. The id can therefore be set later with `expect_group`.
 #[tokio::test]
 async fn a_client_accepts_no_other_group_than_the_expected_one() {
     let kit = Kit::new().await;

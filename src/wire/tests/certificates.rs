@@ -151,8 +151,8 @@ fn a_file_with_an_unreadable_certificate_is_refused() {
         let refused = refusal(&files.with_authority(format!("{ca}{rest}")));
         assert!(refused.contains(text) && refused.contains("new_ca.pem"), "{refused}\n{rest}");
     }
-    // If the file also has a valid certificate, the following blocks only cause a warning, for compatibility with
-    // version 0.1.0. In a file without a valid certificate they are an error.
+    // Each of the following PEM blocks is unusable. If the file also has a valid certificate, they only cause a
+    // warning, for compatibility with version 0.1.0. In a file without a valid certificate they are an error.
     for (rest, text) in [
         (without(0), "no line `-----BEGIN …-----` is before it"),
         (other.replacen("-----", "----", 1), "no line `-----BEGIN …-----` is before it"),

@@ -100,7 +100,8 @@ async fn a_call_that_is_given_up_does_not_break_the_connection() {
     assert!(!is_dropped, "the handlers finish, and the connection stays the same");
 }
 
-/// If one call hangs, all later ones on the connection wait behind it.
+/// If one call hangs in the server, all later calls on its connection wait behind it. After four unanswered calls the
+/// client must therefore open a new connection.
 #[tokio::test]
 async fn too_many_unanswered_calls_cause_a_new_connection() {
     let kit = Kit::new().await;

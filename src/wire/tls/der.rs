@@ -57,7 +57,8 @@ pub(super) struct DerValues<'a>(pub(super) &'a [u8]);
 impl<'a> Iterator for DerValues<'a> {
     type Item = DerValue<'a>;
 
-    /// Returns `None` at the end of the input or at an invalid value. In the latter case [`DerValues::0`] is not empty.
+    /// Returns `None` at the end of the input or at an invalid value. After an invalid value, the remaining input
+    /// ([`DerValues::0`]) is not empty.
     fn next(&mut self) -> Option<DerValue<'a>> {
         let (&[tag, first], rest) = self.0.split_first_chunk::<2>()?;
         let (length, rest) = match first {

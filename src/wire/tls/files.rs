@@ -247,9 +247,9 @@ pub(super) fn fault_of_authorities(authorities: &[CertificateDer<'_>]) -> Option
     let mut fault = None;
     for der in authorities {
         let authority = Certificate::read(der)?;
-        // Detect a member's certificate that was passed as the authority by mistake. A missing CA flag does not prove
-        // this, because an authority's certificate without extensions lacks the flag too. So also check for subject
-        // alternative names, which a member's certificate always has.
+        // Detect a member's certificate that was passed as the authority by mistake. It lacks the CA flag, but so does
+        // an authority's certificate without extensions. To tell them apart, also check that it has subject alternative
+        // names and is not self-signed.
         let is_end =
             !authority.is_authority && authority.has_names && authority.issuer != authority.subject;
         let end = || {

@@ -61,7 +61,8 @@ fn any(der: &[u8], certificates: &[CertificateDer<'_>]) -> Result<Pair, String> 
         KeyAlgorithm::Rsa => rsa(key),
         KeyAlgorithm::P256 | KeyAlgorithm::P384 => elliptic(key, Some(algorithm), certificates),
         KeyAlgorithm::Ed25519 => {
-            // OpenSSL leaves out the public key, so there is nothing to check the private one against.
+            // Use the `maybe_unchecked` parser, because OpenSSL writes these keys without their public part. The strict
+            // parser would refuse them.
             let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map_err(|_| DAMAGED)?;
             Ok(Pair::Ed25519(pair))
         }

@@ -110,15 +110,16 @@ impl PemBlock {
         if line.contains(DASHES) || line.contains("\\n") {
             return Err(joined_lines(number, line));
         }
-        // A key that OpenSSL encrypted in its old format has headers.
+        // A line with a colon is a header and not data. OpenSSL's old key format marks an encrypted key with such a
+        // header.
         if line.contains(':') {
             self.is_encrypted |= line.contains("ENCRYPTED");
             return Ok(());
         }
         let data = line.chars().filter(|letter| !is_blank(*letter));
         self.base64.extend(data);
-        // Skip this check for an encrypted key: its headers can continue on lines that have no colon and are not
-        // base64.
+        // Check that the line is base64, except in an encrypted key: its headers can continue on lines that have no
+        // colon and are not base64.
         if !self.is_encrypted && !line.chars().all(|it| is_base64(it) || is_blank(it)) {
             return Err(format!("line {number} has characters that are not of base64"));
         }

@@ -1,4 +1,4 @@
-//! A cryptography provider for rustls, made of the crate `ring`, for TLS 1.3 only.
+//! A cryptography provider for rustls, built on the crate `ring`, for TLS 1.3 only.
 //!
 //! quorate passes this provider to its own configurations, and enables none of the providers built into rustls. Those
 //! are enabled by cargo features, which apply to the whole program. If quorate enabled one and the application another,

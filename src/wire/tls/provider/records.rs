@@ -1,4 +1,4 @@
-//! The cipher suites of TLS 1.3, made of `ring`: how records are encrypted (RFC 8446, section 5.2), and which hash
+//! The cipher suites of TLS 1.3, built on `ring`: how records are encrypted (RFC 8446, section 5.2), and which hash
 //! function derives the keys.
 //!
 //! ```text

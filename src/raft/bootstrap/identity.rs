@@ -9,8 +9,8 @@
 //! ([`id_after`]). Adding the member commits a new membership entry with a higher index, so no id is ever used twice,
 //! and no counter has to be kept in the state or in snapshots.
 //!
-//! An id thus also tells when its member joined. If a membership from after that time lacks the id, the member was
-//! removed. If an earlier membership lacks it, the member had not joined yet ([`is_removed`]).
+//! An id thus also tells when its member joined. That explains why a membership lacks an id ([`is_removed`]): if the
+//! membership is from after that time, the member was removed; otherwise the member had not joined yet.
 
 use crate::api::address;
 use crate::codec;
@@ -84,9 +84,10 @@ pub(crate) struct Founder {
 }
 
 impl BootstrapRecord {
-    /// Creates the record of a new group, with the founders sorted by address. Their ids follow from this order. Never
-    /// sort an existing record again: an older version of quorate sorts addresses differently, by their spelling, so
-    /// the ids in a record from that version could change.
+    /// Creates the record of a new group, with the founders sorted by address. Their ids follow from this order.
+    ///
+    /// Never sort an existing record again. It may come from an older version of quorate, which sorts addresses
+    /// differently, so sorting could change the ids.
     pub(crate) fn new(name: &str, mut founders: Vec<Founder>, base: Option<Base>) -> Self {
         address::sort(&mut founders, |founder| &founder.address);
         Self { group: random_u128(), name: name.to_owned(), founders, base }
@@ -127,7 +128,7 @@ impl BootstrapRecord {
                 let incarnation = peer.map_or(incarnation, |(_, peer)| peer.incarnation);
                 Ok(Identity { group: self.group, node, incarnation })
             }
-            // The data folders of two members were exchanged; no data is lost.
+            // This folder belongs to another founder: it was started at the wrong address, and no data is lost.
             Some((owner, _)) => {
                 let (actual, expected) = (NodeId::from(owner), NodeId::from(node));
                 Err(Reason::NodeMismatch { actual, expected }.into())
@@ -204,7 +205,7 @@ impl Records {
         self.joined = Some((node, address));
     }
 
-    /// Writes the record of the joined group, before this member takes part in it.
+    /// Stores the id and the founding record that this member got when it joined. Call this before Raft starts.
     pub(crate) async fn join(&mut self, log: &LogStore, joined: Joined) -> Result<(), Fault> {
         assert!(self.founding.is_none(), "a folder belongs to one group");
         log.write_meta(Meta::Joined, codec::encode(&joined).into()).await?;
@@ -215,7 +216,8 @@ impl Records {
     /// Fails if the state is not the one that the group's log begins with. Call this only if no log entry was applied
     /// to the state yet, because applied entries change its hash.
     pub(crate) fn check_base(&self, base: Option<Base>) -> Result<(), Fault> {
-        // A joining member begins with an empty state, and receives the group's state in a snapshot.
+        // Expect no restored state on a member that joined later: it begins empty, and gets the group's state in a
+        // snapshot.
         let expected = |founding: &BootstrapRecord| founding.base.filter(|_| self.joined.is_none());
         let Some(founding) = self.founding.as_ref().filter(|it| expected(it) != base) else {
             return Ok(());

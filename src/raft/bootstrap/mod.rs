@@ -16,12 +16,12 @@
 //! Invariants
 //! - No founder votes or starts an election before all founders have the record on disk. Only then is Raft initialized.
 //! - A founder that holds a record never founds another group.
-//! - If two founders have different lists of founders, both fail, whichever asks first. Both also fail if they begin
-//!   with different states, for example if only one has restored a backup. The log of the new group does not contain
-//!   the restored state, so the members' states would differ for ever.
-//! - If the record has another incarnation for a founder's address, that founder's data folder was replaced, and the
-//!   founder is refused. It can neither found a second group nor vote under its old id. While all other founders are
-//!   down it must wait, because only their record can tell it that the group already exists.
+//! - If two founders have different lists of founders, both fail, whichever asks first.
+//! - Both also fail if they begin with different states, for example if only one has restored a backup. The log of the
+//!   new group does not contain the restored state, so the members' states would differ for ever.
+//! - A founder is refused if its incarnation differs from the one in the record, which means that its data folder was
+//!   replaced. It can neither found a second group nor vote under its old id. While all other founders are down it
+//!   waits, because only their record can tell it that the group already exists.
 //! - If a founder does not answer within the time limit, the error names it.
 
 pub(crate) mod identity;
@@ -112,7 +112,7 @@ impl Founders {
         Self { name: name.to_owned(), addresses, own: String::new(), base: None }
     }
 
-    /// The founders of an existing group, from the record of one of its members.
+    /// The founders of an existing group, from its founding record.
     pub(crate) fn of(founding: &BootstrapRecord, own: String) -> Self {
         let addresses: Vec<String> = founding.addresses().map(str::to_owned).collect();
         let own =
@@ -139,7 +139,8 @@ impl Founders {
         place.is_some_and(|place| self.addresses[place] != self.own)
     }
 
-    /// Warns about a list that mixes loopback and other addresses. It works only if all founders run on one machine.
+    /// Warns about a list that mixes loopback and other addresses. Such a list works only if all founders run on one
+    /// machine.
     fn warn_of_loopback(&self) {
         let (local, other): (Vec<&String>, Vec<&String>) =
             self.addresses.iter().partition(|address| address::is_loopback(address));
@@ -150,8 +151,7 @@ impl Founders {
         }
     }
 
-    /// Warns about an even number of founders. The last of them makes the majority larger, and the group survives no
-    /// further loss.
+    /// Warns about an even number of founders. Such a group survives no more failures than one with a founder less.
     fn warn_of_even_number(&self) {
         let count = self.addresses.len();
         if count.is_multiple_of(2) {
@@ -202,9 +202,9 @@ impl Founders {
 pub(crate) struct BootstrapState {
     founders: Founders,
     records: Arc<Mutex<Records>>,
-    /// The error, if another founder has sent a request with a different name, list or base. The handler stores it so
-    /// that the asking task fails too. That task could not find the conflict itself, because the other founder stops as
-    /// soon as its request is refused.
+    /// The error, if another founder has sent a request with a different name, list of founders or `base`. The handler
+    /// stores it so that this member's asking task fails too. That task may never get an answer that shows the
+    /// conflict, because the other founder stops as soon as its request is refused.
     conflict: Arc<OnceLock<Error>>,
     /// Whether a request of another founder has reached this one.
     is_reached: Arc<AtomicBool>,
@@ -281,7 +281,8 @@ impl BootstrapState {
         Ok(settled.then_some(identity))
     }
 
-    /// The identity of a member that joined later. The list of founders that the application passes is not checked.
+    /// The identity of a member that joined later. Checks its address and the group's name, but not the list of
+    /// founders.
     fn known_as(
         &self,
         node: u64,
@@ -331,7 +332,8 @@ impl BootstrapState {
                 let same = self.founders.check(&ask.own, &ask.name, &ask.addresses);
                 let same = same.and_then(|()| self.founders.check_base(&ask.own, ask.base));
                 if let Err(error) = same {
-                    // A conflict counts only if the request came from a listed founder.
+                    // Let the conflict fail this member's own bootstrap only if the sender is one of its listed
+                    // founders.
                     if is_founder {
                         let _ = self.conflict.set(error.clone());
                     }

@@ -27,7 +27,8 @@ fn normal_addresses_are_sent_as_by_an_older_version() {
     }
 }
 
-/// The test writes the record as an older version would: with the addresses sorted by bytes, so upper case comes first.
+/// The test writes the founding record as an older version of quorate would: with the addresses sorted by bytes, so
+/// upper case comes first. This version sorts them differently, but must take the ids from the order in the record.
 #[tokio::test]
 async fn ids_follow_the_order_in_the_founding_record() {
     let list = ["B:1", "[0:0:0:0:0:0:0:1]:1", "a:1"];

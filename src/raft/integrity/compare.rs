@@ -12,12 +12,12 @@
 //! Checksums find bytes that have changed on a disk. The comparison finds rows that were wrong before they got a
 //! checksum: because of a bug in applying entries, a lost write, or faulty memory.
 //!
-//! If a checksum finds damage in the LMDB tables, the member marks its folder in the same way, provided that the group
-//! has another voter to fetch the state from. A damaged log is not repaired: it records this member's own vote and the
-//! entries that it has acknowledged, which no other member can supply.
+//! If a checksum finds damage in the LMDB tables, the member also marks its folder as untrusted, provided that the
+//! group has another voter to fetch the state from. A damaged log is not repaired: it records this member's own vote
+//! and the entries that it has acknowledged, which no other member can supply.
 //!
-//! A member never marks or stops another member. It asks over the same kind of connection as Raft messages use. Both
-//! ends of such a connection are identified, so the answers come from the member's own group.
+//! A member never marks or stops another member. It asks for the hashes over the same kind of connection as Raft
+//! messages use. Both ends of such a connection identify themselves, so answers cannot come from another group.
 //!
 //! Invariants
 //! - A member that differs marks its folder before it fails, so that no later start opens the state. If the disk does
@@ -127,7 +127,7 @@ pub(crate) async fn mark_damaged(context: &MemberContext) -> bool {
         return false;
     }
     let membership = context.membership();
-    // Only voters count, because a learner may not have the state yet.
+    // A repair needs another member that has the state. Count only voters, because a learner may not have it yet.
     let is_alone = membership.voter_ids().all(|node| node == context.identity.node);
     !is_alone && mark(context, DistrustReason::IsDamaged, &membership).await
 }
@@ -187,15 +187,16 @@ impl Peers {
         let asked = self.0.iter_mut().map(|(node, (peer, client))| async move {
             let sent = Instant::now();
             let answer = client.call(method::HASH_CHECKPOINTS, Bytes::new(), patience).await;
-            // This call measures the network better than a heartbeat does, because its answer waits for no disk.
+            // Record the round-trip time. It measures the network better than that of a heartbeat does, because this
+            // answer does not wait for a disk.
             if answer.is_ok() {
                 context
                     .state
                     .meters
                     .labelled(Labelled::RoundTrip { peer: *node, took: sent.elapsed() });
             }
-            // Record a refusal, because it may say that this member was removed. A voter finds that out when it asks
-            // for votes, but a learner never asks for votes.
+            // Record a refusal, because it may say that this member was removed from the group. A learner needs this
+            // call to find that out: unlike a voter, it never sends vote requests that could be refused.
             context.refusals.note(*node, &answer);
             context.connection_log.called(*node, peer, &answer);
             Some((*node, answer.and_then(read_answer::<HashReport>).ok()?))

@@ -12,8 +12,8 @@
 //! This task is for large ones, and for members that run for long.
 //!
 //! Invariants
-//! - A member with damaged rows stops only if it still uses the scanned file, and if the other voters are a majority
-//!   without it ([`State::report_damage`]).
+//! - Damaged rows stop the member only if the scanned file is still in use, and the other voters are a majority without
+//!   this member ([`State::report_damage`]).
 //! - The scan reads from one view (an LMDB read transaction), which keeps LMDB from reusing pages. If the file grows
 //!   too much, the scan ends, and begins again later.
 //! - However many reports arrive, scans begin at least [`REST_MIN`] apart.
@@ -40,11 +40,11 @@ const FIRST: Duration = Duration::from_secs(3600);
 const REST_MIN: Duration = Duration::from_secs(600);
 /// How many bytes one step of a scan reads. A step takes a few milliseconds on one processor.
 const PIECE_BYTES: usize = 256 << 10;
-/// The rate of a scan. Eight gigabytes, the largest quota by default, take four minutes. If the values are large, they
-/// take eight minutes, because large values are read twice.
+/// The rate of a scan. At this rate a state of 8 GiB, the largest default quota, takes four minutes. Large values are
+/// read twice, so a state that consists of them takes eight minutes.
 const BYTES_PER_SECOND: NonZeroU64 = NonZeroU64::new(32 << 20).expect("it is more than nothing");
-/// A scan is cancelled if the file grows by more than this many bytes or a quarter of its size, whichever is larger.
-/// That limit is capped at a quarter of the free space.
+/// How many bytes the file may grow during a scan before the scan is cancelled. A large file may grow by a quarter of
+/// its size instead, if that is more. Neither limit may exceed a quarter of the free space.
 const GROWTH: u64 = 1 << 30;
 
 /// The timing and the limits of scans.
@@ -129,8 +129,8 @@ pub(crate) async fn scan_periodically(context: Arc<MemberContext>) {
     }
 }
 
-/// A scan in progress, which is dropped on a background thread. If a snapshot or a defragmentation has replaced the
-/// scanned file, dropping the scan may close that file, and closing a large file takes time.
+/// A scan in progress. Its `Drop` hands the scan to a background thread, because dropping the scan can be slow: it may
+/// close a large file that a snapshot or a defragmentation has replaced.
 #[derive(Debug)]
 struct RunningScan(Option<(ScanMarker, FullScan<View>)>);
 

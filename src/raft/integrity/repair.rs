@@ -31,13 +31,13 @@
 //! has a different entry      truncated with all later ones, as the leader's next message would do
 //! ```
 //!
-//! The repair also raises this member's vote to that of the leader that wrote the last entry of the fetched state. If
-//! the state is ahead of the log, that entry can have a later term than this member's vote, and openraft would panic if
-//! this member became the leader. Replication never causes this, because a member stores the leader's vote when it gets
-//! entries or a snapshot. Raising the vote is safe, because a majority has already voted for that leader.
+//! The repair also raises this member's vote to that of the leader that wrote the last entry of the fetched state.
+//! Otherwise the state could contain an entry of a later term than the vote, and openraft would panic if this member
+//! became the leader. (Normal replication avoids this in the same way: a member stores the leader's vote when it gets
+//! entries or a snapshot.) Raising the vote is safe, because a majority has already voted for that leader.
 //!
-//! The vote is written before the new state becomes current. If the power fails between the two steps, this member has
-//! a higher vote and its old log, like a member that has just heard of a new leader.
+//! The vote is written before the new state becomes current. A power failure between the two steps is harmless: this
+//! member then has a higher vote and its old log, like a member that has just heard of a new leader.
 //!
 //! The fetched state is verified like a snapshot: the hash computed from its rows must equal its stored hash. Later,
 //! the periodic comparison ([`compare`](super::compare)) checks that the rest of the group has the same hash.
@@ -79,8 +79,9 @@ use tokio::time::Instant;
 pub(crate) enum DistrustReason {
     /// A majority has a different state. This member's state is never opened again.
     Differs,
-    /// Bytes have changed, or could not be read. The state is opened again if no other member hands out its state and a
-    /// new check finds all rows correct. That can happen after a temporary disk error, or if the file was restored.
+    /// Bytes on the disk have changed, or could not be read. If no other member hands out its state, the damaged state
+    /// is checked once more, and is used again if all rows are correct. They can be correct if the disk error was
+    /// temporary, or if the file was restored.
     IsDamaged,
 }
 
@@ -114,7 +115,7 @@ impl DistrustReason {
     }
 }
 
-/// How long closing the tables of a damaged state may take.
+/// The time limit for closing the tables of a damaged state.
 const CLOSING: Duration = Duration::from_secs(5);
 
 /// Handles a `fault` that the node has found while starting. If rows are damaged and the group has another voter, marks
@@ -147,7 +148,7 @@ async fn mark_damaged(folder: &Path, map_bytes: usize, log: &LogStore) -> Result
     let generations = Generations::open(folder)?;
     let in_log = members_in_log(log).await?.newest;
     let members = in_log.or_else(|| members_in(&generations, map_bytes));
-    // Only voters count, because a learner may not have the state yet.
+    // A repair needs another member that has the state. Count only voters, because a learner may not have it yet.
     let voters: Vec<Peer> = match &members {
         None => founding.members().map(|(_, peer)| peer).collect(),
         Some(members) => {
@@ -264,9 +265,11 @@ impl StateRepair {
         Ok(Some(Self { generations, map_bytes, why, members }))
     }
 
-    /// Replaces the state with that of another member. `founders` are asked in addition to the members in the log. If
-    /// no member hands out its state within `patience`, and this member's state was marked as damaged, checks its rows
-    /// once more, and removes the mark if all are correct.
+    /// Replaces the state with that of another member. Asks `founders`, and the members that the log or `UNTRUSTED`
+    /// names.
+    ///
+    /// If no member hands out its state within `patience`, a state that was marked as damaged is checked once more. If
+    /// all its rows are correct, the mark is removed.
     ///
     /// # Errors
     /// If no member hands out its state and this member's state cannot be trusted again, or if the disk fails. The
@@ -365,17 +368,17 @@ impl StateRepair {
         from: (u64, &Peer),
     ) -> Result<LogId, Refused> {
         let RepairClient { identity, timing, ref security, .. } = *requester;
-        // Accept every format level (version of the log and message formats) that this member supports. The group's
-        // actual level is stored in the state, which is not open.
+        // In the handshake, offer every level (version of the log and message formats) that this member supports. The
+        // level that the group uses is unknown here: it is stored in the state, which is not open.
         let own = (identity, move || Endpoint::new(identity.group, identity.node));
         let mut client = client(PeerKind::Snapshot, own, timing, security.clone(), from);
         let transfer = new_transfer_id().map_err(Refused::Now)?;
         let said = call(&mut client, method::REPAIR_BEGIN, transfer.to_bytes()).await?;
         let at: LogId = read_answer(said).map_err(Refused::Now)?;
-        // Check that the log can continue from `at` before the transfer, which can be gigabytes and slows the other
-        // member down.
+        // Before the transfer, check that the log can continue from `at`. A useless transfer would be costly: it can be
+        // gigabytes, and slows the other member down.
         cut_for(log, at)?;
-        // The draft receives the new state. Create it only after the check, because it opens an LMDB environment.
+        // The draft receives the new state. Creating it opens an LMDB environment, which a failed check would waste.
         let draft = Draft::beside(&self.generations, self.map_bytes)?;
         let loaded = pull(&mut client, transfer, draft).await?;
         if loaded.view()?.applied().map(log_id) != Some(at) {

@@ -39,7 +39,8 @@ use std::sync::Arc;
 const GROWTH_BLOCKS: u32 = 512;
 /// The maximum number of entries that one read from a file fetches ahead.
 const AHEAD_MAX: usize = 4096;
-/// The minimum size of a file in blocks, so that entries fit in after the values that each file repeats at its start.
+/// The minimum size of a file in blocks. Each file begins with a copy of all stored values, such as the vote, and must
+/// have room for entries after them.
 const SEGMENT_BLOCKS_MIN: u64 = 16;
 
 /// The values that are stored beside the entries.
@@ -145,7 +146,7 @@ impl Disk {
         check_names(folder, &numbers)?;
         lmdb::sync_existing_names(folder)?;
         let Replay { mut index, values, end, level } = Replay::of(folder, &numbers)?;
-        // Nothing is changed before all files are known to have a supported format.
+        // Remove the leftover `draft` file only now: a log in an unsupported format must be left unchanged.
         segment::remove_draft(folder)?;
         let last = last_entry(&index, &values)?;
         let next = index.next();
@@ -233,8 +234,8 @@ impl Disk {
         Ok(steps)
     }
 
-    /// Removes segments that no longer hold any entries. Keeps one of them for reuse, unless a reader still has it
-    /// open.
+    /// Removes segments that no longer hold any entries. If no file is waiting for reuse yet, keeps one for that
+    /// purpose, provided that no reader has it open.
     pub(super) fn remove(&mut self, released: Vec<Arc<Segment>>) -> Result<(), Fault> {
         for segment in released {
             // The `LogIndex` no longer refers to this segment, so its reference count cannot grow after this check.

@@ -17,8 +17,7 @@ pub(super) struct LogIndex {
     positions: VecDeque<EntryPosition>,
 }
 
-/// A segment that the log still uses. The segment can be removed when all entries before the log index `end` are purged
-/// or truncated.
+/// A segment that the log still uses. It can be removed once the log has no entry with an index below `end`.
 #[derive(Debug)]
 struct Held {
     segment: Arc<Segment>,

@@ -14,8 +14,8 @@
 //! ```
 //!
 //! Invariants
-//! - Votes, appends, truncations and purges reach the disk in the order in which they were submitted. If a vote and an
-//!   append changed places, a crash between them could lose committed entries.
+//! - Votes, appends, truncations and purges reach the disk in the order in which they were submitted. Raft relies on
+//!   this order: if a vote and an append were swapped, a crash between the two writes could lose committed entries.
 //! - A job is reported as durable only after the fsync that covers it, and all jobs before it, has returned.
 //! - A failed write is never retried, and every job after it fails too: the node must stop.
 //! - `tail` is always a suffix of the log, and holds every entry that is not on the disk yet.
@@ -103,7 +103,7 @@ impl Debug for SharedLog {
     }
 }
 
-/// Reports how the writes of the log fare. It does not keep the log open.
+/// Reports failures and timings of the log's writes. Holding it does not keep the log open.
 #[derive(Clone, Debug)]
 pub(crate) struct LogHealth {
     flushed: watch::Receiver<Flushed>,
@@ -231,8 +231,8 @@ impl LogStore {
         &self.inner.folder
     }
 
-    /// The longest time that an append has waited for the disk since the last call, including an append that still
-    /// waits.
+    /// The longest time that an append has waited for the disk since this function was last called. An append that
+    /// still waits counts too.
     pub(super) fn slowest_flush(&self) -> Duration {
         let mut shared = self.shared();
         let waits = shared.pending.front().map_or(Duration::ZERO, |append| append.since.elapsed());
@@ -311,7 +311,8 @@ impl LogStore {
     }
 
     /// Calls `then` once the entry that is now at `index`, and all entries before it, are on the disk. Entries that a
-    /// snapshot has replaced count as durable. `then` runs at once, or later on the writer thread.
+    /// snapshot has replaced count as durable. If there is nothing to wait for, `then` runs at once; otherwise it runs
+    /// later on the writer thread.
     pub(crate) fn when_flushed(
         &self,
         index: u64,
@@ -331,7 +332,8 @@ impl LogStore {
         then(done);
     }
 
-    /// Waits until `condition` holds, which is checked after each write, or until the log fails.
+    /// Waits until `condition` holds or the log fails. `condition` is checked after each write, and gets the job number
+    /// of the last append that is on the disk.
     async fn wait_until(&self, condition: impl Fn(u64, &SharedLog) -> bool) -> Result<(), Fault> {
         let mut flushed = self.inner.flushed.clone();
         loop {
@@ -354,7 +356,8 @@ impl LogStore {
         self.inner.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Numbers a job and queues it under one lock, so that the order of the queue is the order of the numbers.
+    /// Gives a job the next number and queues it. Both happen under the lock of `shared`, so jobs are queued in the
+    /// order of their numbers.
     fn submit(
         &self,
         shared: &mut SharedLog,
@@ -471,8 +474,9 @@ impl SharedLog {
             self.tail_bytes -= self.tail.pop_back().as_ref().map_or(0, memory_bytes);
         }
         for append in &mut self.pending {
-            // Clamp `start` too, because `settle` treats all entries below the first pending `start` as durable. With a
-            // `start` above `end`, it could drop newly appended entries from memory before they are on the disk.
+            // Lower `start` as well as `end`. `settle` may drop all entries below the first pending `start` from
+            // memory. If `start` stayed above the truncation point, the entries appended next could be dropped before
+            // they are on the disk.
             append.indexes.start = append.indexes.start.min(end);
             append.indexes.end = append.indexes.end.min(end);
         }
@@ -547,7 +551,7 @@ impl SharedLog {
     }
 }
 
-/// Converts a fault for openraft. Any `Err` stops the node for good.
+/// Converts a fault into an I/O error for openraft, which stops for good when the log returns any error.
 pub(super) fn io_error(fault: Fault) -> io::Error {
     io::Error::other(fault)
 }

@@ -34,13 +34,15 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 4] = b"QLOG";
-/// The format number in a segment's header at the first *level*. The level is the version of the data formats that the
-/// group's members may use. Each further level adds 1 to the number, so that a version of quorate that does not support
-/// the level refuses the log. The layout of the header is the same in all formats.
+/// The format number in the header of a new group's segments.
+///
+/// The group's *level* is the version of the data formats that its members may use. Each time the level is raised by
+/// one, new segments get the next format number, although the layout of the header stays the same. A version of quorate
+/// that is too old for the level does not know that number, and refuses to open the log.
 const FIRST_FORMAT: u16 = 2;
 const HEAD_BYTES: usize = 4 + 2 + 4 + 4;
 
-/// The name of a file that is not a segment yet, or that is kept for reuse.
+/// The file name of a segment that is being created, or of an old segment that is kept for reuse.
 const DRAFT: &str = "draft";
 const PREFIX: &str = "log-";
 
@@ -60,8 +62,8 @@ impl Segment {
         self.number
     }
 
-    /// Creates a segment with its first batch, atomically. Reuses the file `draft` if it exists. `level` is the highest
-    /// format level to which a log entry has raised the group.
+    /// Creates a segment with its first batch, atomically. Reuses the file `draft` if it exists. `level` decides the
+    /// format number in the header (see `FIRST_FORMAT`).
     pub(super) fn make(
         folder: &Path,
         number: u32,
@@ -125,7 +127,8 @@ impl Segment {
         self.file.write_all_at(&bytes, begin).map_err(tried)
     }
 
-    /// Reads blocks, writes the same bytes again, and returns when they are on the disk.
+    /// Writes blocks again with their current bytes, and returns when they are on the disk. This saves blocks that a
+    /// failed sync has left in the page cache only.
     pub(super) fn rewrite(&self, blocks: Range<u32>) -> Result<(), Fault> {
         let mut bytes = vec![0; blocks.len() * BLOCK_BYTES];
         self.fill(&mut bytes, blocks.start)?;
@@ -286,7 +289,7 @@ pub(super) struct LogBatch {
 /// Reads the batches of a file in order.
 pub(super) struct LogBatches<'a> {
     segment: u32,
-    /// The format level in this file's header: the highest that the group has reached in this file or an earlier file.
+    /// The level that the format number in this file's header stands for (see `FIRST_FORMAT`).
     pub(super) level: Level,
     blocks: &'a [[u8; BLOCK_BYTES]],
     /// Whether the length of the file is not a multiple of the block size.

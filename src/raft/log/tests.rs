@@ -451,8 +451,8 @@ async fn a_torn_last_batch_is_ignored_and_never_overwritten() {
     }
 }
 
-/// The test erases a block in the middle of the log. The later blocks were written only after that block was synced, so
-/// its absence is damage and not an interrupted write.
+/// The test erases a block in the middle of the log. Later blocks exist, and they were written only after that block
+/// was synced. So the log must report damage, and not treat the gap as an interrupted write.
 #[tokio::test]
 async fn opening_fails_if_a_written_block_is_missing() {
     let folder = tempfile::tempdir().unwrap();

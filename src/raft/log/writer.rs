@@ -5,8 +5,8 @@
 //!         └────── one batch, one sync ───────┘   then all their callers are answered, in order
 //! ```
 //!
-//! Jobs that save the commit index, purge or truncate do not cause a sync, because their callers do not wait for the
-//! disk. They are written, in order, together with the next job whose caller does wait.
+//! Three kinds of jobs have no caller that waits for the disk: saving the commit index, purging and truncating. They
+//! cause no sync of their own, and are written, in order, together with the next job whose caller does wait.
 
 use super::disk::{Disk, Writing};
 use super::record::Meta;
@@ -109,7 +109,8 @@ struct Held {
 }
 
 impl Held {
-    /// This is a method so that the closure below captures the whole struct, and not only one field.
+    /// Adds a value. This is a method so that the closure in `writer` captures the whole struct. If it captured only
+    /// `self.what`, then `_alive` would be dropped before the thread ends.
     fn keep(&mut self, what: Arc<dyn Send + Sync>) {
         self.what.push(what);
     }
@@ -209,7 +210,8 @@ fn write(disk: &mut Disk, shared: &Mutex<SharedLog>, jobs: &[LogJob]) -> Result<
         .unwrap_or_else(|panic| Err(Fault::assertion(lmdb::panic_text(&*panic))))
 }
 
-/// Runs one write to the disk. Meanwhile other threads can see since when it runs, and so notice a stalled disk.
+/// Runs one write to the disk, and publishes its start time while it runs, so that other threads can notice a stalled
+/// disk.
 fn timed<T>(shared: &Mutex<SharedLog>, write: impl FnOnce() -> T) -> T {
     let began = Instant::now();
     lock(shared).writing_since = Some(began);

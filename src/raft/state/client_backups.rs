@@ -3,8 +3,8 @@
 //! Invariants
 //! - A chunk is handed out once, and only if it begins where the last one ended. A late or repeated request gets an
 //!   error, so a client never writes a backup with a gap or an overlap.
-//! - A backup keeps LMDB from reusing pages. So there are at most [`BACKUPS_MAX`], and one whose client has sent no
-//!   request for [`IDLE_MAX`] is dropped.
+//! - A backup keeps LMDB from reusing pages, which makes the file grow. So at most [`BACKUPS_MAX`] backups run at a
+//!   time, and a backup is dropped if its client has sent no request for [`IDLE_MAX`].
 
 use super::exports::Reading;
 use crate::error::{Error, Reason};
@@ -33,7 +33,7 @@ impl ClientBackups {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Fails if no other backup may begin now.
+    /// Fails if too many backups are in progress for a new one to begin.
     pub(crate) fn check_room(&self) -> Result<(), Error> {
         match self.transfers().len() < BACKUPS_MAX {
             true => Ok(()),
@@ -41,10 +41,11 @@ impl ClientBackups {
         }
     }
 
-    /// Keeps a backup until the request for the chunk at `offset`.
+    /// Stores a backup in the map until its client requests the next chunk, which begins at `offset`.
     pub(crate) fn keep(&self, id: u64, offset: u64, reading: Arc<Reading>) -> Result<(), Error> {
         let mut transfers = self.transfers();
-        // Several backups can pass `check_room` at the same time, and a backup is not in the map while its chunk is read.
+        // Allow twice the limit here, because `check_room` can admit too many backups: it does not count those whose
+        // chunk is being read, which are not in the map.
         if transfers.len() >= 2 * BACKUPS_MAX {
             return Err(Reason::TooManyRequests.into());
         }

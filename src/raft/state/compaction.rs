@@ -6,10 +6,11 @@
 //! step ─ pause ──────── step ─ pause ──────── …       one transaction each; flushes run in between
 //! ```
 //!
-//! The pauses keep the latency of writes low: each step syncs the disk, and all members compact at the same time.
-//! Without pauses the group's slowest writes take three times as long (measured with `quorate-bench calm`). Freeing the
-//! space is not urgent until the storage quota is reached. But the removal must keep up with the writes: if a new
-//! compaction arrives before the rows of the previous one are removed, the pauses get shorter, down to zero.
+//! Each step syncs the disk, which delays writes, and all members compact at the same time. The pauses limit that
+//! delay: without them the group's slowest writes take three times as long (measured with `quorate-bench calm`).
+//!
+//! Freeing the space is not urgent until the storage quota is reached. But the removal must keep up with the writes: if
+//! a new compaction arrives before the rows of the previous one are removed, the pauses get shorter, down to zero.
 //!
 //! No progress is stored. Compacted history is at the front of the tables, so a restarted member looks for it there.
 //!
@@ -46,9 +47,10 @@ impl StepSize {
         Self { rows: 200, rests: RESTS }
     }
 
-    /// Returns the pause after a step that took `took`, and sizes the next step so that it takes about `STEP`. If
-    /// `is_waited_for` is true, writes are being rejected for lack of space, so there are no more pauses. Without
-    /// pauses each step doubles in size, up to the maximum, because on a slow disk fewer syncs free the space sooner.
+    /// Returns the pause after a step that took `took`, and sizes the next step so that it takes about `STEP`.
+    ///
+    /// `is_waited_for` means that writes are being rejected for lack of space; it ends all pauses. Without pauses the
+    /// steps double in size, up to the maximum: larger steps need fewer syncs, and so free the space sooner.
     fn after(&mut self, took: Duration, is_waited_for: bool) -> Duration {
         if is_waited_for {
             self.rests = 0;

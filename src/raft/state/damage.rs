@@ -8,7 +8,7 @@
 //!  or a full scan)                         only the operation that reads all rows fails
 //! ```
 //!
-//! This does not apply to a row that a client asks for: a member that cannot read it has no correct answer, and fails.
+//! A member always fails if it cannot read a row that a client asks for, because it has no correct answer then.
 //!
 //! Invariant: for all operations that read whole tables, only [`State::report_damage`] makes this decision.
 
@@ -19,9 +19,9 @@ use crate::raft::Membership;
 use std::collections::BTreeSet;
 
 impl State {
-    /// Handles a fault that was found while all rows were read. This member fails, unless the fault is damage to rows
-    /// and the voters outside `without` are not a majority. `without` lists the members that could not vote after that
-    /// failure, including this member.
+    /// Handles a fault that was found while all rows were read: stops this member, with one exception. If the fault is
+    /// damage to rows, and the group would have no majority without the members in `without`, it is only logged.
+    /// `without` lists this member, and any other member that is known to be unable to vote.
     ///
     /// The voters are taken from the current membership, not from the rows that were read: those rows can be from a
     /// time when the group had more voters.

@@ -3,11 +3,12 @@
 //! The tables hold the applied state in LMDB. Applied entries first change the memtable, in memory. A *flush* writes
 //! the memtable into the tables, on the flush thread.
 //!
-//! LMDB reuses free pages, and never returns them to the file system. So when most of a large file is free, or when the
-//! quota is used up by half-empty pages, the member copies all rows into a new file, in the format of a snapshot.
-//! Meanwhile the member records the flushes into the tables, and afterwards replays them on the copy until the copy has
-//! almost caught up. Flushes pause only while the member replays the last ones and names the copy in the file
-//! `CURRENT`, which makes it the current state.
+//! LMDB reuses free pages, but never returns them to the file system. So the member copies all rows into a new file
+//! when most of a large file is free, or when half-empty pages use up the storage quota.
+//!
+//! The member records the flushes that happen during the copy, and then replays them on the copy until it has almost
+//! caught up. Flushes pause only for the last step: the member replays the remaining ones, and writes the copy's name
+//! into the file `CURRENT`, which names the state in use.
 //!
 //! ```text
 //! tables    T ──── flush 1 ── flush 2 ── … ── flush n │
@@ -31,8 +32,9 @@
 //! Invariants
 //! - No flush is missing in the copy: recording begins on the flush thread, between two flushes.
 //! - No flush is in progress when the tables are replaced, so the memtable continues on top of the copy.
-//! - The copy is on the disk before `CURRENT` names it, because the log may be purged up to the copy's last entry. The
-//!   copy is not ahead of the log, because each flush has waited until the log had its entries on the disk.
+//! - The copy is on the disk before `CURRENT` names it, because the log may be purged up to the copy's last entry.
+//! - The copy has no entry that the log lacks after a crash: each flush waits until the log has its entries on the
+//!   disk.
 //! - If replacing `CURRENT` fails, it may name either file, and the member stops.
 //! - Recorded flushes take at most [`TAIL_BYTES`]. If the group writes faster than the copy is made, the copy is given
 //!   up, and writes are not delayed.
@@ -76,7 +78,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The shortest time between two copies. It doubles, up to [`REST_MAX`], after each copy that was given up or that has
 /// saved little space.
 const REST: Duration = Duration::from_secs(300);
-/// The pause between two copies stops doubling at this length, so that the member tries several times a day. A group
+/// The upper limit for the doubling pause between two copies. The member should still try several times a day: a group
 /// that writes too fast for a copy now is probably quieter at another hour.
 const REST_MAX: Duration = Duration::from_secs(2 * 3600);
 /// The copy is given up if it has not caught up after this many rounds of writing the recorded flushes to it. Each
@@ -212,8 +214,8 @@ struct Copying {
 impl Copying {
     /// Copies the next chunk and returns its size, which is 0 after the last one.
     fn step(mut self, state: &State, bytes_max: usize) -> Result<(Self, usize), DefragmentError> {
-        // Damaged rows end only the copy here. `defragment_when_needed` then requests a check of all rows, which
-        // decides whether the member has to stop.
+        // Damaged rows abort the copy, but do not stop the member. `defragment_when_needed` then requests a check of
+        // all rows, which decides whether the member has to stop.
         const DAMAGED: DefragmentError = DefragmentError::Differs("rows of the tables are damaged");
         let chunk =
             self.reader.next_chunk(bytes_max).map_err(|fault| match fault.is_of_tables() {
@@ -231,13 +233,13 @@ impl Copying {
     }
 }
 
-/// Stops the member because of a fault that concerns the current state, and not only the copy.
+/// Stops the member. Use this for a fault that affects the current state, and not only the copy.
 fn ended(state: &State, fault: Fault) -> DefragmentError {
     state.fail(fault);
     DefragmentError::Ended
 }
 
-/// Called by the flush thread: writes the last recorded flushes to the copy and makes it the current state.
+/// Called by the flush thread: writes the last recorded flushes to the copy, and makes the copy the current state.
 fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, DefragmentError> {
     let Loaded { store, folder } = copy;
     state.check().map_err(|_| DefragmentError::Ended)?;
@@ -349,7 +351,7 @@ impl State {
             && self.version().is_ok_and(|version| version.is_short_of_room())
     }
 
-    /// Whether a copy is in progress. The extra disk space that the copy takes will be free again soon.
+    /// Whether a copy is in progress. If so, part of the used disk space will be free again soon.
     pub(crate) fn is_copying(&self) -> bool {
         self.flush_recorder.with_tail(|tail| tail.is_some())
     }
@@ -423,7 +425,7 @@ impl State {
         };
         let sent = self.send_to_disk(FlushJob::Run(Arc::clone(self), replying(done, begin)));
         sent.map_err(|_| DefragmentError::Ended)?;
-        // Too many read transactions are no reason to stop the member.
+        // A fault stops the member, unless it only says that too many read transactions are open.
         let begun = result.await.map_err(|_| DefragmentError::Ended)?;
         begun.map_err(|fault| match fault.reason() {
             Reason::TooManyRequests => DefragmentError::Disk(fault),
@@ -442,9 +444,9 @@ impl State {
         let (bytes, free) = source.free().map_err(DefragmentError::Disk)?;
         self.check_disk_space(limits, bytes.saturating_sub(free))?;
         let folder = DraftFolder { path: self.generations.draft(), _receiving: None };
-        // Check for an incoming snapshot only after the copy's folder has got its number. Folders are numbered in
-        // ascending order, and a state can only replace one with a lower number. A snapshot that begins after this
-        // check therefore gets a higher number than the copy, and can still be installed once the copy is current.
+        // The folders of states are numbered in ascending order, and a state can only replace one with a lower number.
+        // So check for an incoming snapshot only now that the copy's folder has its number. A snapshot that begins
+        // after this check gets a higher number, and can still be installed once the copy is current.
         self.check_copy(source)?;
         let map_bytes = limits.map_bytes.unwrap_or(self.map_bytes);
         let store = source.clone();
@@ -512,7 +514,7 @@ impl State {
         }
     }
 
-    /// Writes the recorded flushes to the copy, and returns their number.
+    /// One round of catching up: writes the flushes that are recorded so far to the copy, and returns their number.
     async fn catch_up(
         self: &Arc<Self>,
         copy: &mut Option<Loaded>,

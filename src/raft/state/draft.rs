@@ -15,9 +15,10 @@ use bytes::Bytes;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How many bytes of a snapshot are written and synced at once. Each such sync delays other syncs on the same disk.
+/// How many bytes of a snapshot are written and synced at once. The amount is small, because syncs of the Raft log on
+/// the same disk may have to wait for such a sync.
 const LOAD_BYTES: usize = 256 << 10;
-/// How long closing a state without readers may take.
+/// The time limit for closing a state that has no readers.
 pub(super) const CLOSING: Duration = Duration::from_secs(10);
 
 /// A new state that is being loaded from chunks in the format of a snapshot.
@@ -33,7 +34,7 @@ impl Draft {
         Ok(Self { loader, folder })
     }
 
-    /// Creates a draft without an open state, for a repair before the node starts.
+    /// Creates a draft while the current state is not open. A repair does this before the node starts.
     pub(in crate::raft) fn beside(
         generations: &Generations,
         map_bytes: usize,

@@ -5,7 +5,7 @@
 //! cannot push it like a snapshot, because the repairing member takes no part in Raft before it has a state. The chunks
 //! count towards the rate limit of snapshots ([`super::rate_limit`]).
 //!
-//! The requests of a transfer with the number 7, and their answers:
+//! An example: the requests of transfer number 7, and their answers. `next` carries the byte offset of the chunk.
 //!
 //! ```text
 //! begin 7 ─▶ "my state is at index 90" ─▶ next 7, 0 ─▶ chunk ─▶ next 7, 512 Ki ─▶ chunk ─▶ … ─▶ empty: the end
@@ -18,9 +18,9 @@
 //!
 //! Invariants
 //! - There is at most one repair source for each repairing member. A new transfer to that member drops the old source.
-//! - The repairing member gives each transfer a number, so that a delayed or duplicated request for a chunk of another
-//!   transfer has no effect.
-//! - Each chunk is sent once. If the response is lost, the member begins a new transfer.
+//! - The repairing member gives each transfer a number, and sends it with every request. So a delayed or duplicated
+//!   request of an earlier transfer does not affect the current one.
+//! - Each chunk is sent once. If the response is lost, the repairing member begins a new transfer.
 
 use super::rate_limit::{CHUNK_BYTES, CountGuard, RateLimiter, TransferLimit};
 use crate::error::{Fault, Reason};
@@ -92,7 +92,7 @@ impl RepairSources {
         drop(self.sources().as_mut().and_then(|sources| sources.remove(&to)));
     }
 
-    /// Runs `work` on the repair source of a member, if it still belongs to this transfer.
+    /// Runs `work` on the repair source for member `to`, unless that source is gone or belongs to another transfer.
     fn with<T>(
         &self,
         to: u64,
@@ -125,7 +125,7 @@ impl RepairSources {
         };
         let (mut reader, may_go_on) = self.with(to, transfer, take).flatten().ok_or(NOT_NEXT)?;
         let piece = may_go_on.and_then(|()| reader.next_chunk(CHUNK_BYTES));
-        // The repairing member may have begun a new transfer while the chunk was read.
+        // Put the reader back, unless the repairing member has begun a new transfer while the chunk was read.
         let is_it = self.with(to, transfer, |source| {
             if let Ok(Some(piece)) = &piece {
                 source.reader = Some(reader);
@@ -161,7 +161,8 @@ impl RepairSources {
     }
 }
 
-/// The backups in progress. Each backup keeps LMDB from reusing pages, even if its future is no longer polled.
+/// The backups in progress. A backup keeps LMDB from reusing pages even if its future is no longer polled, so this list
+/// lets the member cancel it from outside.
 #[derive(Debug, Default)]
 pub(crate) struct Backups(Mutex<Vec<Weak<Reading>>>);
 
@@ -182,7 +183,7 @@ impl Reading {
     }
 
     pub(crate) fn is_too_large(&self, reader: &BackupReader) -> bool {
-        // If the size cannot be read, reading the backup fails too, with a better error.
+        // Ignore an error here: reading the backup will then fail too, and report a more useful error.
         reader.store().bytes().is_ok_and(|bytes| bytes > self.file_max)
     }
 }
@@ -349,7 +350,7 @@ mod tests {
         assert!(is_malformed(&next(&state, 2, 7, 0)));
     }
 
-    /// Each repair source keeps LMDB from reusing pages.
+    /// The limits are needed because each repair source keeps LMDB from reusing pages, which makes the file grow.
     #[tokio::test]
     async fn repair_sources_are_limited_and_idle_ones_are_dropped() {
         let folder = tempfile::tempdir().unwrap();

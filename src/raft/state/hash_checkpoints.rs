@@ -7,9 +7,9 @@
 //! ```
 //!
 //! Members that have applied the log up to the same index have applied the same entries, and must have the same hash.
-//! If two hashes at one index differ, one of the members has diverged. A majority decides which member that is. The
-//! majority is counted out of all voters, including those that do not answer, so there can never be two majorities. A
-//! member whose hash differs from that of a majority has diverged. Without a majority for one hash, nothing is decided.
+//! If their hashes differ, a majority decides: a member whose hash differs from that of a majority has diverged.
+//! Without a majority for one hash, nothing is decided. A majority is more than half of all voters, including those
+//! that do not answer, so two hashes can never both have one.
 //!
 //! Invariants
 //! - A hash checkpoint belongs to the current state: installing a snapshot clears all of them.
@@ -70,8 +70,8 @@ pub(crate) struct HashReport {
     pub(crate) format: u8,
     /// The checkpoints, in no particular order. A log index can occur more than once.
     pub(crate) checkpoints: Vec<HashCheckpoint>,
-    /// The storage quota that this member would set as the leader, in bytes. It must be encoded last, because older
-    /// versions of quorate send reports without it.
+    /// The storage quota that the reporting member would set if it were the leader, in bytes. This field must be
+    /// encoded last, because older versions of quorate send reports without it.
     pub(crate) quota: Option<u64>,
 }
 

@@ -16,9 +16,10 @@
 //!
 //! Invariants
 //! - A lease lasts for at least its time to live after the last renewal that any leader has acknowledged. The only
-//!   exception is the lease of a session whose process has ended. A new leader does not know the earlier renewals, so
-//!   it gives every lease its full time to live. It counts that time from the start of its leadership or, for the lease
-//!   of a session, from the last moment at which an earlier leader can have acknowledged a renewal.
+//!   exception is the lease of a session whose process has ended.
+//! - A new leader does not know the earlier renewals, so it treats every lease as renewed when its leadership began.
+//!   The lease of a session counts as renewed earlier: at the last moment at which an earlier leader can have
+//!   acknowledged a renewal.
 //! - A renewal is acknowledged only after a quorum has confirmed this leader, in a round that began after the renewal
 //!   arrived.
 //! - Once a lease is due, it cannot be renewed, even if the proposal of its expiry fails.
@@ -49,7 +50,8 @@ pub(crate) struct EarlierRenewals<F> {
     /// At least this much time has passed since an earlier leader last acknowledged a renewal.
     pub(crate) none_for: Duration,
     /// Tells whether a lease belongs to a session. The new leader gives such a lease its time to live minus `none_for`.
-    /// That is safe, because a session stops relying on its lease one time to live after the last acknowledged renewal.
+    /// That is safe: a session relies on its lease only for one time to live after the last acknowledged renewal, and
+    /// at least `none_for` of that time has passed.
     pub(crate) is_session: F,
 }
 
@@ -64,7 +66,8 @@ pub(crate) struct Remaining {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Binding {
     pub(crate) connection: u64,
-    /// The sequence number of the renewal that carries this request. It grows with each renewal that the client sends.
+    /// The sequence number of the renewal that carries this request. The client numbers its renewals in ascending
+    /// order.
     pub(crate) number: u64,
     /// The latest term that the client knew when it sent the renewal.
     pub(crate) term: u64,
@@ -258,8 +261,8 @@ impl Lessor {
         }
     }
 
-    /// Makes leases due again at `at`, because the proposal to expire them failed or did not include them. Ignores
-    /// leases that have ended.
+    /// Makes leases due again at `at`. Call this if the proposal to expire them has failed or has left them out.
+    /// Ignores leases that have ended.
     pub(crate) fn retry(&self, term: u64, ids: &[LeaseId], at: Instant) {
         let mut term_leases = self.term_leases();
         let Some(term_leases) = term_leases.as_mut().filter(|term_leases| term_leases.term == term)
@@ -293,8 +296,9 @@ impl Deadline {
             Some(late) if late.number < self.renewal && !bug(Bug::LateRenewalBinds) => {}
             Some(binding) => {
                 self.renewal = binding.number;
-                // If the renewal names an earlier term, leave the lease unbound. The renewal may be a delayed one from
-                // an old connection: this leader does not know whether an earlier leader has acknowledged a newer one.
+                // If the renewal names an earlier term, leave the lease unbound. An earlier leader may have
+                // acknowledged a newer renewal, and the client may have closed this connection since. Binding the lease
+                // to it would then end a session that is still alive.
                 self.connection = (binding.term == term).then_some(binding.connection);
             }
             None => self.connection = None,
@@ -362,7 +366,7 @@ impl TermLeases {
     }
 }
 
-/// Adds a duration to `now`, limited so that the sum cannot overflow.
+/// Returns `now + by`, with `by` capped so that the sum cannot overflow.
 fn later(now: Instant, by: Duration) -> Instant {
     now + by.min(limits::TTL_MAX * 2)
 }

@@ -8,8 +8,8 @@
 //!                                                    flush thread: LMDB tables
 //! ```
 //!
-//! Readers see an applied entry at once, through the newest [`StateVersion`]. A majority already has the entry in its
-//! logs on the disk, so the tables can follow later. The apply thread starts a flush
+//! Readers see an applied entry at once, through the newest [`StateVersion`]. The entry is already durable in the logs
+//! of a majority, so it can be flushed later. The apply thread starts a flush
 //! - when the memtable has [`FLUSH_BYTES`](threads::FLUSH_BYTES), or a timer of the member asks for a flush;
 //! - when a snapshot, a backup or the shutdown needs all applied entries in the tables.
 //!
@@ -17,10 +17,11 @@
 //! - Entries are applied in the order in which they were submitted, and other jobs of the apply thread keep their place
 //!   in this order.
 //! - An entry is visible to every reader before its response is sent and before watches are woken.
-//! - A reader never waits for one of the two threads, nor for the disk.
+//! - A reader never waits for the apply thread, the flush thread or the disk.
 //! - If the memtable is full while the previous one is still being flushed, the apply thread waits.
 //! - The tables never contain an entry that this member's log does not have on the disk.
-//! - Defragmentation replaces the tables between two flushes, and readers change to the new file with the next version.
+//! - Defragmentation replaces the tables with a smaller copy between two flushes. Readers get the copy with the next
+//!   `StateVersion`.
 //! - After a failure nothing more is applied, and the cause is stored before any waiting caller gets an error.
 //! - The queue holds at most [`QUEUE_UNITS`] kilobytes of entries, or one batch that is larger than that.
 
@@ -83,7 +84,7 @@ pub(crate) struct StateProgress {
     pub(crate) applied: Option<u64>,
 }
 
-/// Tells the compaction task that the tables may contain history to remove.
+/// Tells the compaction task that the tables may still contain rows of compacted history, which it must remove.
 #[derive(Debug)]
 struct CompactionSignal {
     /// Counts the requests to remove compacted history. It begins at 1, so that the compaction task checks the tables
@@ -114,8 +115,8 @@ impl CompactionSignal {
 /// The applied state. The apply thread changes it, and any number of readers share it.
 #[derive(Debug)]
 pub(crate) struct State {
-    /// The newest version. `None` after the shutdown, so that a client that outlives the node does not keep the data
-    /// folder open.
+    /// The newest version of the state. `None` after the shutdown, so that a client that outlives the node does not
+    /// keep the data folder open.
     version: ArcSwapOption<StateVersion>,
     generations: Generations,
     flush_recorder: FlushRecorder,
@@ -130,7 +131,7 @@ pub(crate) struct State {
     /// damaged LMDB page crashes the process meanwhile, the restarted node finds the marker and checks all pages first.
     /// Without the marker, it would apply the same entries, read the same page, and crash again.
     starting: Mutex<Option<ScanMarker>>,
-    /// The lock of the data folder, for as long as this node may still replace the current state in it.
+    /// The lock of the data folder. It is held until this state is closed, so that no other node opens the folder.
     held: Mutex<Option<Arc<FolderLock>>>,
     /// The log that the applied entries come from. They are flushed into the tables only after the log has them on the
     /// disk.
@@ -140,10 +141,11 @@ pub(crate) struct State {
     /// The bytes of the tables' file that are in use, and those that are free.
     used: AtomicU64,
     free: AtomicU64,
-    /// The size in bytes above which the log is purged even while a snapshot is being sent. Below this size, purges
-    /// wait for the end of the transfer, because the receiver will need the entries after the snapshot.
+    /// The size limit of the Raft log, in bytes. While a snapshot is being sent, a log within this limit is not purged,
+    /// because the receiver will need the entries after the snapshot. A larger log is purged anyway.
     pub(crate) log_bytes_max: AtomicU64,
-    /// The log index up to which the log is purged because of its size, even if a follower still needs the entries.
+    /// While the log exceeds `log_bytes_max`: the index up to which it is purged, even if a follower still needs the
+    /// entries. Otherwise 0.
     pub(crate) log_cut: AtomicU64,
     /// The disk space that a test simulates.
     #[cfg(test)]
@@ -185,15 +187,16 @@ impl State {
         let generations = Generations::open(folder)?;
         let store = open(&generations.current(), map_bytes)?;
         let starting = store.walk();
-        // Sync the tables first, because the log may be purged up to their last entry from here on. After a crash of
-        // the process, the last flush can be in the page cache only.
+        // Make the tables durable now: after a crash of the process, their last flush may be in the page cache only.
+        // From here on, the log may be purged up to their last entry, and could no longer restore that flush.
         store.commit_again()?;
         store.force_sync()?;
         let is_verified = store.bytes()? <= VERIFIED_BYTES;
         if is_verified {
             store.view()?.verify()?;
         }
-        // A verified file needs no marker for a page check at the next start: `verify` has just read all its pages.
+        // Keep the marker file (see the field `starting`) only if the tables were too large to verify. Otherwise
+        // `verify` has just read all pages, so none of them can crash the process.
         let starting = (!is_verified).then_some(starting);
         let (used, (_, free)) = (store.bytes_in_use()?, store.free()?);
         let core = Core::new(store, seed()?)?;
@@ -238,7 +241,7 @@ impl State {
         }))
     }
 
-    /// A state whose commits are not synced, for tests with many of them.
+    /// Opens a state that does not sync its LMDB commits, to speed up tests.
     #[cfg(test)]
     pub(crate) fn open_unsynced(folder: &Path) -> Arc<Self> {
         let open = |folder: &Path, map_bytes| {
@@ -256,8 +259,8 @@ impl State {
     /// thread of a dropped node could replace the state after another node has opened the folder.
     fn lock_for_publish(&self) -> Result<Option<Arc<FolderLock>>, Fault> {
         let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        // Clone the lock before checking that the state is open. `take_apart` closes the state before it empties
-        // `self.held`, so if the state is still open here, `self.held` was not yet emptied when it was cloned.
+        // Clone the lock first, and check afterwards that the state is open. `take_apart` works in the opposite order:
+        // it closes the state, then empties `self.held`. So if the check passes, the clone was made in time.
         self.store().map(|_| held)
     }
 
@@ -341,17 +344,19 @@ impl State {
         self.hash_checkpoints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes a file that marks the state as untrusted. At its next start the node then repairs the state (fetches that
-    /// of another member) instead of opening it. `content` is stored in the file, and includes the reason. An existing
-    /// mark is overwritten only if `replaces` is true. When this returns, the mark is on the disk.
+    /// Writes a file that marks the state as untrusted, and returns when the file is on the disk. At its next start the
+    /// node then fetches the state of another member instead of opening its own.
+    ///
+    /// `content` is stored in the file, and includes the reason. An existing mark is overwritten only if `replaces` is
+    /// true.
     pub(super) async fn distrust(
         self: &Arc<Self>,
         content: Bytes,
         replaces: bool,
     ) -> Result<(), Fault> {
         let (done, result) = oneshot::channel();
-        // A closed state is not marked: the node may have ended while this job was queued, and another node may use the
-        // folder. A state that has failed but is not closed is still marked.
+        // Do not mark a closed state: the node may have ended while this job was queued, and another node may use the
+        // folder now. Do mark a state that has failed but is still open.
         let mark = move |state: &Arc<Self>| {
             let _mine = state.held.lock().unwrap_or_else(PoisonError::into_inner).clone();
             if state.version.load().is_none() {
@@ -362,12 +367,13 @@ impl State {
             }
             state.generations.distrust(&content)
         };
-        // The flush thread releases the folder's lock after all earlier jobs, so the mark is written before that.
+        // Write the mark on the flush thread. That thread releases the folder's lock only after its queued jobs, so the
+        // folder is still locked during the write.
         self.send_to_disk(FlushJob::Run(Arc::clone(self), replying(done, mark)))?;
         result.await.unwrap_or_else(|_| Err(self.cause()))
     }
 
-    /// The revision and hash of a restored backup, if no entry was applied to it yet.
+    /// The revision and hash of this state, if it was restored from a backup and no entry was applied to it since.
     pub(crate) fn base(&self) -> Option<Base> {
         let (progress, hash) = self.summary();
         let is_base = progress.applied.is_none() && progress.revision > Revision::FIRST;
@@ -402,8 +408,8 @@ impl State {
         self.fault.subscribe()
     }
 
-    /// Converts a fault into the caller's error. A storage fault also stops the node. Too many concurrent readers, or a
-    /// read after the shutdown, do not.
+    /// Converts a fault into an error, and stops the node if it is a storage fault. Other faults, such as too many
+    /// concurrent readers or a read after the shutdown, leave the node running.
     pub(crate) fn fail(&self, fault: Fault) -> Error {
         let error = Error::from(fault.clone());
         if error.kind() == ErrorKind::Storage { self.end_with(fault) } else { error }
@@ -447,7 +453,7 @@ impl State {
         self.tell(progress);
     }
 
-    /// Wakes the tasks that wait for this progress.
+    /// Publishes `progress`, which wakes the tasks that wait for entries to be applied.
     fn tell(&self, progress: StateProgress) {
         self.progress.send_if_modified(|now| {
             assert!(
@@ -481,7 +487,7 @@ impl State {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// About how many bytes a copy of the tables would take. Unlike [`Self::used`] this counts all of the history.
+    /// About how many bytes a copy of the tables would take: the size of their file without its free pages.
     pub(crate) fn bytes_of_rows(&self) -> u64 {
         let measured = self.store().and_then(|store| store.free());
         measured.map_or_else(|_| self.used(), |(bytes, free)| bytes - free)
@@ -495,13 +501,13 @@ impl State {
         left.min(store.map_bytes().saturating_sub(bytes)) / 4
     }
 
-    /// The size that the file of `store` may reach before a long read that begins now is cancelled.
+    /// The size limit for the file of `store` during a long read that begins now. Beyond it, the read is cancelled.
     pub(super) fn file_max(&self, store: &Store) -> Result<u64, Fault> {
         let bytes = store.bytes()?;
         Ok(bytes.saturating_add(self.growth_max(store, bytes)))
     }
 
-    /// The limits on duration and file growth for sending the state in `reader` to another member, from now on.
+    /// Limits the duration and the file growth of a transfer that begins now and sends `reader` to another member.
     pub(super) fn transfer(&self, reader: &SnapshotReader) -> Result<TransferLimit, Fault> {
         Ok(TransferLimit::begin(self.file_max(&reader.store())?))
     }
@@ -519,8 +525,8 @@ impl State {
         self.draft_in(self.begin_receiving())
     }
 
-    /// Prepares to receive a snapshot, and removes replaced states to free their space. While the returned guard lives,
-    /// a running defragmentation stops at its next step, and no new defragmentation begins.
+    /// Prepares to receive a snapshot: frees disk space by removing states that were replaced earlier. While the
+    /// returned guard lives, a running defragmentation stops at its next step, and no new one begins.
     pub(crate) fn begin_receiving(&self) -> CountGuard {
         // Take the guard before the snapshot's folder is created: a defragmentation that creates its folder later sees
         // the guard and stops.
@@ -604,7 +610,6 @@ impl State {
         let revision = version.revision();
         self.hash_checkpoints().clear();
         self.show(version);
-        // This fails if the node has ended meanwhile.
         self.measure()?;
         point(Point::SnapshotSwapped);
         self.watches.wake_all(revision);

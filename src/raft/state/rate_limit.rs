@@ -6,10 +6,12 @@
 //!
 //! Lost time is not made up for: if a slow disk delays a chunk, a burst afterwards would slow the disk down further.
 //!
-//! A transfer can also be cancelled ([`TransferLimit`]), because while a member sends its state, the log is not purged,
-//! and LMDB grows its file instead of reusing pages. A transfer is cancelled if it stays far below its share of the
-//! rate, or if the file has grown so much that the disk or LMDB's memory map could fill up. The next attempt can run
-//! longer before it reaches the limit on growth, because LMDB first reuses the pages that the cancellation has freed.
+//! A long transfer of the state is costly for the sender: its log is not purged, and LMDB grows its file instead of
+//! reusing pages. So [`TransferLimit`] cancels a transfer that stays far below its share of the rate, or during which
+//! the file has grown so much that the disk or LMDB's memory map could fill up.
+//!
+//! After a cancellation for growth, the next attempt can run longer: LMDB first reuses the pages that the cancellation
+//! has freed, and only then grows the file.
 
 use crate::error::Reason;
 use std::num::NonZeroU64;
@@ -25,10 +27,10 @@ pub(crate) const CHUNK_BYTES: usize = 512 << 10;
 pub(crate) const RATE_MIN: u64 = 1 << 20;
 /// No transfer is cancelled for being slow before this time has passed.
 const FLOOR: Duration = Duration::from_secs(600);
-/// A transfer is too slow once it has taken [`FLOOR`] plus `SLACK` times the time that the bytes sent so far need at
-/// its share of the rate. The factor allows for a busy receiver.
+/// How many times slower than its share of the rate a transfer may be, to allow for a busy receiver. It is cancelled
+/// once it has taken longer than [`FLOOR`] + `SLACK` × (bytes sent / its share of the rate).
 const SLACK: u32 = 8;
-/// The longest wait after one chunk. It also keeps the due time within the range of the clock if the rate is very low.
+/// The longest wait after one chunk. Without this cap, a very low rate could overflow the `Instant` of the next chunk.
 const LONGEST: Duration = Duration::from_secs(60);
 
 /// A rate limiter. Clones share the rate.

@@ -77,7 +77,7 @@ fn read(state: &State, op: Op) -> TxnOutcome {
     state.read(&TxnOp::single(op.0)).unwrap().unwrap()
 }
 
-/// A flush costs a sync of the disk, and readers do not need it.
+/// Readers see applied entries without a flush. A flush costs a sync of the disk, so it must not follow every entry.
 #[tokio::test]
 async fn applied_entries_are_visible_at_once_and_flushed_on_request() {
     let folder = tempfile::tempdir().unwrap();
@@ -215,8 +215,8 @@ async fn memory_is_bounded_however_slow_the_disk_is() {
         let position = mvcc::LogPosition { term: 1, node: 1, index };
         mvcc::CommittedEntry { position, body: EntryBody::Command(Arc::new(command.into())) }
     };
-    // The bound is two memtables and a full queue, in entries of 1 MiB. Each memtable can exceed `FLUSH_BYTES` by the
-    // size of the queue, because the apply thread can apply the whole queue at once.
+    // `most` is how many entries of 1 MiB fit into memory: two memtables and a full queue. Each memtable can exceed
+    // `FLUSH_BYTES` by the size of the queue, because the apply thread can apply the whole queue at once.
     let queue = u64::from(QUEUE_UNITS) >> 10;
     let most = 2 * ((FLUSH_BYTES >> 20) as u64 + queue) + queue;
     const ENTRIES: u64 = 170;
@@ -243,7 +243,7 @@ async fn memory_is_bounded_however_slow_the_disk_is() {
     state.store().unwrap().view().unwrap().verify().unwrap();
 }
 
-/// Compacted history is removed from the tables without a request for a flush.
+/// A compaction starts a flush by itself, and the compacted history is then removed from the tables.
 #[tokio::test]
 async fn a_compaction_is_visible_at_once_and_removes_rows_soon() {
     let folder = tempfile::tempdir().unwrap();
@@ -282,7 +282,7 @@ async fn a_panic_of_the_flush_thread_ends_all_waits_for_a_flush() {
     assert!(state.fault().borrow().as_ref().unwrap().to_string().contains("on fire"));
 }
 
-/// The second flush contains all entries that were submitted during the first one.
+/// The test requests nine flushes while the flush thread is blocked. All requests after the first share one flush.
 #[tokio::test]
 async fn callers_that_wait_for_a_flush_share_it() {
     let folder = tempfile::tempdir().unwrap();
@@ -449,7 +449,7 @@ async fn a_snapshot_after_the_shutdown_is_refused() {
     );
 }
 
-/// The flush thread finishes its jobs after the node was dropped. No other node may open the folder before that.
+/// The flush thread of a dropped node still finishes its jobs. No other node may open the folder until they are done.
 #[tokio::test]
 async fn the_folder_stays_locked_until_the_last_flush() {
     let folder = tempfile::tempdir().unwrap();
@@ -487,7 +487,8 @@ async fn a_dropped_node_does_not_replace_the_current_state() {
     assert_eq!(current(), before);
 }
 
-/// Members apply the same entries in different batches, and compare their hashes at the same indexes.
+/// Members apply the same entries in different batches. They must still record their hashes at the same log indexes, or
+/// they could not compare them.
 #[tokio::test]
 async fn hash_checkpoints_do_not_depend_on_batches() {
     let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
@@ -505,8 +506,8 @@ async fn hash_checkpoints_do_not_depend_on_batches() {
     assert_eq!(other.report(), report);
 }
 
-/// Hash checkpoints are the hashes of a state at earlier log indexes. They say nothing about the state that replaces
-/// it.
+/// Hash checkpoints are the hashes of a state at earlier log indexes. When a snapshot replaces the state, they describe
+/// the old state, and must be dropped.
 #[tokio::test]
 async fn a_replaced_state_clears_its_hash_checkpoints() {
     let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];

@@ -16,8 +16,8 @@
 //! - Defragmentation replaces the tables between two flushes, and no snapshot is installed meanwhile.
 //! - A callback that waits for a flush runs after it, on the flush thread. After a failure all callbacks run at once
 //!   and get the fault.
-//! - The threads own no reference to the [`State`]; each job brings one. Otherwise the state would never be freed: the
-//!   threads would keep it alive, and they end only when the state is dropped.
+//! - The threads do not keep a reference to the [`State`]; each job carries its own. The threads end only when the
+//!   state is dropped, so a permanent reference would keep both the state and the threads alive for ever.
 
 use super::draft::Loaded;
 use super::flush_recorder::DefragmentError;
@@ -52,7 +52,7 @@ pub(super) enum ApplyJob {
     Look(Arc<State>, StateCallback),
     /// Runs a callback on the flush thread, after all entries that were submitted before are flushed.
     Flush(Arc<State>, StateCallback),
-    /// The flush thread has ended a flush. The number is the `Applier::generation` in which the memtable was frozen.
+    /// The flush thread has ended a flush. The number is the value that `Applier::generation` had when the flush began.
     Flushed(Arc<State>, u64, RecentFlushes),
     /// Replaces the state with a loaded snapshot.
     Swap(Arc<State>, Box<Loaded>, oneshot::Sender<Result<(), Fault>>),
@@ -229,7 +229,7 @@ impl State {
         }))
     }
 
-    /// Ends the spans after all entries that were submitted before are applied.
+    /// Ends the tracing spans after all entries that were submitted before are applied.
     pub(crate) fn end_when_applied(self: &Arc<Self>, spans: Vec<PortableSpan>) {
         if !spans.is_empty() {
             // If the apply thread has ended, the spans end at once.
@@ -272,7 +272,7 @@ impl State {
     }
 }
 
-/// A callback that sends the result of `work` to the caller, if it still waits.
+/// Returns a callback that runs `work` and sends the result to `done`.
 pub(super) fn replying<T: Send + 'static>(
     done: oneshot::Sender<Result<T, Fault>>,
     work: impl FnOnce(&Arc<State>) -> Result<T, Fault> + Send + 'static,
@@ -312,7 +312,7 @@ impl Applier {
         }
     }
 
-    /// Handles the jobs in order, until the state drops the sender.
+    /// Handles the jobs in order, until the `State` closes the channel of `inbox`.
     pub(super) fn run(mut self, inbox: &Inbox<ApplyJob>) {
         while let Some(work) = self.next(inbox) {
             match work {
@@ -405,7 +405,7 @@ impl Applier {
 
     /// Applies batches, publishes the new version, and sends the responses.
     fn apply(&mut self, state: &Arc<State>, batches: &mut Vec<ApplyBatch>) {
-        // After a failure entries may be missing, and later ones must not be applied without them.
+        // Apply nothing after a failure: earlier entries may have been skipped, and these ones must not follow a gap.
         if let Err(fault) = state.check().and_then(|()| self.try_apply(state, batches)) {
             state.fail(fault);
             self.freeze(state);
@@ -434,7 +434,7 @@ impl Applier {
         point(Point::WatchWake);
         state.watches.wake(&batch.touched, batch.revision);
         let responders = batches.drain(..).flat_map(|batch| batch.responders);
-        // openraft would log a warning for each caller that no longer waits.
+        // Silence openraft, which would log a warning for each response that its proposer no longer waits for.
         quiet(Library::Openraft, || {
             for (responder, outcome) in responders.zip(batch.outcomes) {
                 if let Some(responder) = responder {
@@ -450,8 +450,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Freezes the memtable and sends it to the flush thread, together with the callbacks that wait for it. Does
-    /// nothing while the flush thread is busy. After a failure only the callbacks are sent.
+    /// Freezes the memtable and sends it to the flush thread, followed by the callbacks that wait for this flush. Does
+    /// nothing while the flush thread is busy. If this member has failed, sends only the callbacks.
     fn freeze(&mut self, state: &Arc<State>) {
         let is_well = state.check().is_ok();
         if is_well && self.is_busy() {
@@ -558,7 +558,7 @@ impl Applier {
         answer: SwitchReply,
     ) {
         self.switch = TableSwitch::No;
-        // After a failure no new version is published, because half of a batch may be applied.
+        // If this member has failed, publish no new version: a batch of entries may be applied only in part.
         let result = result.and_then(|store| match state.check() {
             Ok(()) => Ok(store),
             Err(_) => Err(DefragmentError::Ended),
@@ -583,9 +583,11 @@ impl Applier {
 }
 
 /// Entries are applied in groups, and the current group has room for `left` more. Returns how many of `entries` to add
-/// to it, and the room that remains. A *wide* entry, which deletes a range or the keys of leases, ends the group,
-/// because it can change as many rows as a whole group of other entries. The memtable's size is checked only between
-/// groups, so a hundred wide entries in one group could exhaust the memory.
+/// to it, and the room that remains.
+///
+/// A *wide* entry, which deletes a range or the keys of leases, is always the last of its group. It can change any
+/// number of rows, and the memtable's size is checked only between groups. So many wide entries in one group could
+/// exhaust the memory.
 fn fill(entries: &[mvcc::CommittedEntry], left: usize) -> (usize, usize) {
     let count = entries.len().min(left);
     match entries[..count].iter().position(mvcc::CommittedEntry::is_wide) {
@@ -616,7 +618,7 @@ pub(super) fn flush(jobs: Vec<FlushJob>) {
     }
 }
 
-/// Runs one flush. Meanwhile other threads can see since when it runs, and so notice a stalled disk.
+/// Runs one flush, and publishes its start time while it runs, so that other threads can notice a stalled disk.
 fn timed<T>(state: &State, flush: impl FnOnce() -> T) -> T {
     let set = |since| *state.flushing_since.lock().unwrap_or_else(PoisonError::into_inner) = since;
     let began = Instant::now();

@@ -1,4 +1,5 @@
-//! Which fetched states fit a log, what is truncated for them, and which members are asked.
+//! Tests of the repair, which replaces a member's state with one fetched from another member: which fetched states the
+//! log can continue from, which entries are truncated, and which members are asked.
 
 use super::*;
 use crate::api::{Call, Request, Response};
@@ -268,7 +269,7 @@ async fn a_member_without_known_members_asks_for_the_current_ones() {
     }
 }
 
-/// A transfer can be gigabytes, and slows the other member down.
+/// The repair must refuse such a state before the transfer, which can be gigabytes and slows the other member down.
 #[tokio::test]
 async fn a_state_that_does_not_fit_the_log_is_not_transferred() {
     let folder = tempfile::tempdir().unwrap();

@@ -383,14 +383,15 @@ async fn a_snapshot_takes_precedence_over_defragmentation() {
     drop((recording, source));
     assert!(state.store().unwrap().is(&state.view().unwrap().store()));
 
-    // A snapshot is received but not installed yet, so defragmentation must refuse. A state can only replace one with a
-    // lower folder number, and the copy would get a higher number than the snapshot, which could then not be installed.
+    // A snapshot is received but not installed yet, so defragmentation must refuse. The copy would get a higher folder
+    // number than the snapshot. A state can only replace one with a lower number, so the snapshot could no longer be
+    // installed.
     let installed = copy(&state, state.durable_view().await.unwrap()).unwrap();
     assert!(matches!(state.defragment(&FAST).await, Err(DefragmentError::Snapshot)));
     state.swap(installed).await.unwrap();
     apply(&state, 2000..2100);
     state.defragment(&FAST).await.unwrap();
-    // A snapshot that is received afterwards gets the next number.
+    // A snapshot that is received after the defragmentation gets a higher folder number, and can be installed.
     let installed = copy(&state, state.durable_view().await.unwrap()).unwrap();
     state.swap(installed).await.unwrap();
     check(folder.path(), state, 2100).await;
@@ -416,7 +417,8 @@ async fn defragmentation_does_not_change_a_snapshot_that_is_being_sent() {
     check(folder.path(), state, 2100).await;
 }
 
-/// Whenever the future of the defragmentation is dropped, either the old file or the new file remains.
+/// The test drops the future of the defragmentation after each possible number of polls. The state must stay complete,
+/// in either the old file or the new one.
 #[tokio::test]
 async fn defragmentation_can_be_cancelled_at_any_step() {
     let folder = tempfile::tempdir().unwrap();
@@ -512,7 +514,7 @@ fn the_pause_between_defragmentations_doubles_after_each_failure() {
     for _ in 0..20 {
         when.has_ended(now, false);
         rest = (rest * 2).min(limits.rest_max);
-        // The pause is kept even if the file needs no defragmentation for a moment.
+        // The pause must not be reset by a check that finds no need for a defragmentation.
         assert!(!when.is_it(now + rest / 2, false));
         assert!(!when.is_it(now + rest - Duration::from_millis(1), true));
         now += rest * 2;

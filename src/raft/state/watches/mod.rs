@@ -1,10 +1,11 @@
 //! Watches on this member: cursors that wait for changes, and an index that wakes the cursors whose range a commit has
 //! touched.
 //!
-//! This member keeps no queue for a watch, only a *cursor*: a key range and a position in the history. The index
-//! carries no events, so it cannot lose any: a woken cursor becomes *ready*, and reads its events from history. A
-//! *stream* is the set of cursors of one caller, which polls the stream with numbered calls. A call is *outdated* once
-//! a later call has arrived.
+//! This member keeps no queue of events for a watch, only a *cursor*: a key range and a position in the history. The
+//! index carries no events, so it cannot lose any: a woken cursor becomes *ready*, and reads its events from history.
+//!
+//! A *caller* is a client in this process, or the connection of a remote client. A *stream* is the set of cursors of
+//! one caller, which polls the stream with numbered calls. A call is *outdated* once a later call has arrived.
 //!
 //! ```text
 //!             register, then read ┌─────────────── Stream (a caller's cursors) ───────────────┐
@@ -19,9 +20,9 @@
 //!   cursors are woken. A call takes the ready cursors first, and only then opens the view of the state that it reads.
 //! - A cursor that is not ready has seen all revisions up to `WatchRegistry::woken`.
 //! - A commit that touches no key in a cursor's range neither wakes that cursor nor costs it anything.
-//! - Answers are numbered too, and each call carries the number of the last answer that the caller has received. If
-//!   that number is one behind, the newest answer was lost: the member moves the cursors back, and sends the events
-//!   again.
+//! - The member numbers its answers, and each call carries the number of the last answer that the caller has received.
+//!   If the member has sent one more answer than that, this answer was lost: the member moves the cursors back, and
+//!   sends the events again.
 //! - If the member has failed or was removed, a caller gets that error after it has received all events that the member
 //!   can still read.
 
@@ -46,7 +47,7 @@ mod index;
 
 /// The maximum size of the events in one answer, in bytes, whatever the caller asks for.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
-/// How long cursors are read before the task yields. The other tasks of the node share its thread.
+/// How long a task may read cursors before it yields to the node's other tasks, which run on the same thread.
 const READ_AT_ONCE: Duration = Duration::from_millis(5);
 /// The maximum number of cursors that are read before the task yields. One commit can wake a million cursors.
 const CURSORS_AT_ONCE: usize = 1024;
@@ -80,7 +81,7 @@ pub(crate) struct WatchRegistry {
     next_stream: AtomicU64,
     /// Has a single permit, so that callers whose cursors need more than one read to catch up take turns.
     catching_up: Semaphore,
-    /// The member is not ready, so it may lack committed changes.
+    /// Whether this member is *stale*: it may lack committed changes.
     is_stale: AtomicBool,
     /// The member is shutting down: no call may wait.
     closed: AtomicBool,
@@ -88,7 +89,8 @@ pub(crate) struct WatchRegistry {
     ended: OnceLock<Error>,
 }
 
-/// The number of all cursors, of those with unread events, and of the revisions by which the slowest one is behind.
+/// Statistics of the cursors: `all` counts them, `behind` counts those that may have unread events, and `lag` is the
+/// number of revisions by which the slowest one is behind.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WatchLoad {
     pub(crate) all: u64,
@@ -159,8 +161,8 @@ impl WatchRegistry {
         self.wake_calls();
     }
 
-    /// Records whether this member may lack committed changes. A change ends all waiting calls, so that their callers
-    /// learn of it.
+    /// Records whether this member may lack committed changes. If the value changes, all waiting calls return, so that
+    /// their callers learn the new value.
     pub(crate) fn set_stale(&self, is_stale: bool) {
         if self.is_stale.swap(is_stale, Ordering::AcqRel) != is_stale {
             self.wake_calls();
@@ -171,7 +173,8 @@ impl WatchRegistry {
         self.is_stale.load(Ordering::Acquire)
     }
 
-    /// Counts the cursors. To hold the locks only briefly, `lag` considers at most `CURSORS_AT_ONCE` of each stream.
+    /// Counts the cursors. To hold the locks only briefly, it computes `lag` from at most `CURSORS_AT_ONCE` cursors of
+    /// each stream.
     pub(crate) fn load(&self) -> WatchLoad {
         let streams: Vec<Arc<Stream>> = self.ranges().streams.values().cloned().collect();
         let (mut load, next) = (WatchLoad::default(), self.woken().get() + 1);
@@ -263,7 +266,8 @@ impl Stream {
 pub(crate) struct WatchStreams {
     watches: Arc<WatchRegistry>,
     state: Arc<dyn WatchedState>,
-    /// The key is the number that the caller gave the stream. The value has the stream's number in the registry.
+    /// The streams, by the number that the caller has given them. Each is stored with its number in the
+    /// `WatchRegistry`.
     streams: Mutex<HashMap<u64, (u64, Arc<Stream>)>>,
     /// Whether the last answer has told the caller that this member is stale.
     told_stale: AtomicBool,
@@ -281,8 +285,8 @@ impl WatchStreams {
         is_stale
     }
 
-    /// Handles one call of a stream: adds and removes cursors as the call asks, then waits until there are events, the
-    /// time is up, or this member has become stale or has ceased to be.
+    /// Handles one call of a stream: adds and removes cursors as the call asks. Then waits until there are events, the
+    /// time is up, or this member's staleness changes.
     ///
     /// # Cancel safety
     /// If this is dropped before it answers, the caller repeats the call with the number of the last answer that it has
@@ -329,8 +333,10 @@ impl WatchStreams {
     }
 
     /// Finds the stream of a call, or creates it if the caller has received no answer yet (`after` is 0). Returns
-    /// `None` if the stream is unknown or the call is outdated. A caller that restarts a stream reuses the stream's
-    /// number and keeps counting its calls, so a delayed first call is recognized as outdated.
+    /// `None` if the stream is unknown or the call is outdated.
+    ///
+    /// A caller that restarts a stream keeps the stream's number, and goes on counting its calls. So a delayed call
+    /// from before the restart has a lower number, and does not create the stream again.
     fn stream(&self, follow: &WatchRequest) -> Option<(u64, Arc<Stream>)> {
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         if follow.after == 0 {
@@ -371,7 +377,7 @@ impl WatchStreams {
         stream: &Arc<Stream>,
         follow: WatchRequest,
     ) -> Result<Option<u64>, Error> {
-        // The apply thread takes these locks in the same order: first the index, then a stream.
+        // Lock the index before the stream, as the apply thread does. The opposite order could deadlock.
         let mut ranges = self.watches.ranges();
         let mut cursors = stream.cursors();
         if follow.call <= cursors.last_call && !bug(Bug::LateFollowIsAnswered) {
@@ -417,16 +423,17 @@ impl WatchStreams {
         bytes_max: usize,
         idle: bool,
     ) -> Result<Option<WatchResponse>, Error> {
-        // Read `woken` before taking the ready cursors, so that every cursor that is not ready has seen all events up
-        // to `progress`.
+        // Read `woken` before taking the ready cursors. Then every cursor with an unread event up to that revision is
+        // already marked as ready, and the answer cannot claim more progress than the cursors have made.
         let progress = self.watches.woken();
         let Some(reading) = stream.cursors().take_ready(call) else {
             return Ok(Some(stream.outdated_call()));
         };
         point(Point::WatchHistory);
-        // Open the view after taking the cursors. A commit that woke a cursor earlier is in this view, and a later
-        // commit makes the cursor ready again. History is read without the lock, so that a slow reader does not delay
-        // commits.
+        // Open the view after taking the cursors, so that no commit is missed: a commit that woke a cursor earlier is
+        // in this view, and a later commit makes the cursor ready again.
+        //
+        // The history is read without the stream's lock, so that a slow reader does not delay commits.
         let fail = |fault| self.state.fail(fault);
         let view = self.state.view().map_err(fail)?;
         let read = read(&view, reading, bytes_max).map_err(fail)?;
@@ -580,8 +587,9 @@ impl Cursors {
                     if more || !changes.is_empty() {
                         updates.push((id, CursorUpdate::Changes { changes, next, fragment }));
                     }
-                    // Save the cursor's position as of the last answer, in case the next answer is lost and must be
-                    // undone. Keep a position that is already saved: a read without events has moved the cursor since.
+                    // Save the position before this read, so that the next answer can be undone if it is lost. If a
+                    // position is already saved, keep it: an earlier read of this call found no events but has moved
+                    // the cursor.
                     self.before.entry(id).or_insert(was);
                 }
                 Read::Ended(reason) => {

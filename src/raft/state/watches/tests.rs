@@ -47,9 +47,9 @@ fn taken(followed: WatchResponse) -> (u64, u64, Vec<u64>) {
 const NOW: Duration = Duration::ZERO;
 const LONG: Duration = Duration::from_secs(60);
 
-/// A commit marks the cursors of its keys as ready. A call must take the ready cursors, which clears their marks,
-/// before it opens its view of the state. In the opposite order a commit between the two steps would be lost: the view
-/// would not contain the commit, and the call would clear the mark that the commit has set.
+/// A commit marks the cursors that watch its keys as ready. A call must first take the ready cursors, which clears
+/// their marks, and then open its view of the state. In the opposite order a commit between the two steps would be
+/// lost: the view would not contain the commit, and the call would clear the mark that the commit has set.
 #[test]
 fn no_event_is_lost_or_repeated_under_concurrent_commits() {
     let commits = if std::env::var_os("THOROUGH").is_some() { 20_000 } else { 5000 };
@@ -120,7 +120,7 @@ async fn a_cursor_is_woken_without_a_flush() {
     submit(1, "k1").await;
     let (number, progress, revisions) = taken(step.await.unwrap());
     assert_eq!((number, revisions), (1, vec![3]));
-    // The progress may lag behind the event, because it advances only after all cursors of the commit are woken.
+    // `progress` may still be below the event's revision: it advances only after the commit has woken all its cursors.
     assert!(progress <= 3, "{progress}");
 
     // A cursor also gets events that were committed before it was added.
@@ -154,8 +154,9 @@ async fn a_lost_answer_is_repeated() {
     );
 }
 
-/// Each call is a task of its own, so a call that the caller has given up may run after the newer call was answered.
-/// The outdated call must not undo that answer and give a different answer under the same number.
+/// The member can run calls out of order. Here the caller gives up the call `late`, repeats it, and receives answer 2.
+/// Only then does `late` run. It names answer 1 as the last one received, as if answer 2 had been lost. The member must
+/// refuse `late`. If it sent a new answer 2 with more events, the caller would never see those events.
 #[tokio::test]
 async fn an_outdated_call_does_not_undo_an_answer() {
     let folder = tempfile::tempdir().unwrap();
@@ -171,7 +172,8 @@ async fn an_outdated_call_does_not_undo_an_answer() {
     assert_eq!(taken(watch_streams.follow(step(2, vec![], NOW)).await.unwrap()), (3, 3, vec![3]));
 }
 
-/// An outdated call must not begin the stream again: the caller would continue with the cursors of the outdated call.
+/// A call with `after` = 0 creates the stream anew. An outdated call must not do so: it would replace the caller's
+/// current cursors with its own.
 #[tokio::test]
 async fn an_outdated_call_does_not_begin_the_stream_again() {
     let folder = tempfile::tempdir().unwrap();
@@ -361,8 +363,8 @@ async fn shutdown_ends_waiting_calls() {
     assert_eq!(*next.unwrap_err().reason(), Reason::Closed);
 }
 
-/// A failed member gets no more events, so its callers must go to another member. They first receive the remaining
-/// events.
+/// A failed member applies no more entries, so it answers calls with an error, which sends the callers to another
+/// member. Each caller first receives the events that it has not read yet.
 #[tokio::test]
 async fn a_failed_member_ends_calls_after_their_last_event() {
     let folder = tempfile::tempdir().unwrap();
@@ -389,8 +391,8 @@ async fn a_failed_member_ends_calls_after_their_last_event() {
     assert_eq!(*ended.reason(), cause, "the first cause is kept after a shutdown");
 }
 
-/// Many cursors can end at once, for example if a snapshot lacks the history that they need. The updates that report
-/// this can be too large for one answer.
+/// Many cursors can end at once, for example if a snapshot lacks the history that they need. Each end is reported in an
+/// update. These updates must be spread over several answers if they exceed the size limit of one.
 #[tokio::test]
 async fn ends_of_cursors_count_towards_the_size_of_an_answer() {
     let folder = tempfile::tempdir().unwrap();

@@ -56,7 +56,7 @@ pub(crate) fn jitter(span: Duration) -> Duration {
 
 /// Returns a random number. It is good enough to spread load and to make ids unique, but it is not secret.
 pub(crate) fn random() -> u64 {
-    // The fallback is seeded by the standard library once per thread, and differs at each call.
+    // If the operating system gives no random number, use a `RandomState`: each new one has different keys.
     getrandom::u64().unwrap_or_else(|_| RandomState::new().build_hasher().finish())
 }
 

@@ -1,7 +1,8 @@
 //! Requests that grant, renew, revoke and list leases.
 //!
-//! A lease is a deadline that the group keeps. Keys can be attached to it, and are deleted when it ends. Most programs
-//! should use a [`Session`](super::Session) instead, which renews its lease in the background and reports its loss.
+//! A lease is an object in the group that expires unless it is renewed in time. Keys can be attached to it, and are
+//! deleted when it ends. Most programs should use a [`Session`](super::Session) instead, which renews its lease in the
+//! background and reports its loss.
 
 use super::Client;
 use super::sender::{malformed, request, unexpected};

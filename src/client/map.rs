@@ -68,7 +68,7 @@ impl<T> fmt::Debug for Map<T> {
 }
 
 impl Client {
-    /// Returns the keys that begin with `prefix` as a map to values of one type.
+    /// Returns a typed map of the keys that begin with `prefix`. Its values have the type `T`.
     ///
     /// ```
     /// # #[tokio::main]
@@ -169,9 +169,9 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     ///
     /// # Errors
     ///
-    /// [`DeadlinePassed`](crate::Reason::DeadlinePassed) if another write came first each time. After any error for
-    /// which [`may_have_applied`](crate::Error::may_have_applied) is true, the last result of `edit` may have been
-    /// written.
+    /// [`DeadlinePassed`](crate::Reason::DeadlinePassed) if in every attempt another write changed the key first. After
+    /// any error for which [`may_have_applied`](crate::Error::may_have_applied) is true, the last result of `edit` may
+    /// have been written.
     ///
     /// # Cancel safety
     ///

@@ -136,8 +136,8 @@ impl Client {
         RemoveMember { client: self, id: id.into(), timeout: None }
     }
 
-    /// Sends a change of the members until it is answered. Each attempt gets all the time that is left, because it may
-    /// have to wait for a learner to catch up.
+    /// Sends a request to change the members. A remote client retries after transient errors, until the timeout. Each
+    /// attempt gets all the time that is left, because the leader may have to wait for a learner to catch up.
     async fn change_members(
         &self,
         change: MembershipChange,
@@ -268,7 +268,7 @@ impl ReplaceMember<'_> {
         let (started, timeout) = (Instant::now(), timeout.unwrap_or(client.sender().timeout()));
         let new = match new {
             Some(new) => new,
-            // Determined once, so that each attempt names the same learner.
+            // Look up the learner before the first attempt, so that every retry names the same learner.
             None => self.only_learner(timeout).await?,
         };
         let left = timeout.saturating_sub(started.elapsed());

@@ -104,7 +104,7 @@ pub struct Client {
     shared: Arc<ForkSafe<Shared>>,
 }
 
-/// What all clones of a client share. Watches and sessions hold it, too.
+/// What all clones of a client share. Each watch and session holds a clone, and so keeps this alive.
 struct Shared {
     sender: RequestSender,
     tasks: Arc<Tasks>,
@@ -189,7 +189,7 @@ impl Client {
     ///
     /// A started request counts towards the limit until its future completes or is dropped. Futures that are no longer
     /// polled, for example in a `buffer_unordered` stream, can therefore use up the limit. Do not await another request
-    /// of this client while holding such futures: it can block until its timeout.
+    /// of this client while holding such futures: that request can block until its timeout.
     ///
     /// # Errors
     ///
@@ -223,8 +223,9 @@ impl Client {
     /// # Errors
     ///
     /// - [`DeadlinePassed`](crate::Reason::DeadlinePassed) if it takes longer than the timeout of the client. Either
-    ///   the group is unavailable, or a cancelled lock request may still be applied, so that the client has to keep
-    ///   deleting its key for a while. The work continues in the background.
+    ///   the group is unavailable, or the application has cancelled a lock request. Such a request may still create the
+    ///   key of the lock, so the client repeats the deletion of that key for a while. The work continues in the
+    ///   background.
     /// - [`Closed`](crate::Reason::Closed) if the node was shut down or the runtime has ended.
     ///
     /// # Cancel safety

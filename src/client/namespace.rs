@@ -5,7 +5,7 @@
 //!                                                key in the group         shop/cart/7
 //! ```
 //!
-//! A range without an upper bound is cut off after the last key that has the prefix.
+//! A range without an upper bound gets the end of the namespace as its bound.
 //!
 //! Invariants
 //! - No request reaches a key outside of the prefix, and no answer contains one.
@@ -100,7 +100,7 @@ impl Namespace {
         }
     }
 
-    /// Removes the prefix from all keys of changes.
+    /// Removes the prefix from all keys in the events of a watch.
     pub(super) fn changes(&self, mut changes: Changes) -> Changes {
         if !self.is_root() {
             for event in &mut changes.events {

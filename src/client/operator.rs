@@ -11,7 +11,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 impl Client {
     /// Lists the latest 256 events of the member that answers, the oldest first. This needs no majority. A member keeps
-    /// its events in memory, so they begin with its start.
+    /// its events in memory, so the list has no events from before its last start.
     ///
     /// ```
     /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
@@ -32,7 +32,7 @@ impl Client {
     /// - [`Reason::BadMembers`] if the member is a learner, or does not answer the leader.
     /// - [`Reason::MemberNotFound`] if there is no member with this id.
     /// - A retryable error if the member has not caught up with the log before the timeout.
-    /// - If the leader has version 0.1.0, which does not know this request.
+    /// - An error if the leader runs quorate 0.1.0, which does not know this request.
     ///
     /// After a timeout the leadership may still move. The call can be repeated.
     ///
@@ -53,8 +53,8 @@ impl Client {
     /// the namespace of this client is. The backup is the same as that of `Node::backup`.
     ///
     /// This needs no majority. Make a linearizable read first if the backup has to contain every write that was
-    /// acknowledged until now. The member sends at its `snapshot_rate`. The writer is flushed at the end, but not
-    /// synced.
+    /// acknowledged until now. The member's option `snapshot_rate` limits the speed of the transfer. The writer is
+    /// flushed at the end, but not synced.
     ///
     /// # Errors
     ///
@@ -66,7 +66,7 @@ impl Client {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future leaves an incomplete backup. The member releases its side after 30 s.
+    /// Dropping the future leaves an incomplete backup. The member frees the resources of the transfer after 30 s.
     ///
     /// ```
     /// # #[tokio::main]
@@ -86,7 +86,8 @@ impl Client {
         let (transfer, mut offset) = (random(), 0);
         loop {
             let request = Request::Backup { transfer, offset };
-            // Only the first request can be repeated, because the member hands out each chunk once.
+            // Retry only the first request, which starts the transfer. The member hands out each chunk once, so it
+            // would refuse a repeated request for a later chunk.
             let answer = match offset {
                 0 => self.sender().call_with_retry(request, None).await?,
                 _ => self.sender().call(request, None).await?,

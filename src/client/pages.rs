@@ -43,7 +43,8 @@ pub(super) struct Pages {
     order: Order,
 }
 
-/// The order that the application has requested. Unless it is by key, the client sorts the entries after the last page.
+/// The order that the application has requested. Pages arrive in key order, so for any other order the client reads all
+/// pages and then sorts the entries.
 #[derive(Clone, Copy, Debug)]
 struct Order {
     by: SortBy,
@@ -95,7 +96,7 @@ impl Pages {
     /// meanwhile, the range is read again at a newer one. A timeout that was set applies to the whole read.
     pub(super) async fn read_all(self) -> Result<(Vec<KeyValue>, Revision)> {
         let total = self.timeout;
-        // A deadline that the clock cannot represent is never reached.
+        // If the timeout is so long that the addition overflows, there is no deadline.
         let deadline = total.and_then(|total| Instant::now().checked_add(total));
         let mut anew = 0;
         loop {
@@ -169,7 +170,8 @@ impl Pages {
 }
 
 impl Order {
-    /// Sorts the entries as a member sorts a page: ties are ordered by key, and descending order reverses ties as well.
+    /// Sorts the entries in the same way as a member sorts a page. Entries that compare equal are ordered by key, in
+    /// descending order if the sort is descending.
     fn arrange(&self, entries: &mut Vec<KeyValue>) {
         match self.by {
             SortBy::Key => {}

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use std::time::Duration;
 
-/// Gives a read the options that set how fresh its answer must be.
+/// Adds the methods `consistency` and `min_revision` to a type of read request.
 macro_rules! read {
     ($name:ident) => {
         impl $name<'_> {
@@ -214,7 +214,7 @@ impl RangeRead<'_> {
         self
     }
 
-    /// Returns the largest entries first.
+    /// Returns the entries in descending order.
     ///
     /// A member can scan keys only in ascending order, so for each descending page it scans all keys of the range that
     /// have not been returned yet. A descending [`stream`](Self::stream) therefore takes quadratic time: ten times as

@@ -21,10 +21,10 @@ use tokio::time::Instant;
 impl Client {
     /// Connects to a remote group.
     ///
-    /// Each endpoint has the form `host:port`. One text may contain several, separated by commas or spaces. The client
-    /// uses the endpoint that answers first, and learns the other members from it. If that endpoint fails, the client
-    /// continues with another member, at the address that the member advertises. If this process cannot reach the
-    /// advertised addresses, pass an endpoint for each member, or the address of a load balancer.
+    /// Each endpoint has the form `host:port`. One string may contain several endpoints, separated by commas or spaces.
+    /// The client uses the endpoint that answers first, and learns the other members from it. If that endpoint fails,
+    /// the client continues with another member, at the address that the member advertises. If this process cannot
+    /// reach the advertised addresses, pass an endpoint for each member, or the address of a load balancer.
     ///
     /// Must be called within a tokio runtime that has timers and I/O enabled. The background tasks of the client run
     /// there.
@@ -107,15 +107,17 @@ impl ClientBuilder {
         }
     }
 
-    /// Adds endpoints. Each has the form `host:port`, and one text may contain several, separated by commas or spaces.
-    /// `http://`, quotes and white space around them are ignored.
+    /// Adds endpoints of the form `host:port`. One string may contain several endpoints, separated by commas or spaces.
+    ///
+    /// An endpoint may begin with `http://`, and may be enclosed in quotes or white space. The client removes these.
     pub fn endpoints<A: Into<String>>(mut self, endpoints: impl IntoIterator<Item = A>) -> Self {
         self.endpoints.extend(endpoints.into_iter().map(Into::into));
         self
     }
 
     /// Makes the client use only the given endpoints, and never the addresses that the members advertise. With a single
-    /// endpoint, every request then goes to that member, as a tool needs it that asks each member for its status.
+    /// endpoint, every request then goes to that member. This is useful for a tool that asks each member for its
+    /// status.
     ///
     /// ```no_run
     /// # async fn f() -> quorate::Result<()> {
@@ -187,10 +189,10 @@ impl ClientBuilder {
     /// Sets whether the group ends the [sessions](Client::session) of this client as soon as the client's process has
     /// ended. The default is `true`.
     ///
-    /// When a process ends, the operating system closes its connections. So when the connection that carried the latest
-    /// renewal of a session closes, the group ends the session 850 ms later. A client that is still running notices the
-    /// closed connection, and renews its sessions over another one. If the renewal does not succeed within about half a
-    /// second, the sessions are lost.
+    /// When a process ends, the operating system closes its connections. So the group takes a closed connection as a
+    /// sign of an exit: 850 ms after the close, it ends each session that was last renewed over that connection. A
+    /// client that is still running notices the closed connection, and renews its sessions over another one. If the
+    /// renewal does not succeed within about half a second, the sessions are lost.
     ///
     /// Turn this off in any of these cases:
     ///
@@ -255,7 +257,7 @@ impl ClientBuilder {
             .collect();
         let (mut tried, mut is_final) = (Vec::new(), None);
         loop {
-            // After a permanent refusal the other endpoints get only a short time.
+            // Once an endpoint has refused the client permanently, wait only a short time for the other endpoints.
             let wait = if is_final.is_some() { OTHERS } else { limits::CALL_TIMEOUT_MAX * 2 };
             let next = tokio::time::timeout(wait, asked.next()).await;
             let Ok(Some((address, stub, answer))) = next else { break };
@@ -337,8 +339,8 @@ async fn ask(
         };
         let pause = backoff.next();
         if !error.is_retryable() || deadline.saturating_duration_since(Instant::now()) <= pause {
-            // The last attempt may time out only because little time was left. So report the error of the previous
-            // attempt instead of a timeout.
+            // If the last attempt has timed out, report the error of the attempt before it. That error says more,
+            // because the last attempt may just have had too little time left.
             let is_late = error.kind() == ErrorKind::Timeout;
             let error = before.filter(|_| is_late).unwrap_or(error);
             return (address, stub, Err(error));

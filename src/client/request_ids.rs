@@ -19,8 +19,8 @@
 //!   blocks the others in this way for [`BLOCKED_MAX`], the client registers again, and they use the new client id.
 //! - A write whose deadline has passed is not outstanding, even if its future was neither polled nor dropped. It is
 //!   never sent again.
-//! - A background task registers the client. If the future of the first write did so, all other writes would depend on
-//!   a future that the application may have stopped polling.
+//! - A background task registers the client. Otherwise the registration would run in the future of the first write, and
+//!   all other writes would hang if the application stopped polling that future.
 
 use super::backoff::Backoff;
 use super::runtime::{RuntimeHandle, yield_now};
@@ -71,10 +71,12 @@ enum ClientId {
     Failed(Error),
 }
 
-/// The writes that wait for a sequence number because too many are outstanding.
+/// The writes that wait for a sequence number, because the next number would be too far above the lowest outstanding
+/// one.
 #[derive(Debug, Default)]
 struct Waiters {
-    /// When the lowest outstanding number rises by n, n more writes can start, so this wakes up to n waiters.
+    /// Wakes waiting writes. When the lowest outstanding number rises by n, n more writes can start, so up to n are
+    /// woken.
     freed: Notify,
     count: AtomicUsize,
 }
@@ -102,7 +104,7 @@ struct Sequences {
     last: u64,
     /// The numbers of the writes that still wait for an answer, with their deadlines.
     outstanding: BTreeMap<u64, Instant>,
-    /// The number of the latest write that has kept other writes waiting, and the time at which it began to do so.
+    /// The sequence number of the latest slow write that has blocked other writes, and since when it has blocked them.
     blocking: Option<(u64, Instant)>,
 }
 
@@ -112,8 +114,8 @@ impl Sequences {
         self.outstanding.keys().next().copied().unwrap_or(self.last + 1)
     }
 
-    /// Checks whether the next number would be too far above the lowest outstanding one. If so, returns since when the
-    /// write with the lowest number has blocked other writes, and the deadline of that write.
+    /// Checks whether the next number would be too far above the lowest outstanding one. If so, the write with the
+    /// lowest number blocks new writes. The result is then the time at which it began to block them, and its deadline.
     fn blocked_by(&mut self) -> Option<(Instant, Instant)> {
         let now = Instant::now();
         while let Some(lowest) = self.outstanding.first_entry() {
@@ -150,13 +152,13 @@ pub(super) struct RequestId {
 enum Unavailable {
     /// The next number would be too far above that of a slow write, which is still outstanding.
     Blocked { since: Instant, deadline: Instant },
-    /// The write asked with an old client id: sequence numbers are already being given out for a newer id.
+    /// The client id that was passed to `take` is older than the one for which numbers are now given out.
     Outdated,
 }
 
 impl RequestIds {
-    /// Returns an id for a write that has until `deadline`, or `None` if the group refuses to register this client. A
-    /// write without an id must not be sent twice.
+    /// Returns an id for a write that times out at `deadline`, or `None` if the group refuses to register this client.
+    /// A write without an id must not be sent twice.
     ///
     /// `register` sends a registration to the group. It is called only if there is no client id yet.
     ///
@@ -229,7 +231,7 @@ impl RequestIds {
                 }
                 ClientId::Requested => {
                     has_registered = true;
-                    // Subscribed before the state is checked again, so that no change is missed.
+                    // Subscribe first and then check the state again, so that a change in between is not missed.
                     let changes = changes.get_or_insert_with(|| self.client_id.subscribe());
                     if matches!(*changes.borrow_and_update(), ClientId::Requested) {
                         changes.changed().await.map_err(|_| runtime.closed())?;
@@ -247,7 +249,7 @@ impl RequestIds {
     /// Takes the next sequence number of a client id.
     fn take(&self, client: u64, deadline: Instant) -> Result<RequestId, Unavailable> {
         let mut sequences = lock(&self.sequences);
-        // If an older client id were used again, its numbers would be given a second time.
+        // Refuse an older client id. Its counter is gone, so its sequence numbers would be given out a second time.
         if client < sequences.client {
             return Err(Unavailable::Outdated);
         }
@@ -272,7 +274,7 @@ impl RequestIds {
         })
     }
 
-    /// Starts a task that registers the client, unless another caller has just done so.
+    /// Starts a task that registers the client, unless another write has just started one.
     fn register<F>(&self, runtime: &RuntimeHandle, register: impl Fn() -> F)
     where
         F: Future<Output = Result<Applied>> + Send + 'static,
@@ -307,8 +309,9 @@ impl RequestIds {
                     tracing::warn!(%error, "writes of this client are not sent again when their answers are lost");
                     ClientId::Refused(Instant::now())
                 }
-                // Rebuild the error without the flag `may_have_applied`, because it is returned to writes that were not
-                // sent. If the group has applied the registration, the only effect is an unused client id.
+                // This error goes to the writes that wait for the client id. They were not sent, so rebuild the error
+                // without the flag `may_have_applied`. If the group did apply the registration, the only effect is an
+                // unused client id.
                 Err(error) => ClientId::Failed(Error::new(error.reason().clone())),
             });
         };
@@ -377,8 +380,8 @@ impl Drop for RequestId {
         if is_current {
             sequences.outstanding.remove(&self.sequence);
         }
-        // Wakes one waiting write for each number that is free now. To wake all would be slow: a hundred thousand may
-        // wait.
+        // Wake one waiting write for each number that is free now. Waking all of them would be slow, because a hundred
+        // thousand writes may be waiting.
         let freed = (sequences.lowest_outstanding() - before) as usize;
         drop(sequences);
         for _ in 0..freed.min(self.waiters.count.load(Ordering::Relaxed)) {

@@ -16,7 +16,8 @@
 //!
 //! Invariants
 //! - The router sends each request once, to one endpoint. Its caller, the `RequestSender`, decides whether to retry.
-//! - The client leaves an endpoint that hangs or is cut off, even if no caller waits long enough to see the failure.
+//! - The client leaves an endpoint that hangs or is cut off, even if the application drops each request before it times
+//!   out.
 //! - When the router switches, watches stay at the old endpoint until the new one has passed a quorum check, or until
 //!   their `Watch` call fails. Moving them is expensive: a hundred thousand watches may have to be registered again.
 //! - All endpoints belong to the group of the first endpoint that answered. Endpoints of other groups are avoided.
@@ -43,8 +44,8 @@ use tokio::time::{Instant, timeout};
 
 /// The timeout of status requests and quorum checks of the background task.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
-/// An unanswered request counts as a failure of the endpoint only if its timeout was at least this long, or if it was a
-/// lease renewal.
+/// An unanswered request counts as a failure of the endpoint only if its timeout was at least this long. The exception
+/// is a lease renewal, which counts with any timeout.
 const FAIR_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum number of endpoints that the router takes from one list of members.
 const MEMBERS_MAX: usize = 64;
@@ -73,7 +74,8 @@ struct Inner {
     /// Whether the addresses that the members advertise become endpoints too.
     uses_members: bool,
     endpoints: Mutex<Endpoints>,
-    /// The endpoint that watches use. A waiting `Watch` call ends when this changes to another endpoint.
+    /// The address of the endpoint that watches use. When it changes, the router aborts a `Watch` call that still waits
+    /// at the old endpoint.
     watch_endpoint: watch::Sender<String>,
     failed: Arc<Notify>,
     /// The tasks that run [`refresh`] and [`notice_proxy`].
@@ -165,16 +167,18 @@ impl Router {
         };
         match answer {
             Err(error) if is_endpoint_failure(&error) => {
-                // Do not switch after a lost connection to an address that no member advertises. It may be a load
-                // balancer, which probably accepts the next connection, and may be the only endpoint that this client
-                // can reach. The client's sessions could expire while it tries the others.
+                // Stay with the endpoint if the connection was lost and no member advertises its address. Such an
+                // endpoint may be a load balancer, which probably accepts the next connection. It may also be the only
+                // endpoint that this client can reach, and the client's sessions could expire while it tries the
+                // others.
                 let may_recover =
                     *error.reason() == Reason::ConnectionLost && !self.0.is_advertised(&address);
                 if !may_recover && (is_long || !may_need_more_time(error.reason())) {
                     self.0.mark_failed(&address, &error);
                 } else {
-                    // One such failure does not prove that the endpoint is broken. Have the background task check it,
-                    // or the client would never leave an endpoint at which all requests fail in this way.
+                    // A lost connection to a possible load balancer, or a failure within a short timeout, does not
+                    // prove that the endpoint is broken. Let the background task check the endpoint. Otherwise the
+                    // client would never leave an endpoint at which all requests fail in this way.
                     self.0.failed.notify_one();
                 }
                 if is_watch {
@@ -182,7 +186,8 @@ impl Router {
                 }
                 Err(self.0.with_all_failures(&address, error))
             }
-            // Check each outcome too: a member that has stopped after a failure reports it there, in an `Ok` response.
+            // A member that has failed can still answer `Ok`, with its error in the outcome of each proposal. So check
+            // the outcomes for a failure of the endpoint.
             Ok(Response::Propose(outcomes)) => {
                 let of_each = outcomes.into_iter().map(|outcome| match outcome {
                     Err(error) if is_endpoint_failure(&error) => {
@@ -218,7 +223,8 @@ impl Router {
     }
 }
 
-/// Wakes the background task if a caller drops its request before the answer: the endpoint may hang.
+/// A guard that wakes the background task if a request is dropped before its answer comes. The endpoint may hang, so
+/// the task has to check it.
 struct DroppedCall(Option<Arc<Notify>>);
 
 impl Drop for DroppedCall {
@@ -287,7 +293,8 @@ impl Inner {
     }
 
     /// Returns all endpoints except `address`, for a quorum check. Each gets a temporary connection, which closes when
-    /// the caller drops it: idle connections from many clients to all members would be expensive for the group.
+    /// the returned `Endpoint` is dropped: idle connections from many clients to all members would be expensive for the
+    /// group.
     fn others(&self, address: &str) -> Vec<Endpoint> {
         let endpoints = self.endpoints();
         let others = endpoints.all.iter().filter(|it| it.address != address);
@@ -352,8 +359,8 @@ impl Inner {
         endpoint.into_iter().for_each(|it| it.failed = None);
     }
 
-    /// Turns the failure of one endpoint into an error for the caller. If other endpoints can still answer, the error
-    /// is retryable, and lists the recent failures of all endpoints.
+    /// Turns the failure of one endpoint into the error that the router returns for the request. If other endpoints can
+    /// still answer, the error is retryable, and lists the recent failures of all endpoints.
     fn with_all_failures(&self, address: &str, error: Error) -> Error {
         let endpoints = self.endpoints();
         let is_this = |it: &Endpoint| it.address == address;
@@ -445,7 +452,8 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
                 inner.update_members(&status, false);
                 inner.clear_failure(&address);
             }
-            // The failure is recorded here as well, because callers may have dropped their requests before they saw it.
+            // Record the failure here. `Router::send` may never see it, if the application drops its requests before
+            // they fail.
             Err(error) if is_endpoint_failure(&error) => {
                 inner.mark_failed(&address, &error);
                 continue;
@@ -465,9 +473,9 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
                 let watch_endpoint = inner.watch_endpoint.borrow().clone();
                 let before = inner.known(&watch_endpoint).filter(|_| watch_endpoint != address);
                 drop(inner);
-                // `before` is the previous endpoint, if the router has switched but the watches have not moved yet.
-                // Leave them there if it has a quorum again: its failure was then probably an outage of the whole
-                // group.
+                // If the router has switched but the watches have not moved yet, `before` is the old endpoint, which
+                // the watches still use. Leave them there if that endpoint has a quorum again: its failure was then
+                // probably an outage of the whole group.
                 if let Some((_, stub)) = before
                     && is_usable(&check_quorum(&stub).await)
                 {
@@ -486,7 +494,8 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
             tokio::time::sleep(jitter(OUTAGE_PAUSE)).await;
             continue;
         };
-        // The current endpoint is checked again, because the whole group may have been unavailable for a moment.
+        // Check the current endpoint again before leaving it. Its first check may have failed only because the whole
+        // group was unavailable for a moment.
         if !is_usable(&check_quorum(&stub).await)
             && let Some(inner) = router.upgrade()
         {
@@ -529,12 +538,12 @@ async fn first_with_quorum(endpoints: Vec<Endpoint>) -> Option<String> {
     let asked = endpoints
         .into_iter()
         .map(|it| async move { check_quorum(&it.stub).await.map(|()| it.address) }.boxed());
-    // `select_ok` panics if the list is empty.
+    // Add a future that fails at once, because `select_ok` panics if the list is empty.
     let or_none = asked.chain([ready(Err(Reason::NoLeader.into())).boxed()]);
     select_ok(or_none).await.ok().map(|(address, _)| address)
 }
 
-/// Checks whether a member has a quorum, with an empty linearizable read.
+/// Checks whether a member has a quorum, by sending it an empty linearizable read.
 async fn check_quorum(stub: &RpcClient) -> Result<(), Error> {
     let (txn, consistency) = (TxnOp::default(), Consistency::Linearizable);
     let request = Request::Query(Query { txn, consistency, revision_min: None });

@@ -26,7 +26,8 @@
 //!
 //! Invariants
 //! - After [`RuntimeHandle::end`] has returned, nothing is polled inside the runtime. A node calls `end` before it ends
-//!   its runtime. If an application ends the runtime of a remote client, the destructor of `EndSignal` records the end.
+//!   its runtime. The runtime of a remote client belongs to the application, which does not call `end`. There a task's
+//!   destructor (`EndSignal`) records that the runtime has ended.
 //! - A request that waits is woken when the runtime ends, because the runtime fires all its timers.
 //! - In a forked child every request, wait and session fails at once. It would otherwise wait for a thread that does
 //!   not exist.
@@ -59,13 +60,15 @@ pub(crate) struct RuntimeHandle {
     tokio: Handle,
     process: ProcessId,
     ended: EndFlag,
-    /// Set when a node shuts down. If the runtime has ended and this flag is not set, the application has ended it.
+    /// Set when a node shuts down. If the runtime has ended and this flag is not set, then the application has ended
+    /// the runtime, and errors say so.
     was_shut_down: Arc<AtomicBool>,
     /// The number of pending cleanups of all clients that share this handle. A cleanup is the revocation of a lease or
     /// the deletion of a key that a destructor has left to a background task.
     cleanups: Arc<watch::Sender<usize>>,
     sessions: Arc<SharedSessions>,
-    /// Owns the task that drops the `EndSignal` when the runtime ends.
+    /// Owns an idle task that holds the `EndSignal`. When the runtime ends, it drops the task, and the signal sets
+    /// `ended`.
     _end_task: Arc<ForkSafe<JoinSet<()>>>,
 }
 
@@ -109,7 +112,7 @@ impl std::error::Error for Cause {}
 
 /// Whether the runtime has ended. Each poll inside the runtime holds a read lock, so that `set` can wait for it.
 ///
-/// Polls that begin while `set` waits do not block: they see the flag, or `try_read` fails.
+/// A poll that begins while `set` waits does not block: `delay` returns `None` at once.
 #[derive(Clone, Debug, Default)]
 struct EndFlag(Arc<(AtomicBool, RwLock<()>)>);
 
@@ -127,7 +130,8 @@ impl EndFlag {
         self.0.0.load(Ordering::SeqCst)
     }
 
-    /// Returns a guard for which `set` waits, or `None` if the runtime has ended or is ending.
+    /// Returns a guard that makes `set` wait until the guard is dropped, or `None` if the runtime has ended or is
+    /// ending.
     fn delay(&self) -> Option<RwLockReadGuard<'_, ()>> {
         if self.is_set() {
             return None;
@@ -172,7 +176,8 @@ impl RuntimeHandle {
         let leases = leases.map(|leases| ProcessLeases::new(leases, random()));
         let sessions = Arc::new(SharedSessions { leases, renewals, ..SharedSessions::default() });
         let ended = EndFlag::default();
-        // Created outside of the task: a runtime that has already ended drops the task without running it.
+        // Create the signal outside of the task. A runtime that has already ended drops the task without running it,
+        // and the signal must be dropped in that case too.
         let signal = EndSignal(ended.clone());
         let mut task = JoinSet::new();
         let wait = async move {
@@ -276,7 +281,8 @@ impl RuntimeHandle {
         } else if self.was_shut_down.load(Ordering::SeqCst) {
             closed
         } else {
-            // `self.ended` is not checked, because it may not be set yet: an ending runtime drops its tasks one by one.
+            // The only cause left is that the runtime has ended. `self.ended` may not show that yet, because an ending
+            // runtime drops its tasks one by one.
             closed.because(Cause::RuntimeEnded)
         }
     }
@@ -334,8 +340,8 @@ pub(super) async fn yield_now() {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProcessId(u32);
 
-/// A function that returns the process id without a system call. Every request checks for a fork, and a system call
-/// would take as long as a whole read from a member in this process.
+/// A function that returns the process id without a system call. Every request compares the process id to detect a
+/// fork, and a system call for that would take as long as a whole read from a member in this process.
 static READ_ID: OnceLock<fn() -> u32> = OnceLock::new();
 
 impl ProcessId {

@@ -89,8 +89,9 @@ pub(crate) struct Freshness {
     pub(crate) revision_min: Option<Revision>,
 }
 
-/// The calling task yields once in this many reads, counted per thread. A member in this process answers most reads at
-/// once, so a task that only reads would otherwise block other tasks, and not even notice its own timeout.
+/// A task that reads yields to its executor after this many reads, counted per thread. A member in this process answers
+/// most reads at once, so a task that only reads would otherwise block other tasks, and not even notice its own
+/// timeout.
 const READS_BEFORE_YIELD: u32 = 64;
 
 thread_local! {
@@ -129,7 +130,8 @@ impl RequestSender {
         Self { is_remote: true, ..self }
     }
 
-    /// Whether the service is the stub of a remote member. A member in this process retries reads itself.
+    /// Whether the service is the stub of a remote member. If not, the sender does not retry reads, because a member in
+    /// this process retries them itself.
     pub(crate) fn is_remote(&self) -> bool {
         self.is_remote
     }
@@ -216,7 +218,7 @@ impl RequestSender {
         timeout: Option<Duration>,
     ) -> Result<Applied> {
         // Validate the command first, so that an invalid write does not make the client ask the group for a client id.
-        // `call` makes the same check, but too late for that.
+        // `call` validates it too, but only after that request.
         api::check_command(&command, Duration::ZERO)?;
         if self.has_ended() {
             return Err(self.closed());
@@ -249,8 +251,8 @@ impl RequestSender {
                 false => Err(with_total_wait(error, total)),
             };
             if *error.reason() == Reason::AlreadyAnswered {
-                // Report a timeout. Each write tells the group which earlier writes the client still waits for, and
-                // this error means that this write was no longer among them. That happens only after its deadline.
+                // The group has refused this write, because a later write told it that the client no longer waits for
+                // this one. The client says that only after this write's deadline, so report a timeout.
                 return failure(Error::new(Reason::DeadlinePassed { waited: total }));
             }
             if *error.reason() == Reason::ClientForgotten {
@@ -297,9 +299,10 @@ impl RequestSender {
         }
     }
 
-    /// Returns a sender for the task that asks the group for a client id. It does not share `request_ids`, which owns
-    /// that task: that would be a reference cycle. It has no concurrency limit either, because all permits may be held
-    /// by writes that wait for the client id.
+    /// Returns a sender for the task that asks the group for a client id.
+    ///
+    /// The sender has its own `request_ids`: those of `self` own the task, so sharing them would create a reference
+    /// cycle. It has no concurrency limit, because writes that wait for the client id may hold all permits.
     fn without_request_ids(&self) -> Self {
         Self { request_ids: Arc::default(), permits: None, ..self.clone() }
     }
@@ -312,7 +315,7 @@ impl RequestSender {
         registered.map(|(applied, _)| applied)
     }
 
-    /// Proposes a command that may be applied more than once, and sends it again until it is answered.
+    /// Proposes a command that is harmless to apply more than once, and sends it again until it is answered.
     ///
     /// Also returns when the answered attempt was sent. If the command grants a lease, the group starts to count the
     /// time to live after that instant.
@@ -367,7 +370,8 @@ impl RequestSender {
         request: Request,
         timeout: Option<Duration>,
     ) -> Result<Response> {
-        // The minimum time to live of a lease is passed as zero: the client does not know it, and the leader checks it.
+        // The second argument is the shortest time to live that a lease may have. Pass zero: the client does not know
+        // that limit, and the leader enforces it.
         api::check(&request, Duration::ZERO)?;
         let timeout = self.timeout_or_default(timeout);
         let is_write = request.is_write();
@@ -384,7 +388,8 @@ impl RequestSender {
         // The service is polled inside the runtime as well: a member in this process has timers of its own.
         let answer = self.runtime.poll_inside(async {
             if self.is_remote {
-                // The stub ends the call at the deadline, and knows whether the request had left this process.
+                // No timer is needed: the stub itself ends the call at the deadline. It also knows whether the request
+                // was sent, and so whether a write may have been applied.
                 return answer.await;
             }
             // The `async` block creates the timer only when it is polled. A member in this process answers most reads
@@ -613,7 +618,8 @@ pub(super) fn is_transient(error: &Error) -> bool {
 /// same error.
 pub(super) fn is_result_of_apply(error: &Error) -> bool {
     match error.kind() {
-        // The four reasons listed here arise before the write is applied, and may depend on the member that was asked.
+        // Invalid input counts as a result of applying, except for these four reasons. They arise before the write is
+        // applied, and may depend on the member that was asked.
         ErrorKind::InvalidInput => !matches!(
             error.reason(),
             Reason::PlaintextRefused { .. }
@@ -637,7 +643,8 @@ pub(super) fn is_result_of_apply(error: &Error) -> bool {
     }
 }
 
-/// Marks a write as possibly applied if the group has applied it but has not kept its answer.
+/// Sets the flag `may_have_applied` on the error `AnswerNotKept`, which means that the group has applied the write but
+/// no longer has its answer.
 fn mark_lost_answer(error: Error) -> Error {
     match error.reason() {
         Reason::AnswerNotKept { .. } => error.unknown_outcome(),

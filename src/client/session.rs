@@ -43,9 +43,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How many lease ids a client generates and tries for a new session. The group recognizes generated ids, and ends
-/// their sessions early when the client's process exits. If all tried ids are in use, the client lets the group choose
-/// an ordinary id. Such a lease lasts for its whole time to live after an exit.
+/// How many generated lease ids a client tries for a new session, if the ids turn out to be in use already.
+///
+/// The client generates the id so that the group can end the session early when the client's process exits. After this
+/// many tries it lets the group choose the id, and the lease then lasts for its whole time to live after an exit.
 const LEASE_IDS_TRIED: usize = 8;
 /// How long a remote client waits for the leader to learn which connection a new session belongs to.
 const BIND_WITHIN: Duration = Duration::from_secs(1);
@@ -90,7 +91,7 @@ struct Inner {
     nonces: AtomicU64,
     /// Whether `close` was called on any clone.
     closed: watch::Sender<bool>,
-    /// Whether the lease is known to have ended, or the background task has been told to revoke it.
+    /// True if the lease is known to have ended, or if the background task has been told to revoke it.
     revoked: AtomicBool,
     /// The sessions that replace this one after its loss. A service registration opens such a session in order to stay
     /// registered. Closing this session ends them as well.
@@ -148,9 +149,10 @@ impl Client {
     /// With a short `ttl` the session is lost more easily: it ends if this process is paused for about that long.
     ///
     /// No lease can be renewed during a leader change, so the group refuses a `ttl` that is shorter than such a change
-    /// takes. To survive every leader change, a session needs more: 20 heartbeat intervals, which is 4 s with the
-    /// default of 200 ms. The reason is that the last renewal may already be a third of `ttl` old when the leader
-    /// fails, and that the session counts as lost a tenth of `ttl` before the lease expires.
+    /// takes. To survive every leader change, a session needs a longer `ttl` than this minimum: 20 heartbeat intervals,
+    /// which is 4 s with the default of 200 ms. The reason is that only a part of `ttl` is left for the change. The
+    /// last renewal may already be a third of `ttl` old when the leader fails, and the session counts as lost a tenth
+    /// of `ttl` before the lease expires.
     ///
     /// # Errors
     ///
@@ -188,10 +190,12 @@ impl Client {
         };
         let session = Session { inner: Arc::new(ForkSafe::new(inner)) };
         if let Some(bound) = self.keep_alive().keep(state, sent)? {
-            // Wait until the leader knows the session's connection, so that it can end the session when that connection
-            // closes. Otherwise a process that takes a lock and crashes at once would keep the lock for the whole time
-            // to live. Safety does not depend on this, so wait only briefly, and only for the first attempt. The task
-            // that renews leases goes on trying in the background.
+            // Wait until the first renewal has told the leader which connection the session uses. Only then can the
+            // leader end the session when that connection closes. Without the wait, a process that takes a lock and
+            // crashes at once would keep the lock for the whole time to live.
+            //
+            // Safety does not depend on this, so wait only briefly, and only for the first attempt. The task that
+            // renews leases goes on trying in the background.
             let until = until.min(Instant::now() + BIND_WITHIN);
             select(bound, pin!(self.sender().sleep_until(until))).await;
         }
@@ -376,8 +380,8 @@ impl Session {
     /// this session has been closed already.
     pub(crate) fn add_successor(&self, successor: &Self) -> bool {
         let mut successors = lock(&self.inner.successors);
-        // Each service registration of this session can add a successor. Removing the lost successors at every call
-        // would take quadratic time, so they are removed only when the vector is at its capacity.
+        // Remove the lost successors only when the vector is at its capacity. There can be many successors, one for
+        // each service registration, so doing it at every call would take quadratic time.
         if successors.len() == successors.capacity() {
             successors.retain(Self::is_alive);
             let more = successors.len().max(16);

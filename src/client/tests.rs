@@ -83,8 +83,8 @@ async fn a_write_whose_answer_is_lost_is_retried_and_applied_once() {
     assert_eq!(fake.count(Kind::Propose), 4);
     let found = client.get("k").await.unwrap().unwrap();
     assert_eq!((found.mod_revision, found.version, found.value.as_ref()), (written, 1, &b"v"[..]));
-    // The retry gets the stored result of the first attempt. If it were applied anew, it would find that the key
-    // exists.
+    // The retry gets the stored result of the first attempt. If the retry were applied anew, it would find that the key
+    // exists, and return `None`.
     fake.next(Kind::Propose, Fault::LoseAnswer);
     let made = client.put_if_absent("new", "v").await.unwrap();
     assert!(made.is_some(), "the first try made it");

@@ -52,7 +52,7 @@ pub enum Codec {
     Bincode,
 }
 
-/// The error for a value that bincode would read as another value.
+/// The error text for a value that would be different after bincode has written it and read it back.
 const READ_AS_ANOTHER_VALUE: &str = "it would come back as another value: bincode finds fields and variants by their order, \
      so the type has to read exactly what it writes: remove `skip_serializing`, `skip_deserializing` and skipped variants, \
      or use `Codec::Json`";
@@ -97,9 +97,13 @@ impl Codec {
             return Ok(bytes);
         }
         // The value that was read back has another shape: its parts differ in type or length. There are two possible
-        // reasons. Either the type normalizes what it reads, for example to lower case, which is allowed. Or the type
-        // does not read all fields that it writes, so that bincode has read a field from the position of another. A
-        // second round trip tells the cases apart: a normalized value stays the same, and a misread value changes
+        // reasons:
+        //
+        // - The type normalizes what it reads, for example by trimming strings. That is allowed.
+        // - The type does not read the same fields that it writes, so bincode has read a field from the position of
+        //   another.
+        //
+        // A second round trip tells the cases apart: a normalized value stays the same, and a misread value changes
         // again.
         let settled = read(&self.write(&again)?.0).and_then(|third| self.scan(&third));
         match (settled, scan.findings.first()) {
@@ -120,15 +124,15 @@ impl Codec {
     }
 
     fn write<T: Serialize>(self, value: &T) -> Result<(Bytes, Scan)> {
-        // Encode first, and then scan for parts that the format would lose. Both steps serialize the value, and some
-        // values, such as an iterator, yield their content only the first time.
+        // Encode first, and then scan for parts that the format would lose. The order matters: both steps serialize the
+        // value, and some values, such as an iterator, yield their content only the first time.
         let written = self.written(value);
         // If both fail, the error of the scan is returned, because it contains the path of the part that failed.
         let scan = self.scan(value)?;
         Ok((written.map_err(|why| self.refuse::<T>("", &why))?.into(), scan))
     }
 
-    /// Returns the encoded value, or the cause of the failure in a text that does not contain data of the value.
+    /// Returns the encoded value, or an error message. The message contains no data of the value, which may be secret.
     fn written<T: Serialize>(self, value: &T) -> Result<Vec<u8>, String> {
         match self {
             Self::Json => {
@@ -166,7 +170,7 @@ impl Codec {
         })
     }
 
-    /// Returns the decoded value, or the cause of the failure in a text that does not contain data of the value.
+    /// Returns the decoded value, or an error message. The message contains no data of the value, which may be secret.
     fn read<T: DeserializeOwned>(self, stored: &[u8], stack: usize) -> Result<T, String> {
         match self {
             Self::Json => {

@@ -158,8 +158,8 @@ impl<'a> WatchBuilder<'a> {
         let root = client.root();
         let (existing, next) = match start {
             Start::At(revision) => (VecDeque::new(), revision),
-            // The current revision comes from a linearizable read. The local revision of a lagging member would make
-            // the watch begin in the past.
+            // Get the current revision with a linearizable read. A lagging member's own revision may be old, and the
+            // watch would then begin in the past.
             Start::Now => (VecDeque::new(), root.sender().revision(timeout).await?.next()),
             Start::Existing => {
                 let mut read = root.range(plan.range.clone());
@@ -285,8 +285,8 @@ impl Watch {
     /// [`recv`](Self::recv) just waits, so use this to tell an outage from a quiet range. It never waits.
     ///
     /// A watch is stale while its member is not [ready](crate::Health::is_ready), while the client cannot reach a
-    /// member, and after the watch has ended. The [page on health](crate::_docs::health) says how soon that shows. Only
-    /// a linearizable read proves that data is current.
+    /// member, and after the watch has ended. The [page on health](crate::_docs::health) says how soon the client
+    /// notices each case. Only a linearizable read proves that data is current.
     ///
     /// ```
     /// # async fn f(mut watch: quorate::Watch) -> quorate::Result<()> {

@@ -54,14 +54,15 @@ impl Node {
     /// - If the writer takes more than a minute for half a mebibyte.
     /// - If the state's file has grown by a quarter of the free disk space since the backup began.
     /// - If this member has failed, or fails now.
-    /// - [`ErrorKind::Overloaded`](crate::ErrorKind::Overloaded) if the state already has a thousand readers.
+    /// - [`ErrorKind::Overloaded`](crate::ErrorKind::Overloaded) if a thousand read transactions are already open on
+    ///   the state.
     ///
     /// After an error, the written backup is incomplete, and cannot be restored.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future leaves an incomplete backup, which cannot be restored. Only if the call was about to return
-    /// can the backup be complete.
+    /// Dropping the future leaves an incomplete backup, which cannot be restored. (If the call was about to return, the
+    /// backup may already be complete.)
     ///
     /// ```
     /// # #[tokio::main]
@@ -191,9 +192,10 @@ impl Backup {
     /// lost leader may have acknowledged them. So a write whose [outcome was unknown](Error::may_have_applied) can take
     /// effect in the new group.
     ///
-    /// The member can start in its old group afterwards, because its own state does not get these writes. They are
-    /// applied to a temporary copy in the data folder, which can need as much disk space as the state. The memory that
-    /// is needed does not depend on the size of the state. The writer is flushed at the end, but not synced.
+    /// The member can still start in its old group afterwards, because the uncommitted writes are not applied to its
+    /// own state. They are applied to a temporary copy in the data folder, which can need as much disk space as the
+    /// state. The memory that is needed does not depend on the size of the state. The writer is flushed at the end, but
+    /// not synced.
     ///
     /// # Errors
     ///
@@ -247,16 +249,17 @@ impl Backup {
             }
             writer.flush().await
         };
-        // Wait for both, so that the folder is free when this returns.
+        // Wait for the reading thread even if the writer fails, so that the folder is released when this function
+        // returns.
         let (info, written) = join(reading, writing).await;
         written.map_err(not_written).and(info)
     }
 
     /// Verifies a backup, and returns a summary of its content.
     ///
-    /// This reads the whole file. It checks each row and its position, that no row is missing, and that all rows
-    /// together have the hash of the state. It takes a few megabytes of memory, however large the file is, and runs on
-    /// a thread of its own.
+    /// This reads the whole file. It checks that each row is intact and in the right place, that no row is missing, and
+    /// that the hash of all rows is the recorded hash of the state. It takes a few megabytes of memory, however large
+    /// the file is, and runs on a thread of its own.
     ///
     /// # Errors
     ///

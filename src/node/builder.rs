@@ -108,12 +108,12 @@ impl NodeBuilder {
         }
     }
 
-    /// Keeps the log in a folder of its own, and not in the data folder. Every write waits for a sync of the log. On
-    /// a disk of its own, that sync does not wait behind the writes of the state.
+    /// Keeps the log in a folder of its own, and not in the data folder. Every write waits for a sync of the log. If
+    /// the log is on a separate disk, that sync does not have to wait for writes to the state's file.
     ///
-    /// The first start ties the two folders to each other. From then on they are the member together, and every start
-    /// needs both. A start fails with [`Reason::BadOption`] and changes nothing if this option is missing, or if the
-    /// folder is empty, belongs to another member, or is an older copy. The paths may change.
+    /// The first start ties the two folders to each other. From then on every start needs both. A start fails with
+    /// [`Reason::BadOption`] and changes nothing if this option is missing, or if the folder is empty, belongs to
+    /// another member, or is an older copy. The paths may change.
     /// [Options](crate::_docs::options#the-log-in-a-folder-of-its-own) says how an existing member moves its log.
     ///
     /// ```
@@ -230,8 +230,8 @@ impl NodeBuilder {
     /// The file of the sender's state grows while a transfer runs. So in two cases the sender aborts the transfer with
     /// a warning and [`Reason::TransferTooSlow`], and starts it again:
     ///
-    /// - If the transfer has reached less than an eighth of its share of the rate after ten minutes, the connection is
-    ///   too slow for the rate: lower the rate.
+    /// - If after ten minutes the transfer runs at less than an eighth of its share of the rate (concurrent transfers
+    ///   share the rate), the connection is too slow for the rate: lower the rate.
     /// - If the sender's file has grown by a quarter of the free space, the group writes too much during the transfer:
     ///   raise the rate, or give the file more space.
     ///
@@ -246,7 +246,7 @@ impl NodeBuilder {
     }
 
     /// The maximum total size of keys, history and leases: 8 GiB by default. The quota is limited to three quarters of
-    /// the [`map_size`](Self::map_size), or half of a small map, and should be the same on all members.
+    /// the [`map_size`](Self::map_size), (to half, if the map is small), and should be the same on all members.
     ///
     /// When the quota is used up, the group refuses writes that need space, with [`Reason::NoSpace`]. It still deletes
     /// keys, compacts history, ends leases and answers reads. When a tenth of the quota is free again, it accepts all
@@ -278,7 +278,7 @@ impl NodeBuilder {
     /// How long history is kept, so that past revisions can be read and watched: one hour by default, and at least one
     /// second. It has to be the same on all members. Older history is compacted.
     ///
-    /// History is kept up to a tenth longer than this, and after a change of the leader up to two tenths.
+    /// History may be kept up to 10% longer than `time`, and up to 20% longer after a change of the leader.
     ///
     /// If the group has no [space](Self::quota) left, it compacts the older half of its history early, and then half of
     /// the rest, until it has enough space. Reads and watches that need the removed history fail with
@@ -288,8 +288,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Keeps this number of revisions, whatever their age, and up to a tenth more. If the group has no
-    /// [space](Self::quota) left, history is compacted early, as described for [`keep_history`](Self::keep_history).
+    /// Keeps the history of the latest `revisions` revisions, whatever their age. Up to 10% more may be kept. If the
+    /// group has no [space](Self::quota) left, history is compacted early, as described for
+    /// [`keep_history`](Self::keep_history).
     pub fn keep_revisions(mut self, revisions: u64) -> Self {
         self.history = History::Revisions(revisions);
         self
@@ -334,8 +335,8 @@ impl NodeBuilder {
         self
     }
 
-    /// The time from which a request counts as slow: 300 ms by default. The member logs a warning with the time of each
-    /// phase of a slow request, at most five times a minute. `Duration::MAX` turns this off.
+    /// A request that takes at least this long counts as slow: 300 ms by default. The member logs a warning with the
+    /// time of each phase of a slow request, at most five times a minute. `Duration::MAX` turns this off.
     ///
     /// ```
     /// let builder = quorate::Node::builder("data").slow_request(std::time::Duration::from_secs(1));
@@ -405,7 +406,7 @@ impl NodeBuilder {
     /// until all founders are there. Later each founder starts without waiting, and the group works as soon as a
     /// majority is there.
     ///
-    /// The addresses may also be in one text, separated by commas or spaces, as in an environment variable. Different
+    /// The addresses may also be in one string, separated by commas or spaces, as in an environment variable. Different
     /// spellings are recognized: `http://A:7401/` is `a:7401`, and `localhost` is 127.0.0.1.
     ///
     /// A founder with an empty folder asks the other founders whether the group exists. So a founder that has lost its
@@ -472,7 +473,7 @@ impl NodeBuilder {
     ///
     /// `seeds` are the addresses of members, written as for [`form`](Self::form). The address of this node may be among
     /// them. A node whose folder already belongs to a member, founder or not, normally ignores the seeds. It uses them
-    /// only to get a copy of the state for a repair, if all members that it knows have been replaced.
+    /// in one case only: it needs a copy of the state for a repair, and all members that it knows have been replaced.
     ///
     /// The node needs the same [`heartbeat`](Self::heartbeat) as the group. If the node has a
     /// [`group_name`](Self::group_name), the group must have that name. Before the leader accepts the node, the leader
@@ -548,8 +549,8 @@ impl NodeBuilder {
         Reason::BadAddress { detail }.into()
     }
 
-    /// Starts the node. The future is boxed so that this crate compiles openraft and the rest of a member. Otherwise
-    /// each program that awaits the future would compile them again.
+    /// Starts the node. The future is boxed so that its code, which includes openraft, is compiled once in this crate.
+    /// Otherwise each program that awaits the future would compile that code again.
     fn start(self, start: Start) -> BoxFuture<'static, Result<Node>> {
         Box::pin(self.start_inner(start))
     }

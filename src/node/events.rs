@@ -17,7 +17,7 @@ impl Node {
     ///
     /// The call never waits. It reads what the member has recorded, so it also answers without a majority, while the
     /// disk hangs, and while the member's threads are blocked. The [page on health](crate::_docs::health) says how soon
-    /// each problem shows.
+    /// the member notices each problem.
     ///
     /// ```
     /// fn readiness(node: &quorate::Node) -> (u16, String) {
@@ -41,8 +41,8 @@ impl Node {
 
     /// Subscribes to the changes of the group, as this member sees them: of the leader, the members and the alarms.
     ///
-    /// The stream begins with the present: a `LeaderFound` if a leader is known, and an `AlarmRaised` for each alarm.
-    /// It ends after the node was shut down or dropped.
+    /// The first events describe the current situation: a `LeaderFound` if a leader is known, and an `AlarmRaised` for
+    /// each alarm. It ends after the node was shut down or dropped.
     ///
     /// ```
     /// # #[tokio::main]

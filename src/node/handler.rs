@@ -30,7 +30,8 @@ use tower::util::BoxCloneSyncService;
 #[derive(Clone, Debug)]
 pub(super) struct NodeHandler {
     phase: Arc<RwLock<Phase>>,
-    /// Counts the connections of other members, in every phase.
+    /// Counts the connections of other members, in every phase. When the last connection of a member closes, its
+    /// process may have exited.
     pub(super) exits: ProcessExits,
     pub(super) traffic: Traffic,
 }
@@ -100,8 +101,8 @@ impl Handler for NodeHandler {
                     }
                     status => status,
                 };
-                // Only another member must support the data formats that the group currently uses, because a member has
-                // to read all log entries and messages. A client may run an older version.
+                // Require the group's current data formats only from another member, which has to read all log entries
+                // and messages. A client may run an older version.
                 let callee = match preamble.kind {
                     ConnectionKind::Rpc => Endpoint::new(own.group, own.node),
                     ConnectionKind::Peer(_) => shared.level.endpoint(own),

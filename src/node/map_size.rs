@@ -1,7 +1,7 @@
 //! How much address space LMDB reserves for a state. The file of the state can never grow beyond that.
 //!
 //! A process may map several states at once: the current one, a defragmented copy or snapshot that will replace it, and
-//! an old one that a reader still uses. On 64-bit systems there is enough address space for any size.
+//! an old one that a reader still uses. On 64-bit systems there is enough address space for that.
 //!
 //! On 32-bit systems a process has 2 to 4 GiB in total. So the default leaves space for three maps beside the
 //! application, and the maximum is 1 GiB. If the system cannot reserve the requested size, `lmdb` tries half of the
@@ -19,7 +19,8 @@ const fn default_with(pointer_bits: u32) -> u64 {
 }
 
 const fn max_with(pointer_bits: u32) -> u64 {
-    // No 64-bit system gives a process more than 47 or 48 bits of address space.
+    // On 64-bit systems the maximum is 64 TiB (2^46 bytes), so that a map fits into the address space of a process,
+    // which has only 47 or 48 bits.
     if pointer_bits < 64 { 1 << 30 } else { 64 << 40 }
 }
 

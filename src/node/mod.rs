@@ -60,7 +60,8 @@ use tower::util::BoxCloneSyncService;
 
 /// The default timeout for the calls of clients from `Node::client`.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a shutdown waits for calls that are under way, and then for the files of the state and of the log to close.
+/// The time limit for each step of a shutdown, such as finishing the calls that are under way, or closing the files of
+/// the state or of the log.
 const GRACE: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 5000 });
 
 /// A member of a group, running inside this process.
@@ -184,8 +185,8 @@ impl Node {
     /// # Errors
     ///
     /// - The cause, if the node fails meanwhile.
-    /// - The error with which other members refuse this node, if so many refuse it that it cannot take part. For
-    ///   example, its folder belongs to another group, or its [`heartbeat`](NodeBuilder::heartbeat) is different.
+    /// - If so many members refuse this node that it cannot take part, the error that they give. For example, its
+    ///   folder belongs to another group, or its [`heartbeat`](NodeBuilder::heartbeat) is different.
     ///
     /// The call has no time limit. If the group has lost its majority, the call waits until a majority is back.
     ///
@@ -262,9 +263,11 @@ impl Node {
     /// closes all sockets and files.
     ///
     /// Before the shutdown, drop the sessions, locks and registrations of this node's clients, or
-    /// [`close`](crate::Session::close) the sessions. The shutdown first waits for the group to release the dropped
-    /// ones, and gives up if no release completes for ten heartbeats. The application loses at once those that it still
-    /// holds. But the group keeps all unreleased ones until the other members notice that this node has ended.
+    /// [`close`](crate::Session::close) the sessions. The shutdown first waits for the group to release what was
+    /// dropped. It stops waiting if no release completes for ten heartbeats.
+    ///
+    /// Sessions, locks and registrations that the application still holds are reported as lost. The group keeps them,
+    /// like all others that were not released, until the other members notice that this node has ended.
     ///
     /// # Errors
     ///
@@ -287,7 +290,7 @@ impl Node {
         self.boxed_shutdown().await
     }
 
-    /// Boxed so that this crate compiles the future, and not each program that awaits it.
+    /// Boxes the future, so that its code is compiled once in this crate, instead of in each program that awaits it.
     fn boxed_shutdown(self) -> BoxFuture<'static, Result<()>> {
         Box::pin(self.shutdown_inner())
     }

@@ -6,14 +6,14 @@
 //! file.rs: serde ─────────┘                                            └─ start(): solo, form or join
 //! ```
 //!
-//! Both readers set the fields through one table, in `fields.rs`, so a value means the same in a variable and in a
-//! file.
+//! The reader of environment variables and the reader of files set the fields through one table, in `fields.rs`, so a
+//! value means the same in a variable and in a file.
 //!
 //! Invariants
 //! - An error names the option as the user has written it: as a variable, or as a field.
 //! - Reading refuses a wrong value and options that exclude each other. A missing option is refused only by `builder`
 //!   and `start`, because the program may set it after reading.
-//! - No option that asks for encryption is ever ignored.
+//! - An option that asks for encryption is never ignored: if the program cannot encrypt, it gets an error.
 
 mod check;
 mod fields;
@@ -31,9 +31,9 @@ use std::time::Duration;
 /// All options of a member, read from the environment or with serde. [Options](crate::_docs::options) has a table of
 /// them, and says how values are written.
 ///
-/// A field that is `None`, empty or `false` leaves the default of [`NodeBuilder`]. The variable of a field is its name
-/// in upper case after `QUORATE_`. With serde an unknown field is refused, and the format has to describe itself, as
-/// JSON, TOML and YAML do.
+/// A field that is `None`, empty or `false` leaves the default of [`NodeBuilder`]. The environment variable for a field
+/// is `QUORATE_` followed by the field's name in upper case. With serde an unknown field is refused, and the format has
+/// to be self-describing, like JSON, TOML and YAML.
 ///
 /// ```
 /// # #[tokio::main]
@@ -85,7 +85,7 @@ pub struct NodeOptions {
     pub heartbeat: Option<Duration>,
     /// How long a start waits for other nodes: [`NodeBuilder::patience`].
     pub patience: Option<Duration>,
-    /// The time from which a request is logged as slow: [`NodeBuilder::slow_request`].
+    /// How long a request must take to be logged as slow: [`NodeBuilder::slow_request`].
     pub slow_request: Option<Duration>,
     /// Whether the group reacts at once when a process ends: [`NodeBuilder::detect_exits`].
     pub detect_exits: Option<bool>,
@@ -108,11 +108,12 @@ pub struct NodeOptions {
     naming: Naming,
 }
 
-/// How errors name an option: as a variable with this prefix, or as a field if there is none.
+/// How error messages name an option. With `Some(prefix)` they name the environment variable with that prefix, and with
+/// `None` the field.
 #[derive(Clone, Debug, Default, Eq)]
 struct Naming(Option<String>);
 
-/// Equal options are equal wherever they were read.
+/// Always equal, so that comparing two `NodeOptions` ignores whether they were read from variables or from a file.
 impl PartialEq for Naming {
     fn eq(&self, _: &Self) -> bool {
         true

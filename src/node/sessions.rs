@@ -1,4 +1,4 @@
-//! Ties the sessions of a node's clients to the process.
+//! Makes the sessions of a node's clients last as long as the node's process, and no longer.
 //!
 //! A session is a lease that its client keeps renewing. When the process of a member has ended, the group ends the
 //! sessions of that process without waiting for their time to live. To keep its sessions, a running process therefore
@@ -10,7 +10,8 @@
 //! this node starts ─▶ wait until it has caught up ─▶ revoke the leases of earlier processes on this folder
 //! ```
 //!
-//! This process has the lock of the folder, so each earlier process on this folder has ended.
+//! Ending the earlier sessions is safe: this process holds the lock of the folder, so each earlier process on this
+//! folder has ended.
 
 use super::Node;
 use crate::client::Client;
@@ -27,9 +28,10 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// The leader counts as silent after this many half heartbeat intervals without a message.
+/// The leader counts as silent after `SILENT_HALVES / 2` heartbeat intervals without a message, that is, after one and
+/// a half.
 const SILENT_HALVES: u32 = 3;
-/// How many leases are revoked at once.
+/// The maximum number of revocations that are in flight at the same time.
 const REVOKED_AT_ONCE: usize = 64;
 
 impl Node {

@@ -78,7 +78,8 @@ impl NodeBuilder {
         // The order matters. Lock the folder before anything in it is changed, and read the identity of the member
         // before any connection is answered.
         let folders = MemberFolders::new(&self.folder, self.log_dir.as_deref())?;
-        // Locking creates the folder, so refuse folders that do not belong together first.
+        // Check that the data folder and the log folder belong together before locking. Locking creates a missing
+        // folder, and a refused start must change nothing.
         folders.check()?;
         let lock = Arc::new(lock_folder(&self.folder).await?);
         point(Point::StartLocked);
@@ -165,7 +166,8 @@ impl NodeBuilder {
         Ok(RunningNode { member, server, handler, lock, session_tasks: JoinSet::new() })
     }
 
-    /// Opens the log, in the data folder or in its own. The log keeps the locks of both folders until it is closed.
+    /// Opens the log, which is in the data folder or in a separate log folder. The log keeps the locks of both folders
+    /// until it is closed.
     async fn open_log(
         &mut self,
         folders: &MemberFolders,
@@ -184,7 +186,8 @@ impl NodeBuilder {
         let log = LogStore::open(&files, segment_bytes)?;
         log.hold(Arc::new((Arc::clone(lock), own_lock)))?;
         folders.count_start()?;
-        // The running member limits its log by the disk of the state. The disk of the log may be smaller.
+        // Limit the log to an eighth of its own disk. The running member derives its limit only from the disk of the
+        // state, which may be larger.
         if let Some(disk) = folders.log_dir().and_then(lmdb::disk_space) {
             self.retention.bytes = self.retention.bytes.min((disk.all / 8).max(2 * segment_bytes));
         }

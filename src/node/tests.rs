@@ -117,7 +117,8 @@ async fn a_panic_in_openraft_is_reported_as_the_cause_of_the_failure() {
     assert_eq!(node.status().leader, None, "it hears of none any more");
     let error = node.client().put("k", "v").await.unwrap_err();
     assert!(matches!(error.reason(), Reason::AssertionFailed { .. }), "{error:?}");
-    // A member that forwards a write gets a retryable error, and looks for another leader.
+    // If another member forwards a write to the failed node, it must get a retryable error, so that it looks for
+    // another leader.
     let proposals = vec![Command::Register.into()];
     let request = Request::Propose { proposals, forwarded: true };
     let gateway = Gateway::remote(Arc::clone(node.shared()), crate::wire::SilentEnd::default());
@@ -187,7 +188,8 @@ async fn a_read_after_an_acknowledged_compaction_sees_it() {
 }
 
 /// The shutdown revokes the leases in several calls. It must keep waiting as long as each call completes within
-/// `patience`. The test slows the disk so that one call takes less than `patience`, but all together take longer.
+/// `patience`, the time after which it gives up without progress. The test slows the disk so that one call takes less
+/// than `patience`, but all together take longer.
 #[tokio::test]
 async fn a_shutdown_revokes_the_leases_of_dropped_sessions() {
     let folder = tempfile::tempdir().unwrap();
@@ -452,7 +454,8 @@ fn requests_work_on_a_nested_executor() {
     drop(node);
 }
 
-/// A membership entry that is not committed may be replaced by an entry that gives the same member id to another node.
+/// An uncommitted membership entry may be replaced by an entry that gives the same member id to another node. So the
+/// leader must not refuse a node because an uncommitted entry has its id for a different node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_is_identified_by_the_committed_membership_only() {
     let folder = tempfile::tempdir().unwrap();
@@ -558,7 +561,7 @@ async fn a_mostly_free_file_becomes_smaller_automatically() {
     assert!(before > 90 << 20, "{before}");
     client.delete("k".."l").await.unwrap();
     let is_smaller = async {
-        // Each write turns the previous value into history, which is then compacted.
+        // Keep writing: the node keeps only the latest revision, so new revisions make it compact the deleted keys.
         while node.status().bytes_on_disk > 8 << 20 {
             client.put("stays", "here").await.unwrap();
             tokio::time::sleep(Duration::from_millis(20)).await;

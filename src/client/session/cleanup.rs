@@ -105,9 +105,11 @@ impl Cleanup {
             // the key, which was not answered, may still be applied and create it again.
             Ok(Applied::Txn(_)) => self.search_until.is_none_or(|until| now >= until),
             Ok(_) => true,
-            // If the error comes from applying the cleanup, a retry would fail as well: the lease is already revoked or
-            // expired. All other errors are retried, even `Closed`, which here means that some other member has shut
-            // down. If this client's own node has shut down, the whole call fails, and the task does not get here.
+            // An error from applying the cleanup means that the lease is already revoked or expired, so nothing is left
+            // to do.
+            //
+            // All other errors are retried, even `Closed`. In the outcome of one proposal it means that another member
+            // has shut down. A shutdown of this client's own node would fail the whole call instead.
             Err(error) => is_result_of_apply(error),
         }
     }

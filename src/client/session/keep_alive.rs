@@ -14,9 +14,10 @@
 //!   that time.
 //! - A failed renewal is retried quickly, and does not delay other leases.
 //! - The leader *binds* a remote client's session to the connection of its latest renewal. When the member at the other
-//!   end reports that this connection has closed, the leader ends the session soon after. So after a close this task
-//!   renews all leases at once, over another connection. If that does not succeed in time, the sessions are lost,
-//!   unless the member has exited and so cannot report the close.
+//!   end reports that this connection has closed, the leader ends the session soon after.
+//! - So after a connection has closed, this task renews all leases at once, over another connection. If that does not
+//!   succeed in time, the sessions count as lost. The exception is a member whose process has exited: it cannot report
+//!   the close, so the sessions keep their usual deadlines.
 //! - A cleanup is a revocation or deletion that a destructor has asked for. It is repeated until it has succeeded, or
 //!   until it is not needed any more because the lease has expired and its keys are gone. The number of cleanups is
 //!   limited.
@@ -54,8 +55,8 @@ const URGENT_ATTEMPT: Duration = Duration::from_millis(300);
 const URGENT_PAUSE: Duration = Duration::from_millis(20);
 /// After a connection has closed, the client probes the member's port for this long, to see if its process has ended.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(250);
-/// When one lease is due, others that are due soon are renewed early in the same call. A renewal is early by at most
-/// [`EARLY_MAX`], and by at most a twelfth of the time to live of its own lease or the due one, whichever is shorter.
+/// When one lease is due, others that are due soon are renewed early in the same call. A lease is renewed early by at
+/// most the smallest of: [`EARLY_MAX`], a twelfth of its own time to live, and a twelfth of that of the due lease.
 const EARLY_PART: u32 = 12;
 const EARLY_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of pending cleanups of a client. A session that asks for a deletion beyond this limit is marked
@@ -130,8 +131,8 @@ impl KeepAliveTask {
         // Not subject to `CLEANUPS_MAX`: there is at most one revocation for each session.
         let (counted, _) = CountedCleanup::new(&self.counters);
         let from = Instant::now() + pause;
-        // The task retries for at least `SEARCH_TIME` even if the time to live is shorter, because after an outage the
-        // group gives each lease its full time to live again.
+        // Retry until the lease would have expired anyway, but for at least `SEARCH_TIME`. A short lease can outlive
+        // its time to live, because after an outage the group gives each lease its full time again.
         let until = from + session.ttl().min(limits::TTL_MAX).max(SEARCH_TIME);
         session.lose();
         self.clean_up(from, Cleanup::new(Action::Revoke { until }, session, None, counted));
@@ -177,9 +178,11 @@ struct KeepAliveLoop {
     messages: mpsc::UnboundedReceiver<Message>,
     /// The connections that carry renewals. Set only if the group ends a session soon after its connection closes.
     renewals: Option<RenewalConnections>,
-    /// When the latest [`ConnectionChange`] came. The task repeats renewals that it sent before this time.
+    /// When the task last learned that the leader or the connection for renewals has changed ([`ConnectionChange`]). A
+    /// renewal that was sent before this time may not bind its session any more, so the task repeats it.
     changed: Option<Instant>,
-    /// When a connection that carried renewals last closed, unless the member had announced its shutdown.
+    /// The last time that a connection for renewals closed unexpectedly. A close is expected if the member has
+    /// announced its shutdown.
     closed: Option<Instant>,
     /// Becomes true when the node is being shut down.
     are_over: watch::Receiver<bool>,
@@ -404,8 +407,9 @@ impl KeepAliveLoop {
     /// session that has not been renewed since the client `noticed` the close.
     fn shorten_deadlines(&self, was_open: Instant, noticed: Instant) {
         for kept in self.leases.values().filter(|kept| kept.renewed < noticed) {
-            // Count the new deadline from the last time at which the connection is known to have been open. The last
-            // successful renewal is such a time too: if the session is bound to this connection, that renewal used it.
+            // Count the new deadline from the last time at which the connection is known to have been open. That is
+            // `was_open`, or the last successful renewal if it was later: a session is bound to the connection of that
+            // renewal.
             let open = kept.renewed.max(was_open);
             kept.session.renew_again(noticed, open + PING_EVERY + RENEW_WITHIN);
         }
@@ -426,7 +430,8 @@ impl KeepAliveLoop {
         let early = |lease| {
             self.leases.get(lease).map_or(Duration::ZERO, |kept| kept.session.ttl() / EARLY_PART)
         };
-        // Without this bound, each call would scan many leases that are not due yet, only to skip them.
+        // Look only at leases that are due by `until`. Otherwise each call would scan many leases that are not due yet,
+        // only to skip them.
         let until = now + early(first).min(EARLY_MAX);
         let soon = self.due.iter().take_while(|(at, _)| *at <= until);
         let due: Vec<_> = soon.filter(|(at, lease)| *at <= now + early(lease)).copied().collect();
@@ -510,9 +515,10 @@ impl KeepAliveLoop {
                 // A renewal sent before the latest connection change may have used the old connection: repeat it now.
                 let is_enough = self.changed.is_none_or(|changed| sent >= changed);
                 let at = if is_enough { sent + renewal_pause(ttl) } else { sent };
-                // Drop `binding`, which lets `Client::session` return, unless another renewal is needed to bind the
-                // session. That is so after a connection change, or if this answer has told the client a new Raft term:
-                // the leader binds a session only if the renewal carries the leader's term.
+                // Drop `binding`, which lets `Client::session` return. Keep it if the session is not bound yet and
+                // needs another renewal. That is the case after a connection change. It is also the case if this answer
+                // has told the client a new Raft term, because the leader binds a session only if the renewal carries
+                // the current term.
                 let has_changes = || self.renewals.as_ref().is_some_and(|it| it.has_changes());
                 kept.binding.take_if(|_| is_enough && !has_changes());
                 kept.due = Some(at);

@@ -29,7 +29,7 @@ async fn a_session_stays_alive_while_it_is_renewed() {
     assert!((55..=65).contains(&calls), "{calls} renewals in 20 lives");
 }
 
-/// The deadline is measured from the time when the last successful renewal was sent.
+/// The session's deadline is measured from the time when the last successful renewal was sent.
 #[tokio::test(start_paused = true)]
 async fn a_session_is_lost_before_the_group_can_expire_it() {
     for last_answer_takes in [0, 500, 1500].map(Duration::from_millis) {
@@ -377,7 +377,8 @@ async fn clear_up_completes_after_the_lease_is_revoked() {
     }
 }
 
-/// The application uses one client with several runtimes, for example a static client in tests.
+/// The application goes on using a client after the client's runtime has ended. This happens with a static client in
+/// tests, where each test has its own runtime.
 #[test]
 fn all_errors_name_the_end_of_the_runtime() {
     let build = || tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();

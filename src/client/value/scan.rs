@@ -27,16 +27,19 @@ const JSON_DEPTH_MAX: usize = 127;
 /// The scan records the path for only this many findings, because an error message names only one finding.
 const PATHS_MAX: usize = 8;
 
-/// Whether the program has enabled the feature `arbitrary_precision` of serde_json. With it a `Number` holds a
-/// `String`, which `needs_drop` detects. A type that inspects the data, such as an untagged enum, then sees a map
-/// instead of a float.
+/// Whether the program has enabled the feature `arbitrary_precision` of serde_json. With that feature a `Number` holds
+/// a `String`, so `needs_drop` is true for it.
+///
+/// The feature matters because a type that inspects the data, such as an untagged enum, then sees a map instead of a
+/// float.
 pub(super) const NUMBERS_ARE_TEXT: bool = std::mem::needs_drop::<serde_json::Number>();
 
 /// The result of a scan.
 #[derive(Debug)]
 pub(super) struct Scan {
     is_json: bool,
-    /// The shape of the whole value. The types and lengths that it covers determine where each part begins in bincode.
+    /// The shape of the whole value. If it differs after the value was read back, bincode may have read a part from the
+    /// wrong position.
     pub(super) shape: u64,
     pub(super) findings: Vec<LossyPart>,
     path: Vec<PathSegment>,
@@ -68,7 +71,8 @@ pub(super) enum Loss {
     SomeNull,
     /// Two keys of a map become the same key in JSON.
     SameKey,
-    /// JSON can write the integer, but a type that tries several variants may read it as a float.
+    /// JSON can write the integer, but a type that tries several variants, such as an untagged enum, may read it as a
+    /// float.
     LongInteger,
     /// With serde_json's feature `arbitrary_precision`, a type that inspects the data, such as an untagged enum, may
     /// read the float as a map.
@@ -130,8 +134,7 @@ pub(super) enum ScanError {
 }
 
 impl Scan {
-    /// Scans a value. It may use up to `stack` bytes of the stack. An error comes with the path of the part that
-    /// failed.
+    /// Scans a value, using at most `stack` bytes of the stack. An error comes with the path of the part that failed.
     pub(super) fn of<T: Serialize + ?Sized>(
         is_json: bool,
         value: &T,
@@ -253,7 +256,7 @@ impl<'a> Scanner<'a> {
     }
 
     fn signed(self, value: i128) -> Result<u64, ScanError> {
-        // bincode writes 0, -1, 1, -2 as 0, 1, 2, 3.
+        // Compute the unsigned number that bincode writes. Its zigzag encoding maps 0, -1, 1, -2 to 0, 1, 2, 3.
         let unsigned = value.unsigned_abs().saturating_mul(2) - u128::from(value < 0);
         self.integer(value, unsigned)
     }

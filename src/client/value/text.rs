@@ -67,7 +67,8 @@ pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> Str
 /// Removes the data of a stored value from `text`, an error text of serde or of the application's type. The callback
 /// `has` returns whether a word or number of the error text occurs in the stored value.
 pub(super) fn redact(text: &str, has: impl FnOnce(&ErrorText) -> bool) -> String {
-    // Split at the last ", expected ": serde appends its own after the quoted value, which may contain the same words.
+    // serde's messages have the form `<found value>, expected <type>`. Split at the last ", expected ", because the
+    // found value may contain these words too.
     let expected = text.rsplit_once(", expected ").map(|(_, expected)| expected);
     let expected = expected.map_or(String::new(), |expected| format!(", expected {expected}"));
     for kind in ["invalid type: ", "invalid value: "] {
@@ -162,8 +163,8 @@ fn scalar_length(json: &str) -> usize {
     end.map_or(json.len(), |(at, _)| at + usize::from(is_text))
 }
 
-/// Returns the error text of a failed serialization if it is one of serde's. Other texts may contain the value, and are
-/// replaced.
+/// Returns `text`, the error message of a failed serialization, if it is one of serde's own messages. Any other message
+/// may contain data of the value, so a generic message is returned instead.
 pub(super) fn describe_write_error(text: &str) -> &str {
     if SERDE_TEXTS.iter().any(|start| text.starts_with(start)) {
         return text;
@@ -190,7 +191,8 @@ const SERDE_TEXTS: &[&str] = &[
     "overflow deserializing SystemTime epoch offset",
 ];
 
-/// Names the kind of value that serde has found, without the value. `found` is a text such as `string "abc"`.
+/// Names the kind of value that serde has found, without the value. `found` is a part of serde's message, such as
+/// `string "abc"`.
 fn kind_of(found: &str) -> &'static str {
     let nouns = [
         ("boolean", "a boolean"),
@@ -285,7 +287,8 @@ fn is_literal(text: &str) -> bool {
 fn name_wrong_syntax(json: &[u8], line: usize, column: usize) -> Option<&'static str> {
     let text = std::str::from_utf8(json).ok()?;
     let line = text.split('\n').nth(line.checked_sub(1)?)?;
-    // serde_json counts in bytes, and may report the position after the error.
+    // serde_json's column counts bytes from 1, and may lie after the error. Turn it into the index of a character in
+    // the line.
     let mut at = column.saturating_sub(1).min(line.len());
     while !line.is_char_boundary(at) {
         at -= 1;
@@ -321,7 +324,7 @@ fn name_wrong_syntax(json: &[u8], line: usize, column: usize) -> Option<&'static
     if before.ends_with('{') && rest.starts_with('{') {
         return Some("a placeholder of a template that was not filled in");
     }
-    // The token itself is valid, so the error is next to it.
+    // If the token is valid JSON, the mistake is next to it, and this function cannot name it.
     if is_literal(token) || token.parse::<serde_json::Number>().is_ok() {
         return None;
     }

@@ -10,7 +10,7 @@
 //! Invariants
 //! - Every change before `next` is in the buffer, was received, or did not match.
 //! - A full buffer is *paused*: it gets no more changes until it is empty. The multiplexer adds all changes from one
-//!   answer of the member at once, so it overshoots [`BUFFER_BYTES_MAX`] by at most one answer.
+//!   answer of the member at once, so a buffer can exceed [`BUFFER_BYTES_MAX`] by at most one answer.
 //! - Positions never decrease.
 //!
 //! A *cursor* is the range and position from which the member sends changes to a watch. The member serves all cursors
@@ -30,15 +30,16 @@ const BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// The estimated memory overhead of one event, in addition to the bytes of its keys and values.
 const EVENT_BYTES: usize = 128;
 
-/// How far the stream of the client has come. `step` is the number of the latest step. A cursor that got no changes in
-/// that step has delivered all its changes up to and including `revision`.
+/// How far the stream of the client has come. `step` is the number of the latest step. If a cursor got no changes in
+/// that step, it has already delivered all its changes up to and including `revision`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress {
     pub(super) step: u64,
     pub(super) revision: Revision,
 }
 
-/// The changes of one revision. They can be a hundred thousand events, so buffers share them instead of copying them.
+/// The changes of one revision. One revision can have a hundred thousand events, so buffers share them instead of
+/// copying them.
 #[derive(Clone, Debug)]
 pub(super) struct QueuedChanges {
     changes: Arc<Changes>,
@@ -242,7 +243,7 @@ fn memory_of(changes: &Changes) -> usize {
     changes.events.iter().map(|event| EVENT_BYTES + of_event(event)).sum()
 }
 
-/// Ignores poisoning: no code that runs under these locks can panic in the middle of an update.
+/// Locks a mutex, and ignores poisoning: no code that runs under these locks can panic in the middle of an update.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -21,7 +21,8 @@ pub(super) struct WatchPlan {
 #[derive(Debug)]
 pub(super) enum Message {
     Open(WatchId, Arc<WatchBuffer>, WatchPlan),
-    /// The buffer of the watch was full, and is empty now. The watch needs a cursor again.
+    /// The buffer of the watch was full, and is empty now. The task has to ask the member for the changes of this watch
+    /// again.
     Resume(WatchId),
     Close(WatchId),
 }

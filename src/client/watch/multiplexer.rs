@@ -19,16 +19,18 @@
 //! cursor only if that cursor has not passed the position of the watch. If a buffer is full, its watch leaves the
 //! cursor until the buffer is empty.
 //!
-//! A waiting call returns only when there are changes or its wait is over. So the task interrupts it when a new watch
-//! needs a cursor, and sends an updating call. This is safe, because a waiting call changes nothing at the member: if
-//! its answer is lost, the next call asks for the same step again. An updating call is never interrupted. Otherwise a
-//! program that opens watches fast enough would interrupt every call, and never get an answer.
+//! A *waiting call* returns only when there are changes or its wait is over. So when a new watch needs a cursor, the
+//! task interrupts that call, and sends an *updating call*, which adds and removes cursors. This is safe, because a
+//! waiting call changes nothing at the member: if its answer is lost, the next call asks for the same step again. An
+//! updating call is never interrupted. Otherwise a program that opens watches fast enough would interrupt every call,
+//! and never get an answer.
 //!
 //! Invariants
 //! - A watch receives each revision once, complete and in order, and misses none. The task drops changes before the
 //!   position of the watch, and joins the fragments of a revision. If a lost answer leaves the state of the stream
 //!   unknown, the task starts a new stream, whose cursors begin at the positions of their watches.
-//! - A slow watch costs a full buffer, and does not delay others: it leaves its cursor until its buffer is empty.
+//! - A slow watch takes no more memory than one full buffer, and does not delay others: it leaves its cursor until its
+//!   buffer is empty.
 //! - Positions advance with the stream even if nothing matches. One shared `Progress` records that for all watches.
 //! - The channel to the task is unbounded, so that destructors can send without waiting. Its length is still limited:
 //!   the number of watches has a maximum, and each watch has at most three messages in the channel.
@@ -63,8 +65,8 @@ const WATCHES_MAX: usize = 1 << 20;
 /// The maximum total size of the range bounds of a client's watches. It is half of the member's limit, because the
 /// member may still count watches that the client has closed.
 const RANGES_BYTES_MAX: usize = RANGE_BYTES_MAX / 2;
-/// The upper and lower limit for the bytes of events that the task requests in one answer. The task halves the
-/// requested size after a timeout, and doubles it after a fast answer.
+/// In each call the task tells the member how many bytes of events the answer may have. These are the upper and lower
+/// limit of that size. The task halves the requested size after a timeout, and doubles it after a fast answer.
 const ANSWER_BYTES_MAX: u32 = 1024 * 1024;
 const ANSWER_BYTES_MIN: u32 = 16 * 1024;
 /// A watch does not share a cursor that is more than this many revisions behind it, because the watch would have to
@@ -129,9 +131,9 @@ impl WatchMultiplexer {
         buffer: &WatchBuffer,
         context: &Context<'_>,
     ) -> Poll<Result<Changes>> {
-        // A watch fails in a forked child process. Check for a fork only if `try_take` returns nothing, because the
-        // check costs a system call unless this process runs a node. So a child may still receive changes that were
-        // buffered before the fork, and gets the error after them.
+        // A watch must fail in a forked child process. But the check for a fork can cost a system call, so make it only
+        // if `try_take` returns nothing. A child may therefore still receive changes that were buffered before the
+        // fork, and gets the error after them.
         if let Some(changes) = buffer.try_take() {
             return Poll::Ready(Ok(changes));
         }
@@ -179,7 +181,7 @@ struct MultiplexerLoop {
     stream: u64,
     /// The number of the latest call.
     call: u64,
-    /// The number of the latest answer. If it is 0, the next call begins a new stream.
+    /// The step number in the latest answer. If it is 0, the next call begins a new stream.
     after: u64,
     cursor_ids: u64,
     /// The size limit that the next call sets for its answer. The task adapts it to how long answers take.
@@ -199,12 +201,13 @@ struct WatchEntry {
     partial: Option<Arc<Changes>>,
 }
 
-/// A cursor and the watches that share it. When a watch joined, the cursor had not passed the position of that watch.
+/// A cursor and the watches that share it. A watch may join only if the cursor has not passed the position of the
+/// watch.
 struct SharedCursor {
     plan: WatchPlan,
     watches: BTreeSet<WatchId>,
     /// The position after the last changes that the cursor has delivered. Steps without changes for this cursor do not
-    /// update the field, so the current position, which `position` returns, may be further on.
+    /// update this field, so the cursor may be further on. The method `position` returns its current position.
     next: Position,
     /// Whether the member has answered the call that added this cursor to the stream.
     is_on_stream: bool,
@@ -226,7 +229,7 @@ struct WatchCall {
     sent: Instant,
     request: WatchRequest,
     joining: Vec<CursorId>,
-    /// The call adds and removes no cursors. So it waits for changes, and can be interrupted.
+    /// Whether this is a waiting call: it adds and removes no cursors, waits for changes, and can be interrupted.
     is_waiting: bool,
 }
 
@@ -444,7 +447,8 @@ impl MultiplexerLoop {
                     return self.handle_lost_answer(call);
                 }
                 if number > after + 1 {
-                    // An earlier answer was lost, but the member assumes that the client has received it.
+                    // A step is missing: its answer was lost, and the member has moved on. Only a new stream can get
+                    // the changes of that step again.
                     self.restart_stream();
                     return Err(self.backoff.next());
                 }
@@ -519,8 +523,8 @@ impl MultiplexerLoop {
         self.after = number;
         if progress < before.revision {
             // The stream reports a lower revision than before, perhaps because a lagging member has answered. The
-            // positions of watches are computed from that revision, and must not decrease. So leave and rejoin the
-            // stream, which stores the current position in each buffer.
+            // positions of watches are computed from that revision, and must not decrease. So store the current
+            // position in each buffer first. Leaving and rejoining the stream does that.
             for entry in self.watches.values().filter(|entry| entry.cursor.is_some()) {
                 entry.buffer.leave_stream(before);
                 entry.buffer.join_stream(before.step);
@@ -546,8 +550,8 @@ impl MultiplexerLoop {
         *lock(&self.progress) = Progress { step, revision: progress };
     }
 
-    /// Puts all complete revisions into the buffers of the watches that share the cursor. `fragment` tells that the
-    /// last revision continues in the next step.
+    /// Puts all complete revisions into the buffers of the watches that share the cursor. If `fragment` is true, the
+    /// last revision is incomplete and continues in the next step.
     fn deliver(
         &mut self,
         cursor: CursorId,
@@ -602,8 +606,8 @@ impl MultiplexerLoop {
         self.leave_cursor(id, cursor);
     }
 
-    /// Handles a cursor that the member has ended. After a compaction only those watches end whose position was
-    /// compacted. The others get a new cursor.
+    /// Handles a cursor that the member has ended. Its watches end too, with one exception: if the reason is a
+    /// compaction, a watch whose own position is still in the history gets a new cursor.
     fn end_cursor(&mut self, cursor: CursorId, reason: &Reason, before: Progress) {
         let Some(shared) = self.forget_cursor(cursor) else { return };
         for id in shared.watches {

@@ -17,13 +17,14 @@ use tokio::time::Instant;
 
 /// How long the member may hold a waiting call before it answers without changes.
 const WAIT: Duration = Duration::from_secs(20);
-/// The same once the application has asked whether its watches are stale. A dropped connection then shows sooner, at
-/// the cost of more calls.
+/// Replaces `WAIT` once the application has asked whether its watches are stale. With the shorter wait the client
+/// notices a dropped connection sooner, at the cost of more calls.
 const WAIT_IF_ASKED: Duration = Duration::from_secs(2);
-/// An answer is overdue if it is this much later than the member's wait allows.
+/// An answer is overdue if it has not come this long after the end of the member's wait.
 const LATE: Duration = Duration::from_secs(2);
 
-/// Written by the task that makes the calls, and read by the application.
+/// Tells whether the watches of a client are stale. The task that makes the calls records their results here, and the
+/// application asks `is_stale`.
 #[derive(Debug, Default)]
 pub(crate) struct Staleness(Mutex<Calls>);
 
@@ -44,8 +45,8 @@ impl Staleness {
         calls.is_member_stale || calls.has_failed || is_overdue
     }
 
-    /// How long the member may hold the next waiting call. After a failure it must answer at once, or the watches would
-    /// count as stale for the whole wait.
+    /// How long the member may hold the next waiting call. After a failed call this is zero: the watches count as stale
+    /// until the next answer, so the member must not delay that answer.
     pub(super) fn wait(&self) -> Duration {
         match &*lock(&self.0) {
             Calls { has_failed: true, .. } => Duration::ZERO,
@@ -57,7 +58,8 @@ impl Staleness {
     /// Records a call that the member may hold for `wait`.
     pub(super) fn sent(&self, wait: Duration) {
         let mut calls = lock(&self.0);
-        // If this call replaces one that was overdue, nothing has shown yet that the connection works.
+        // If the previous call was overdue, count it as failed. The watches then stay stale until an answer shows that
+        // the connection works.
         calls.has_failed |= calls.overdue.is_some_and(|overdue| Instant::now() > overdue);
         calls.overdue = Some(Instant::now() + wait + LATE);
     }

@@ -214,7 +214,8 @@ async fn fragments_of_a_revision_are_delivered_together() {
     let keys = |count: usize| (0..count).map(|index| Op::put(format!("k{index}"), "v")).collect();
     let mut all = client.watch(KeyRange::prefix("k")).from(Revision::from(2)).await.unwrap();
     let mut some = client.watch("k0".."k3").from(Revision::from(2)).await.unwrap();
-    // In the last transaction only the first fragment contains keys of `some`.
+    // A large transaction is split into several fragments, and its later fragments contain no key that the watch `some`
+    // covers.
     for count in [5, 1, 4, 3, 2, 9] {
         fake.commit(keys(count));
     }
@@ -614,7 +615,7 @@ async fn answers_get_smaller_on_a_slow_network() {
     let fake = Fake::new();
     let client = fake.client();
     let last = put_often(&fake, "k", 5);
-    // At this speed a megabyte takes half a minute.
+    // At this speed a megabyte takes half a minute, which is longer than the timeout of a call.
     fake.world().byte_takes = Duration::from_micros(30);
     let mut watch = client.watch("k").from(Revision::from(2)).await.unwrap();
     assert_eq!(revisions(&mut watch, last).await, [2, 3, 4, 5, 6]);

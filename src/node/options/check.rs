@@ -1,5 +1,6 @@
 //! The checks of [`NodeOptions`] beyond the spelling of a value: ranges, options that exclude each other, and missing
-//! options. The builder repeats most of them, but its errors name its methods and not the variables or fields.
+//! options. `NodeBuilder` makes most of these checks too, but its errors name its own methods. The errors here name the
+//! variable or field that the user has set.
 
 use super::{NodeOptions, bad_option, fields};
 use crate::api::address;
@@ -85,7 +86,7 @@ impl NodeOptions {
         })
     }
 
-    /// The first option that is set and asks for TLS.
+    /// The name of the first TLS option that is set, if any.
     pub(super) fn tls_option(&self) -> Option<&'static str> {
         OF_TLS.into_iter().find(|field| self.is_set(field))
     }

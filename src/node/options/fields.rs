@@ -4,7 +4,8 @@ use super::values::{self, OptionValue};
 use super::{NodeOptions, bad_option};
 use crate::error::Result;
 
-/// Defines the names, the setter and the getter from rows of `field: reader, writer;`.
+/// Defines `NAMES`, `set` and `get` from a table. Each row has the form `field: reader, writer;`, where `reader` and
+/// `writer` are the functions in `values` that parse and format the field's value.
 macro_rules! fields {
     ($($field:ident: $read:ident, $write:ident;)*) => {
         /// The names of all options.

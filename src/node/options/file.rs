@@ -1,6 +1,7 @@
 //! Reads and writes [`NodeOptions`] with serde, for configuration files.
 //!
-//! The implementations are not derived, because a derived one does not name the field in an error about its value.
+//! The traits are implemented by hand, because the error of a derived `Deserialize` for a wrong value would not name
+//! the field.
 
 use super::values::{OptionValue, trim};
 use super::{NodeOptions, fields};
@@ -66,7 +67,8 @@ impl<'de> Visitor<'de> for OptionsVisitor {
     }
 }
 
-/// Takes a value of any simple type, so that the reader of its field can say what is wrong with it.
+/// Accepts a string, number, boolean or list for any field. The parser of the field (`fields::set`) checks the value
+/// afterwards, and can give a better error message than serde.
 #[derive(Clone, Copy)]
 struct ValueVisitor {
     field: &'static str,

@@ -56,8 +56,8 @@ impl NodeOptions {
     ///
     /// # Errors
     ///
-    /// - [`Reason::BadOption`] as for [`builder`](Self::builder). Also if none of the three is set: a group of one is
-    ///   never the default, because each member that lacks the option would found a group of its own.
+    /// - [`Reason::BadOption`] as for [`builder`](Self::builder). Also if none of `form`, `join` and `solo` is set.
+    ///   `solo` is not the default, because a member whose option was forgotten would then found a group of its own.
     /// - The errors of `form`, `join` or `solo`.
     ///
     /// # Cancel safety
@@ -90,7 +90,8 @@ impl NodeOptions {
         started.map_err(|error| self.with_names(error))
     }
 
-    /// Adds the names of the options to an error that names only the methods of the builder.
+    /// If the error is `PlaintextRefused`, adds which variables or fields to set. The error itself names only methods
+    /// of the builder.
     fn with_names(&self, error: Error) -> Error {
         if !matches!(error.reason(), Reason::PlaintextRefused { .. }) {
             return error;

@@ -1,10 +1,10 @@
 //! Reads the values of options as people write them, and writes them back in one spelling.
 //!
-//! The error of a reader continues a sentence that begins with the name of the option. It has the value and says what
-//! is accepted.
+//! A *reader* is a function that parses one kind of value. Its error is the rest of a sentence that begins with the
+//! name of the option, such as `is "abc", which is not a count: write a whole number, such as 20000`.
 //!
-//! Durations and sizes share one reader of "number and unit". It counts in integers, so every value is exact, and it
-//! refuses the units that mean different things in different programs.
+//! Durations and sizes are both parsed as a number and a unit. The arithmetic uses integers, so there are no
+//! floating-point errors. Units that mean different things in different programs, such as `M`, are refused.
 
 use crate::api::address;
 use std::path::PathBuf;
@@ -27,7 +27,8 @@ const TIME_UNITS: [(&[&str], u128); 7] = [
     (&["us", "µs"], 1000),
     (&["ns"], 1),
 ];
-/// The units of sizes in bytes, in the same way. The binary ones come first, so that they are preferred for writing.
+/// The spellings of each unit of size, and its number of bytes. A size is written in the first unit that divides it, so
+/// `TiB`, `GiB` and `MiB` come first.
 const SIZE_UNITS: [(&[&str], u128); 9] = [
     (&["TiB", "Ti"], 1 << 40),
     (&["GiB", "Gi"], 1 << 30),
@@ -40,7 +41,7 @@ const SIZE_UNITS: [(&[&str], u128); 9] = [
     (&["B", "byte", "bytes", ""], 1),
 ];
 
-/// A value as it stands in a variable or a file.
+/// The value of an option as it is written in a variable or a file, before it is parsed.
 #[derive(Clone, Debug)]
 pub(super) enum OptionValue {
     Text(String),
@@ -59,7 +60,7 @@ impl OptionValue {
         }
     }
 
-    /// The value as one text, without the spaces and quotes around it.
+    /// The value as a string, without the spaces and quotes around it.
     fn text(&self) -> String {
         match self {
             Self::Text(text) => clean(text).to_owned(),
@@ -92,7 +93,7 @@ pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|char: char| char.is_whitespace() || char == '\u{feff}')
 }
 
-/// Like [`trim`], and removes pairs of quotes too. Docker's files of variables pass quotes on as a part of the value.
+/// Like [`trim`], and removes pairs of quotes too. Docker's `--env-file` leaves quotes in the value.
 fn clean(text: &str) -> &str {
     let mut text = trim(text);
     while let Some(inner) =
@@ -110,7 +111,7 @@ fn is_quote(char: char) -> bool {
 pub(super) fn text(value: &OptionValue) -> Result<String, String> {
     let text = value.text();
     match value {
-        // `log_dir: false` must not create a folder of that name.
+        // Do not convert a boolean or a list to a string: `log_dir: false` would create a folder named `false`.
         OptionValue::Switch(_) | OptionValue::List(_) => {
             Err(value.is_not("a text", "one text in quotes"))
         }
@@ -134,7 +135,7 @@ pub(super) fn path(value: &OptionValue) -> Result<PathBuf, String> {
 }
 
 pub(super) fn address(value: &OptionValue) -> Result<String, String> {
-    // The error of the parser quotes the address, without the password that a URL may have.
+    // Do not quote the value here: it may be a URL with a password. The parser's error quotes it without the password.
     address::parse_one(&value.text()).map_err(|why| format!("is not valid: {why}"))
 }
 
@@ -200,7 +201,7 @@ pub(super) fn size(value: &OptionValue) -> Result<u64, String> {
     size_in(&value.text(), value)
 }
 
-/// A size, which may end with `/s`.
+/// Reads a rate in bytes per second. It is written like a size, and may end with `/s`.
 pub(super) fn rate(value: &OptionValue) -> Result<u64, String> {
     let text = value.text();
     size_in(text.strip_suffix("/s").or(text.strip_suffix("/S")).unwrap_or(&text), value)

@@ -1,7 +1,8 @@
-//! Reads [`NodeOptions`] from variables, and warns about names that are nearly those of options.
+//! Reads [`NodeOptions`] from environment variables, and warns about names that look like misspelled options.
 //!
-//! An unknown name cannot be an error. For a service named `quorate`, Kubernetes sets `QUORATE_PORT`,
-//! `QUORATE_SERVICE_HOST` and more in every pod, and the command line has `QUORATE_ENDPOINTS` and `QUORATE_TIMEOUT`.
+//! An unknown name must not be an error, because other variables have the same prefix. For a service named `quorate`,
+//! Kubernetes sets `QUORATE_PORT`, `QUORATE_SERVICE_HOST` and more in every pod, and quorate's command-line tool reads
+//! `QUORATE_ENDPOINTS` and `QUORATE_TIMEOUT`.
 
 use super::values::{OptionValue, trim};
 use super::{Naming, NodeOptions, bad_option, fields};
@@ -11,16 +12,17 @@ use std::ffi::{OsStr, OsString};
 
 /// The prefix of the variables that [`NodeOptions::from_env`] reads.
 const PREFIX: &str = "QUORATE_";
-/// Words that people add to the name of an option, as in `QUORATE_TLS_CERT_FILE` or `QUORATE_HEARTBEAT_MS`.
+/// Words that users add to the name of an option by mistake, as in `QUORATE_TLS_CERT_FILE` or `QUORATE_HEARTBEAT_MS`.
+/// `near_miss` ignores them when it looks for the intended option.
 const ADDED_WORDS: [&str; 10] =
     ["TLS", "FILE", "PATH", "ADDR", "ADDRESS", "URL", "URLS", "MS", "BYTES", "INTERVAL"];
 
 impl NodeOptions {
     /// Reads the variables of this process that begin with `QUORATE_`, such as `QUORATE_DATA_DIR`.
     ///
-    /// An empty variable counts as unset. An unknown name is no error, because Kubernetes and the command line have
-    /// variables with the same prefix. If it is nearly the name of an option, a warning is logged with `tracing`, so
-    /// install the subscriber first.
+    /// An empty variable counts as unset. An unknown name is no error, because Kubernetes and quorate's command-line
+    /// tool use variables with the same prefix. If it is nearly the name of an option, a warning is logged with
+    /// `tracing`, so install the subscriber first.
     ///
     /// # Errors
     ///
@@ -94,16 +96,16 @@ fn read(prefix: &str, variables: Vec<(OsString, OsString)>) -> Result<NodeOption
     Ok(options)
 }
 
-/// Removes what a file of variables can have around a name.
+/// Removes white space and a leading `export ` from a name. Names from a `.env` file can have both.
 fn clean_name(name: &str) -> String {
     let name = trim(name);
     trim(name.strip_prefix("export ").unwrap_or(name)).to_owned()
 }
 
-/// The variable that `name` was probably meant to be. Letter case, underscores and [`ADDED_WORDS`] do not count, and
-/// one typing error is allowed, or two in the name of an option with at least eight characters.
+/// Returns the variable that `name` was probably meant to be. The comparison ignores letter case, underscores and
+/// [`ADDED_WORDS`]. It allows one typing error, or two if the option's name has at least eight characters.
 fn near_miss(name: &str, naming: &Naming) -> Option<String> {
-    // A line of a file that is commented out.
+    // Do not warn about a line that is commented out in a `.env` file.
     if name.starts_with('#') {
         return None;
     }
@@ -123,7 +125,7 @@ fn letters(name: &str) -> Vec<u8> {
     words.flat_map(str::bytes).collect()
 }
 
-/// Whether at most `errors` typing errors turn one text into the other. An error is a letter that is missing, added,
+/// Whether at most `errors` typing errors turn one string into the other. An error is a letter that is missing, added,
 /// replaced, or swapped with the next one.
 fn is_within(one: &[u8], other: &[u8], errors: usize) -> bool {
     let same = one.iter().zip(other).take_while(|(one, other)| one == other).count();

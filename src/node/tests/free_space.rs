@@ -201,7 +201,7 @@ async fn a_member_without_space_for_a_snapshot_goes_on_with_its_old_state() {
     }
 }
 
-/// Only writes that need space are refused.
+/// While the quota is used up, only writes that need space are refused. Reads and deletes still work.
 #[tokio::test]
 async fn a_used_up_quota_stops_writes_until_there_is_space() {
     let folder = tempfile::tempdir().unwrap();
@@ -299,8 +299,8 @@ async fn history_is_compacted_although_the_leader_changes_often() {
     client.put("k", "new").await.unwrap();
     let is_gone = async {
         for next in nodes.iter().cycle() {
-            // The leader advances the age of the history after each 200 ms in which it has led, a tenth of the
-            // retention time. Change the leader every 150 ms, so that 200 ms take several terms.
+            // The leader updates the age of the history each time it has led for 200 ms, a tenth of the retention time.
+            // Change the leader every 150 ms, so that no single term is long enough for an update.
             tokio::time::sleep(Duration::from_millis(150)).await;
             if let Some(leader) = nodes.iter().find(|it| is_leader(it)) {
                 let _ = leader.shared().raft.trigger().transfer_leader(next.id().get()).await;

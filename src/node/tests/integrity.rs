@@ -334,7 +334,7 @@ enum Finder {
     Scrub,
 }
 
-/// The damage may happen while the member is stopped or while it runs.
+/// Covers damage that happens while the member is stopped, and damage that happens while it runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_damaged_state_stops_and_is_repaired_from_another() {
     let mut group = Group::start(3).await;
@@ -374,7 +374,8 @@ async fn a_member_with_a_damaged_state_stops_and_is_repaired_from_another() {
     group.shutdown().await;
 }
 
-/// Missing rows would not be noticed by reads, so the whole state has to be verified before it is used again.
+/// A state that is marked as damaged must be verified completely before the member uses it again, because reads would
+/// not notice missing rows. Here the verification fails, so the start must fail too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_incomplete_state_stays_closed_although_no_member_can_repair_it() {
     let mut group = Group::start(3).await;
@@ -392,7 +393,8 @@ async fn an_incomplete_state_stays_closed_although_no_member_can_repair_it() {
     assert!(group.data(0).join(MARK).exists(), "the next start asks again");
 }
 
-/// All members may have marked their states as damaged, and an operator may have restored the files since.
+/// All members have marked their states as damaged, so none can repair another. But the files are intact, as if an
+/// operator had restored them, so the members must start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_marked_as_damaged_is_opened_if_it_proves_to_be_intact() {
     let mut group = Group::start(3).await;

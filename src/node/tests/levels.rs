@@ -87,7 +87,8 @@ async fn a_folder_of_a_later_version_is_refused_and_not_changed() {
     node.client().put("k", "v").await.unwrap();
     node.shutdown().await.unwrap();
     let log = log_folder(folder.path());
-    // Add `draft`, the file that the log keeps for reuse after a purge. The refused start must not change it either.
+    // Add a file named `draft`, the name under which the log keeps a purged file for reuse. The start below is refused,
+    // and must leave this file unchanged like all others.
     std::fs::write(log.join("draft"), "old").unwrap();
     let newest = std::fs::read_dir(&log).unwrap().map(|it| it.unwrap().path());
     let newest = newest.filter(|path| !path.ends_with("draft")).max().unwrap();

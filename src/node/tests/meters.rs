@@ -1,4 +1,5 @@
-//! Tests of the metrics: each one moves when its cause happens, and `docs/metrics.md` describes exactly these.
+//! Tests of the metrics: each metric changes when the event that it measures happens, and `docs/metrics.md` lists
+//! exactly the metrics that exist.
 
 use super::free_space::{is_leader, three, until};
 use super::reports::{free_addresses, is_alone};
@@ -15,9 +16,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[derive(Default)]
 struct Values {
     series: Mutex<BTreeMap<Key, Arc<AtomicU64>>>,
-    /// The type and the meaning of each name.
+    /// For each metric name, its type (counter, gauge or histogram) and its description.
     described: Mutex<BTreeMap<String, (&'static str, String)>>,
-    /// The names whose values a test has seen.
+    /// The names of the metrics that the test has checked.
     checked: Mutex<BTreeSet<String>>,
 }
 
@@ -39,7 +40,8 @@ impl Values {
         self.described.lock().unwrap().insert(name.as_str().to_owned(), (kind, meaning.to_owned()));
     }
 
-    /// The sum of a member's series. `query` is a name without its prefix, and then labels such as `kind=put`.
+    /// The sum of a member's time series that match `query`. A query is a metric name without `quorate_`, optionally
+    /// followed by labels, as in `requests_total kind=put`.
     fn sum(&self, member: NodeId, query: &str) -> u64 {
         let (member, mut words) = (format!("member={member}"), query.split(' '));
         let name = format!("quorate_{}", words.next().unwrap());
@@ -126,7 +128,8 @@ fn each_metric_moves_with_its_cause_and_is_on_the_page() {
     compare_with_the_page(&described, &values.series.lock().unwrap());
 }
 
-/// The sum over all members, for metrics of the leader: a busy machine can change the leader at any time.
+/// The sum of a metric over all members. Use it for metrics that only the leader records, because on a busy machine the
+/// leader can change at any time.
 fn total(values: &Values, nodes: &[Node], query: &str) -> u64 {
     nodes.iter().map(|node| values.sum(node.id(), query)).sum()
 }
@@ -179,7 +182,7 @@ async fn requests_and_state(values: &Values, nodes: &[Node], remote: &Client) {
     assert!(total(values, nodes, "peer_sent_bytes_total") >= 2 * (600 << 10));
 }
 
-/// A caller opens a watch and does not call again, so its changes stay unread.
+/// Checks the metrics of watches. The test opens a watch and never fetches its changes, so the watch falls behind.
 async fn watches(values: &Values, node: &Node) {
     use crate::api::{Cursor, CursorId, Position, WatchRequest};
     let next = Position::start_of(node.status().revision.next());

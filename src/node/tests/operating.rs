@@ -30,14 +30,14 @@ async fn loss_of(events: &mut GroupEvents, lost: NodeId) -> LeaderLoss {
     .await
 }
 
-/// Subscribes once the node has reported its leader.
+/// Subscribes to the events of a node, and waits until they report a leader.
 async fn events_of(node: &Node) -> GroupEvents {
     let mut events = node.events();
     event(&mut events, |event| matches!(event, GroupEvent::LeaderFound { .. }).then_some(())).await;
     events
 }
 
-/// A heartbeat with which a group keeps its leader on a busy machine.
+/// A heartbeat interval that is long enough for a group to keep its leader on a busy test machine.
 const STEADY: Duration = Duration::from_millis(300);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -167,7 +167,8 @@ async fn a_leader_whose_disk_hangs_hands_over_and_is_not_ready_until_the_disk_wo
     until("the alarm ends", || !stalled.status().alarms.contains(&Alarm::SlowDisk)).await;
 }
 
-/// The stalled leader cannot write a vote, so a successor would get no majority, and even reads would stop.
+/// One of three members is down, so a new leader would need the vote of the old one, which cannot write a vote to its
+/// stalled disk. After a hand-over the group would have no leader, and even reads would stop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_stays_if_the_others_are_no_majority() {
     let mut group = Group::start(3, HEARTBEAT * 2).await;

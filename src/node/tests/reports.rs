@@ -35,7 +35,8 @@ impl Group {
     fn starting(&self, index: usize) -> impl Future<Output = Result<Node>> + use<> {
         let builder = Node::builder(self.folder.path().join(index.to_string()));
         let builder = builder.listen(&*self.addresses[index]).heartbeat(self.heartbeat);
-        // On a busy machine requests are slow, and the tests of the log expect no such records.
+        // Turn off the warnings about slow requests. A busy machine would cause them, and the tests of the log expect
+        // none.
         builder.slow_request(Duration::MAX).form(self.addresses.clone())
     }
 
@@ -82,7 +83,8 @@ async fn until<T>(what: &str, mut state: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// If the status kept the last leader, a readiness probe that reads the status would succeed during a whole outage.
+/// If the status kept naming the last known leader, a readiness probe that reads the status would succeed during a
+/// whole outage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_has_no_leader_while_there_is_no_majority() {
     let mut group = Group::start(3, HEARTBEAT).await;

@@ -10,7 +10,8 @@ use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{Layer, Registry};
 
-/// Collects each span of quorate that has ended, as the names from its root down to it.
+/// Records each tracing span of quorate that has ended, as its path of span names and its fields, such as
+/// `job/request: of=…`.
 #[derive(Clone, Default)]
 struct EndedSpans(Arc<Mutex<Vec<String>>>);
 
@@ -54,7 +55,8 @@ fn a_trace_goes_through_client_gateway_log_and_apply() {
         let leader = group.leader().await;
         let client = group.node(leader).client();
         client.put("k", "v").into_future().instrument(tracing::info_span!("job")).await.unwrap();
-        // The root ends last, so no span outlives the write although the log still holds the entry.
+        // Wait until the root span `job` has ended. A span ends only after all its children, so this shows that no span
+        // outlives the write, although the log still holds the entry.
         free_space::until("the root has ended", || !spans("job:").is_empty()).await;
         for name in ["job/request:", "job/request/gateway/log:", "job/request/gateway/apply:"] {
             assert_eq!(spans(name).len(), 1, "{name} in {:#?}", spans(""));

@@ -73,7 +73,8 @@ async fn a_slow_watch_leaves_the_shared_cursor_and_loses_no_changes() {
     assert_eq!(slow.recv().await.unwrap().revision, newest);
 }
 
-/// Two watches share a cursor whose position is compacted. Only `past` begins before the compacted revision.
+/// The watches `past` and `future` share a cursor, whose position is then compacted. Only `past` needs the compacted
+/// history, so `future` must go on.
 #[tokio::test(start_paused = true)]
 async fn a_compaction_ends_only_watches_that_need_the_compacted_history() {
     let fake = Fake::new();

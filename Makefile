@@ -7,10 +7,10 @@ TIMED ?=
 # How long `make fuzz` stays with each target.
 SECONDS ?= 60
 
-.PHONY: verify thorough package semver upgrade upgrade-build upgrade-run sim sim-build sim-long takeover power bugs crash fix audit fuzz
+.PHONY: verify thorough package deploy-files semver upgrade upgrade-build upgrade-run sim sim-build sim-long takeover power bugs crash fix audit fuzz
 
 # Selected together, they share one build of their dependencies.
-OTHER_CRATES = -p quorate-bench -p quorate-example-balance
+OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-example-balance -p quorate-example-service
 
 # Clippy checks all code once with all test features, and then the library as applications build it: as a member and as a
 # remote client, without the features that tests enable in dependencies.
@@ -39,6 +39,10 @@ thorough:
 # Installs the crate in a small service, from a package and from a git address, and runs the service.
 package:
 	.ci/package
+
+# Validates the manifests, the compose file and the alert rules of examples/kubernetes.
+deploy-files:
+	.ci/deploy-files
 
 # Programs that were written against the released version have to compile with this one, whatever its number says. The
 # features that are not named here are exempt from all promises.

@@ -3,7 +3,7 @@
 use super::kit::{Lab, MAP_BYTES, cursor, show_changes};
 use crate::api::Command;
 use crate::lmdb::Sync;
-use crate::mvcc::snapshot::{LoadError, SnapshotLoader, SnapshotReader};
+use crate::mvcc::snapshot::{ANOTHER_VERSION, LoadError, SnapshotLoader, SnapshotReader};
 use crate::mvcc::{EntryBody, Store, View};
 use crate::types::{LeaseId, Op, Revision};
 use bytes::Bytes;
@@ -112,8 +112,8 @@ fn a_snapshot_of_an_empty_state_can_be_loaded() {
 
 #[test]
 fn a_stream_of_a_newer_version_is_refused_without_a_fault() {
-    let refused = load_in_new_folder(&[Bytes::from_static(b"QSNP\x04")]);
-    assert!(matches!(refused, Err(LoadError::Malformed(_))), "{refused:?}");
+    let refused = load_in_new_folder(&[Bytes::from_static(b"QSNP\x05")]);
+    assert!(matches!(refused, Err(LoadError::Malformed(ANOTHER_VERSION))), "{refused:?}");
 }
 
 #[test]

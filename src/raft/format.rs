@@ -151,7 +151,7 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     }
 }
 
-/// The approximate size of an entry in memory. The decoded form of a small entry is larger than its encoded bytes.
+/// The approximate size of an entry in memory: its encoded bytes, plus a fixed amount for its decoded form.
 pub(crate) fn memory_bytes(entry: &Entry) -> usize {
     const DECODED: usize = 448;
     DECODED + entry_bytes(entry)
@@ -293,7 +293,7 @@ mod tests {
         let membership =
             Membership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, peer)])).unwrap();
         let golden = [
-            &[1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1][..], // one config of node 1
+            &[1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1][..], // one set of voters: {1}
             &[0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1],                    // one member, node 1
             &[0, 0, 0, 1, b'a', 0, 0, 0, 0, 0, 0, 0, 9],              // its address and incarnation
         ];

@@ -4,7 +4,8 @@
 //! feature its methods are empty, and the compiler removes the calls. `docs/metrics.md` lists the same names and
 //! meanings, and a test compares the two.
 //!
-//! Invariant: recording a metric of a request takes no lock and allocates nothing, after the first request of its kind.
+//! Invariant: recording a request takes no lock and allocates nothing, except for the first request with each
+//! combination of labels.
 
 #[cfg(feature = "metrics")]
 mod facade;

@@ -22,8 +22,9 @@
 //!
 //! A folder imports only those above it in this table.
 //!
-//! openraft stays behind this module. Its types are converted to our own versioned ones ([`mod@format`]) before they
-//! reach a disk or a socket, and never appear in the public API. So a new version of openraft is not a breaking change.
+//! openraft is hidden inside this module. Its types are converted to our own versioned ones ([`mod@format`]) before
+//! they reach a disk or a socket, and never appear in the public API. So a new version of openraft is not a breaking
+//! change.
 //!
 //! Invariants
 //! - A leader that restarts never resumes its term ([`consensus::config`]). It may have replicated entries that had not
@@ -87,7 +88,7 @@ pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
 /// The result of applying an entry. `None` if the entry is not a command.
 pub(crate) type ApplyResult = Option<Result<Applied, Reason>>;
 
-/// A member of the group, as the replicated membership names it.
+/// What the Raft membership stores about a member, apart from its id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) address: String,
@@ -148,8 +149,8 @@ fn cause(error: &StorageError<Types>) -> Option<&Cause> {
     error.source().and_then(|source| source.downcast_ref())
 }
 
-/// The reason why openraft did not start. At a start openraft compares the log with the state. An error that openraft
-/// has created itself means that the log and the state do not fit together.
+/// The reason why openraft did not start. While it starts, openraft compares the log with the state. So an error that
+/// openraft has created itself is reported as corruption here: the log and the state do not fit together.
 pub(crate) fn refused_to_start(fatal: &Fatal<Types>, panic: &Panic) -> Option<Fault> {
     match fatal {
         Fatal::StorageError(error) if panic.text().is_none() => match cause(error) {
@@ -229,7 +230,8 @@ impl PartialEq for Payload {
     }
 }
 
-/// Begins a span for each entry whose write is traced. `span` gets the id of the parent span and the log index.
+/// Begins a tracing span for each entry whose write request is traced. The callback `span` creates it from the id of
+/// the parent span and the entry's log index.
 pub(crate) fn trace_entries<'a>(
     entries: impl Iterator<Item = &'a Entry>,
     span: impl Fn(tracing::Id, u64) -> tracing::Span,

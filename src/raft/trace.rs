@@ -7,8 +7,8 @@
 //!    └─ apply               from the commit until the entry is applied
 //! ```
 //!
-//! The spans exist only if the application's subscriber enables DEBUG for quorate. The times of syncs and commits are
-//! always recorded, once for each batch, in a [`Timeline`].
+//! The spans exist only if the application's subscriber enables DEBUG for quorate. For the log of slow requests, a
+//! [`Timeline`] always records when each batch of entries was synced or committed.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -18,9 +18,9 @@ use tracing::{Dispatch, Id, Span};
 
 /// A span that may end on any thread.
 ///
-/// `tracing-subscriber` releases the parent of an ending span through the *current* subscriber of the thread. That may
-/// be another one than the span's own, for example while openraft is polled. So this makes the span's subscriber the
-/// current one while the span is dropped.
+/// When a span ends, `tracing-subscriber` releases its parent through the thread's *current* subscriber. That may be a
+/// different subscriber, which does not know the parent. So this wrapper makes the span's own subscriber the current
+/// one while it drops the span.
 #[derive(Debug)]
 pub(crate) struct PortableSpan(Span);
 
@@ -43,8 +43,8 @@ impl Drop for PortableSpan {
     }
 }
 
-/// The link from a log entry to the gateway's span of its write. The link is weak, because the log keeps the entry in
-/// memory long after the write was answered, and the span has to end with the answer.
+/// Links a log entry to the `gateway` span of the request that wrote it. The link is weak, because the log keeps the
+/// entry in memory long after the write was answered, and the span has to end with the answer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WriteTrace(Weak<PortableSpan>);
 
@@ -64,7 +64,7 @@ impl WriteTrace {
 /// How many batches a [`Timeline`] remembers. A write looks up its own batch right after its answer, so few are needed.
 const BATCHES_MAX: usize = 256;
 
-/// When the latest batches of log entries have passed a step, such as the sync of the log.
+/// The times at which the latest batches of log entries completed one step of a write, such as the sync of the log.
 #[derive(Debug, Default)]
 pub(crate) struct Timeline {
     /// The last log index of each batch, in ascending order, and its time.
@@ -86,7 +86,7 @@ impl Timeline {
         self.batches.push_back((last, Instant::now()));
     }
 
-    /// When the entry at `index` has passed the step. `None` if it has not, or if that is too long ago.
+    /// The time at which the entry at `index` passed the step. `None` if it has not yet, or if its batch was forgotten.
     pub(crate) fn time_of(&self, index: u64) -> Option<Instant> {
         let batch = self.batches.get(self.batches.partition_point(|(last, _)| *last < index));
         batch.filter(|_| index >= self.forgotten_below).map(|(_, at)| *at)

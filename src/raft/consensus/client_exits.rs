@@ -1,5 +1,6 @@
-//! Tracks the closed connections of remote clients, so that the sessions of a client that has exited can end before
-//! their leases expire. A connection is tracked only if its client has renewed sessions over it.
+//! Tracks the closed connections of remote clients. A *session* is a lease that a client keeps renewing. If the client
+//! exits, its sessions should end without waiting for their time to live. A connection is tracked only if its client
+//! has renewed sessions over it.
 //!
 //! When the process of a client ends, the operating system closes its connections. After a grace period, in which a
 //! running client can renew its sessions over a new connection, the member asks the leader to end the sessions.
@@ -23,11 +24,11 @@ pub(crate) struct ClientExits(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// The number of the next connection. The counter starts at a random value, so that no other process has the same
-    /// numbers.
+    /// The number of the next connection. The counter starts at a random value, because the leader identifies the
+    /// connections of all members by their numbers alone.
     next: AtomicU64,
     is_off: AtomicBool,
-    /// When each connection has closed, and its number, oldest first.
+    /// The closing time and the number of each closed connection, oldest first.
     closed: Mutex<VecDeque<(Instant, u64)>>,
     has_closed: Notify,
 }

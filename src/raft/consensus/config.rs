@@ -15,8 +15,8 @@ pub(crate) struct Timing {
 
 impl Default for Timing {
     fn default() -> Self {
-        // The interval must allow for a slow disk, because a follower syncs the entries that it has accepted before it
-        // answers a heartbeat.
+        // The heartbeat interval must be long enough for a slow disk, because a follower syncs the entries that it has
+        // accepted before it answers a heartbeat.
         Self { heartbeat: Duration::from_millis(200) }
     }
 }
@@ -46,8 +46,8 @@ impl Timing {
         self.heartbeat * 4
     }
 
-    /// The upper bound of the election timeout, see [`Self::election_min`]. It is also how long a leader assumes that
-    /// it still leads after a quorum has last answered, because the followers may need that long to sync their logs.
+    /// The upper bound of the election timeout, see [`Self::election_min`]. A leader also assumes that it still leads
+    /// for this long after the last answer of a quorum.
     pub(crate) fn election_max(self) -> Duration {
         self.heartbeat * 5
     }
@@ -123,8 +123,8 @@ impl Quota {
         Ok(Self(self.0.min(map_bytes - spare)))
     }
 
-    /// Whether the quota is used up. `is_short` is the previous result: a shortage begins when `used` reaches the quota
-    /// and ends only below 90 % of the quota, so that the result does not flap.
+    /// Whether the quota is used up. The argument `is_short` is the previous result. A shortage begins when `used`
+    /// reaches the quota and ends only below 90 % of the quota, so that the result does not flap.
     pub(crate) fn is_short(self, used: u64, is_short: bool) -> bool {
         if is_short { used >= self.0 / 10 * 9 } else { used >= self.0 }
     }

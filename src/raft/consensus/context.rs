@@ -34,8 +34,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
-/// After this many heartbeats, a flush of the tables counts as stalled, and a member whose threads do not run counts as
-/// dead. A large flush can take seconds on a disk that works.
+/// A flush of the tables counts as stalled after this many heartbeats. The limit is high because a large flush can take
+/// seconds even on a healthy disk. A member whose tasks have not run for this long counts as dead.
 const LONG_HEARTBEATS: u32 = 50;
 
 /// The parts of a running member.
@@ -139,7 +139,7 @@ impl MemberContext {
         }
     }
 
-    /// The leader. A failed member receives no more messages, so it knows none.
+    /// The id of the leader. Always `None` after this member has failed, because it then receives no more messages.
     fn known_leader(&self) -> Option<u64> {
         self.leader.current().leader.filter(|_| self.failed.borrow().is_none())
     }
@@ -155,15 +155,15 @@ impl MemberContext {
         own.max(self.vitals.committed())
     }
 
-    /// If a write to the disk has taken so long that the disk counts as stalled, returns its time so far.
+    /// If a running write to the disk takes so long that the disk counts as stalled, returns how long it has run.
     pub(crate) fn disk_stall(&self) -> Option<Duration> {
         let log = self.disk.writing_for().filter(|time| *time > self.timing.election_max());
         let long = self.timing.heartbeat * LONG_HEARTBEATS;
         log.max(self.state.flushing_for().filter(|time| *time > long))
     }
 
-    /// Whether this member can serve requests. Makes no system call except for the clock, and takes only locks that are
-    /// never held during one. So this returns at once, also while the disk or the member's runtime hangs.
+    /// Whether this member can serve requests. Returns at once, even while the disk or the member's runtime hangs: this
+    /// function makes no system call except to read the clock, and its locks are never held during I/O.
     pub(crate) fn health(&self) -> Health {
         let (has_leader, timing) = (self.known_leader().is_some(), self.timing);
         let applied = self.progress().applied;
@@ -177,7 +177,8 @@ impl MemberContext {
         } else if !has_leader {
             problems.push(Problem::NoLeader);
         } else if !self.vitals.is_current(applied, committed, timing) {
-            // Only a member that is behind reports a snapshot: an abandoned transfer is kept for some minutes.
+            // Report `ReceivingSnapshot` only here, where the member is behind. `is_receiving` alone is not enough,
+            // because it stays true for minutes after the sender has abandoned a transfer.
             problems.push(match self.state.is_receiving() {
                 true => Problem::ReceivingSnapshot,
                 false => Problem::Behind { entries },
@@ -202,8 +203,9 @@ impl MemberContext {
         }
     }
 
-    /// Whether writes that need space are refused. They are while the *space alarm*, a flag in the replicated state, is
-    /// raised. A leader whose quota or disk is exhausted refuses them even before it has raised the alarm.
+    /// Whether this member refuses writes that need space. Every member does so while the *space alarm*, a flag in the
+    /// replicated state, is raised. A leader whose quota or disk is exhausted refuses them even before it has raised
+    /// the alarm.
     pub(crate) fn is_short_of_room(&self) -> bool {
         let Ok(version) = self.state.version() else { return false };
         // Only the space of the leader counts. Otherwise a follower without space could go on refusing writes that the

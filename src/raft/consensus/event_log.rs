@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// How many events are kept for `recent`, and for each subscriber.
 const EVENTS_MAX: usize = 256;
 
-/// The latest events, the alarms that they have raised, and the channel to the subscribers.
+/// The latest events, the current alarms, and the channel to the subscribers.
 #[derive(Debug)]
 pub(crate) struct EventLog(Mutex<Events>);
 
@@ -79,7 +79,8 @@ impl EventLog {
         events.recent.iter().zip(numbers).map(recent).collect()
     }
 
-    /// Returns the events that describe the present, and a receiver of all later ones. `None` after `close`.
+    /// Returns events for the current leader, alarms and failure, and a receiver of all later events. `None` after
+    /// `close`.
     pub(crate) fn subscribe(&self) -> Option<(Vec<GroupEvent>, broadcast::Receiver<GroupEvent>)> {
         let events = self.events();
         let alarms = events.alarms.iter().map(|alarm| GroupEvent::AlarmRaised { alarm: *alarm });

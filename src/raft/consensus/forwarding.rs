@@ -94,8 +94,9 @@ const ADMISSION_UNITS: u32 = 64 << 10;
 ///        └─ less ─▶ waits for free capacity, and runs, in a task of its own
 /// ```
 ///
-/// Invariant: callers that stop polling their futures can block at most about half of the capacity. A write that runs
-/// in such a future never releases its share, but a write in its own task completes without the caller.
+/// Invariant: callers that stop polling their futures can block at most about half of the capacity. A write in a future
+/// that is not polled never releases its capacity, so further writes get tasks of their own, which complete without
+/// their callers.
 #[derive(Debug)]
 pub(crate) struct Admission(Semaphore);
 

@@ -80,8 +80,8 @@ impl GroupLevel {
         Endpoint { levels: self.accepted(), features, ..Endpoint::new(own.group, own.node) }
     }
 
-    /// Records the level of the connection to a member. `None` if a call has failed: the member may have been started
-    /// again with another version.
+    /// Records the level of the connection to a member. After a failed call, pass `None` to forget the level, because
+    /// the member may be restarting with another version.
     pub(super) fn note(&self, member: u64, level: Option<Level>) {
         let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
         match level {

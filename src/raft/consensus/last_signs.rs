@@ -2,7 +2,8 @@
 //! leader, for example by answering a heartbeat.
 //!
 //! A new leader uses these times to set the deadlines of leases. A leader renews a lease only after a quorum has
-//! confirmed its leadership. So the latest sign among a quorum bounds when an earlier leader last renewed a lease.
+//! confirmed its leadership. Any two quorums share a member. So no earlier leader has renewed a lease after the latest
+//! sign that the members of any quorum report.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -171,22 +171,26 @@ impl LeaderTracker {
     }
 
     /// Records a message on a snapshot connection as a sign of a leader. The sender's term is not known, so this uses
-    /// term 0, which makes `earlier_silent_for` count the message whatever the term of the new leader is.
+    /// term 0, the cautious choice: `earlier_silent_for` then always treats the sender as an earlier leader.
     pub(crate) fn note_snapshot(&self) {
         self.signs.note(0);
     }
 
-    /// The time since this member may last have confirmed an earlier leader, one whose term is below `term`. Call this
-    /// only after this member has voted in `term` or later: until that vote it can still confirm an earlier leader.
+    /// Returns a time span, ending now, in which this member has certainly not been part of the quorum of an *earlier
+    /// leader*, one whose term is below `term`.
+    ///
+    /// Call this only after this member has voted in `term` or later. Until that vote it can still acknowledge an
+    /// earlier leader, which would make the result wrong.
     pub(crate) fn earlier_silent_for(&self, term: u64) -> Duration {
         let now = self.current();
-        // The earlier leader may be this member itself. Then either `now` still shows it as the leader, or `signs` has
-        // the end of its leadership, because `follow_leadership` updates `signs` before it publishes the change.
+        // The earlier leader may be this member itself. If `now` still shows that, the result is zero. Otherwise
+        // `signs` already has the time at which this member stopped leading: `follow_leadership` records it before it
+        // publishes the change.
         if now.is_me && now.term < term { Duration::ZERO } else { self.signs.silence_before(term) }
     }
 
-    /// Converts openraft's error that this member does not lead. The new leader is named only if this tracker has
-    /// published the same leader.
+    /// Converts openraft's "not the leader" error. The result names the leader that openraft suggests only if this
+    /// tracker currently reports that leader too.
     pub(crate) fn not_leader(&self, forward: &ForwardToLeader<Types>) -> Error {
         let known = self.published.borrow().leader;
         let leader = forward.leader_id.filter(|leader| known == Some(*leader));
@@ -234,7 +238,7 @@ pub(crate) async fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) {
     let mut changes = raft.server_metrics();
     let (limit, heartbeat) = (leader.timing.election_max(), leader.timing.heartbeat);
     let mut led_since = None;
-    // When this task has noticed the first election timeout without a sign.
+    // The time at which this task noticed that the first of the two election timeouts had passed without a sign.
     let mut silent_since: Option<Instant> = None;
     let mut log = LeaderLog::new(&leader);
     loop {

@@ -1,16 +1,16 @@
 //! Sends openraft's messages to the other members.
 //!
 //! There are three connections to each member: for votes and entries, for heartbeats, and for snapshots. So a heartbeat
-//! never waits behind data, and a snapshot delays neither. ([`crate::raft::integrity::compare`] has a fourth one for
-//! itself.) The handshake of each connection names the group, the caller and the target, so that a wrong address leads
-//! to a refusal and not to a vote.
+//! never waits behind data, and a snapshot delays neither. ([`crate::raft::integrity::compare`] opens a fourth
+//! connection.) The handshake of each connection names the group, the caller and the target, so that a wrong address
+//! leads to a refusal and not to a vote.
 //!
 //! Every call has a timeout, because openraft sets none: a call that hangs would block the purge of the log for ever.
 //!
-//! A snapshot is read in chunks from one *view*: a read-only version of the state at one log index. The sender keeps to
-//! [`SNAPSHOT_RATE`], or to the rate set in the builder, so that writes have the disk, the connection and the
-//! processors to themselves most of the time. If the connection breaks, the transfer resumes after the last received
-//! chunk, because the view is still open. A receiver that was restarted meanwhile needs a new snapshot.
+//! A snapshot is read in chunks from one *view*: a read-only version of the state at one log index. The sender limits
+//! its rate to [`SNAPSHOT_RATE`], or to the rate that the application has configured, so that most of the disk, network
+//! and processor time is left for writes. If the connection breaks, the transfer resumes after the last received chunk,
+//! because the view is still open. A receiver that was restarted meanwhile needs a new snapshot.
 //!
 //! After a snapshot, the receiver needs the log entries that follow it. So the log is not purged while a snapshot is
 //! sent ([`StateMachine`](super::state_machine::StateMachine)), unless the log gets too large. A transfer that is far
@@ -129,8 +129,8 @@ impl Refusals {
             Err(error) if is_removed(error) == Some(member) => {}
             Err(error) if error.kind() == ErrorKind::WrongGroup => {
                 refusals.insert(member, error.clone());
-                // Wake the caller of `removed` only if this member was removed. One member's report is enough for that,
-                // because the group has committed the removal. Any other refusal can be a single member's mistake.
+                // Wake the task that waits in `removed`. One member's report is enough, because members report only
+                // committed removals. Any other refusal can be a single member's mistake, and wakes no task.
                 if is_removed(error).is_some() {
                     self.removed.notify_one();
                 }
@@ -222,7 +222,7 @@ impl Network {
 }
 
 /// Creates a client for calls of one kind to one member. The handshake sends both identities, and the member refuses a
-/// wrong target. `endpoint` is called before each connection.
+/// wrong target. Before each connection, `endpoint` is called to get this member's current handshake data.
 pub(crate) fn client(
     kind: PeerKind,
     (own, endpoint): (Identity, impl Fn() -> Endpoint + Send + Sync + 'static),
@@ -316,9 +316,9 @@ impl PeerConnection {
         answer.and_then(read_answer).map_err(|error| rpc_error(&error))
     }
 
-    /// Fails if this message contains entries that this member wants to purge from its log. The failure is what allows
-    /// the purge: as long as the calls to a follower succeed, openraft keeps the entries that the follower needs. After
-    /// the purge the follower gets a snapshot.
+    /// Fails if the message contains entries that this member wants to purge because its log is too large. openraft
+    /// would otherwise keep these entries for as long as the calls to the follower succeed. After the purge the
+    /// follower gets a snapshot.
     fn check_not_purged(&self, rpc: &AppendEntriesRequest<Types>) -> Result<(), RPCError<Types>> {
         let before = rpc.prev_log_id.as_ref().map_or(0, |id| id.index);
         let cut = self.source.state.log_cut.load(Ordering::Relaxed);
@@ -375,7 +375,8 @@ impl PeerConnection {
             });
             let chunk;
             (reader, chunk) = read.await?;
-            // Damage of this member's tables must not be reported as a failed connection.
+            // A read error means that this member's own tables are damaged. Report that to the state, because openraft
+            // would treat the returned error as a failed connection and only retry.
             let chunk =
                 chunk.map_err(|fault| self.source.state.report_damage(fault, &[self.own]))?;
             let Some(chunk) = chunk else { break };
@@ -390,8 +391,8 @@ impl PeerConnection {
         self.end(vote).await
     }
 
-    /// Ends a transfer: the receiver validates and installs the snapshot. This can take longer than a call, so the call
-    /// is repeated while the receiver continues.
+    /// Ends a transfer: the receiver validates and installs the snapshot. This can take longer than the timeout of a
+    /// call. The call is then repeated, and the receiver continues its work meanwhile.
     async fn end(&mut self, vote: Vote) -> Result<Vote, Error> {
         let begun = Instant::now();
         let mut heard = begun;
@@ -413,8 +414,8 @@ impl PeerConnection {
     }
 
     /// Returns the receiver's error unchanged. If it reports a damaged snapshot, also requests an integrity scan of
-    /// this member's own tables. They may be the cause: while sending, this member has verified only the checksum of
-    /// each row, which does not reveal missing or duplicated rows.
+    /// this member's own tables, where the damage may come from: while sending, this member has verified only the
+    /// checksum of each row, which does not reveal missing or duplicated rows.
     fn refused(&self, error: Error) -> Error {
         if matches!(error.reason(), Reason::Malformed { what } if what.starts_with(DAMAGED)) {
             self.source.state.request_scan();

@@ -59,8 +59,8 @@ impl ProcessExits {
             None => true,
         };
         if is_last {
-            // The open connection was a sign of life until now. So the member counts as ended only from now on, even if
-            // its port began to refuse new connections earlier.
+            // The member may be in `ended` already, because its port refused a new connection while this one was still
+            // open. An open connection is a sign of life, so move the member's time in `ended` to now.
             self.0.ended.send_if_modified(|ended| match ended.get_mut(&member) {
                 Some(since) => {
                     *since = Instant::now();
@@ -138,8 +138,8 @@ impl ProcessExits {
         self.links().open.get(&member).is_some_and(|open| *open > 0)
     }
 
-    /// Whether the process of `member` still counts as ended: its port was found closed, it has given no sign of life
-    /// after the time `since` that `ended` reported, and it has no open connection to this member.
+    /// Whether the process of `member` still counts as ended: it has given no sign of life after `since`, and has no
+    /// open connection to this member. `since` must be the time that `ended` has reported for `member`.
     pub(crate) fn has_ended(&self, member: u64, since: Instant) -> bool {
         let is_connected = self.is_connected(member) && !bug(Bug::ExitWithoutProof);
         !is_connected && self.0.ended.borrow().get(&member) == Some(&since)

@@ -4,11 +4,12 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// At most `LOGGED_MAX` slow requests are logged in each `PERIOD`. When a disk stalls, all requests are slow at once.
+/// At most `LOGGED_MAX` slow requests are logged in each `PERIOD`. Otherwise a stalled disk, which makes all requests
+/// slow, would flood the application's log.
 const LOGGED_MAX: u32 = 5;
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// The threshold of a member, and the count of its records.
+/// The threshold for slow requests, and the counters that limit how many are logged.
 #[derive(Debug)]
 pub(crate) struct SlowRequests {
     /// A request is slow if it takes at least this long.
@@ -20,7 +21,7 @@ pub(crate) struct SlowRequests {
 struct Period {
     began: Option<Instant>,
     logged: u32,
-    /// The slow requests since the last one that was logged.
+    /// The number of slow requests that were not logged since the last logged one.
     skipped: u64,
 }
 

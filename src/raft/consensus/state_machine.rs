@@ -13,8 +13,8 @@
 //! Invariants
 //! - The state never becomes durable at an index before the log is durable up to that index, truncations included.
 //!   Otherwise a loss of power could leave a state that its log contradicts. So a flush waits for the log
-//!   ([`State::when_durable`]). The entries of an installed snapshot were never in the log, so the installation has no
-//!   entry to wait for. It syncs all pending changes of the log instead, and then replaces the state.
+//!   ([`State::when_durable`]). The installation of a snapshot cannot wait for an index, because the log lacks the
+//!   snapshot's entries. It syncs all pending changes of the log instead, and then replaces the state.
 //! - Snapshots are created and installed in order with the queued entries.
 //! - The data and its applied position are read from one *view*, a read-only version of the state at one log index.
 //!   This also holds for a snapshot.
@@ -212,9 +212,9 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        // Request the view here and not in the builder, which runs while later entries are applied. This keeps the
-        // request in order with the queued entries. The view must be durable, because openraft purges the log up to the
-        // view's index.
+        // Request the view here, so that it contains exactly the entries that are queued so far. The builder runs
+        // later, when more entries may have been applied. The view must be durable, because openraft purges the log up
+        // to the view's index.
         let view = self.state.durable_view().boxed();
         Builder { state: Arc::clone(&self.state), view: Mutex::new(Some(view)) }
     }

@@ -1,5 +1,5 @@
-//! What a member records about itself so that it can tell its health at any time, without asking its tasks, its disk or
-//! other members. Any of these may hang.
+//! What a member records about itself for its health report. The report must be available at any time, so it cannot ask
+//! the member's tasks, its disk or other members, which may all hang.
 
 use super::config::Timing;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,26 +7,28 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The records of one member.
+/// The counters and times from which a member's health and status are computed.
 #[derive(Debug)]
 pub(crate) struct Vitals {
-    /// The highest commit index in the messages of leaders, plus 1; 0 if there was none. openraft knows this too, but
-    /// not while it waits for the disk or installs a snapshot.
+    /// One more than the highest commit index that a leader has sent; 0 if none was sent. openraft's own commit index
+    /// is not enough, because it does not advance while openraft waits for the disk or installs a snapshot.
     committed_end: AtomicU64,
     /// The latest term whose leader has begun to hand the leadership over.
     handed_over: AtomicU64,
     /// The number of requests that clients have sent.
     requests: AtomicU64,
-    /// When the monitor task has last run. It runs with every heartbeat unless the member's runtime is blocked.
+    /// When the monitor task has last run. That task runs once per heartbeat, so an old time here means that the
+    /// member's runtime is blocked.
     monitored: Mutex<Instant>,
     progress: Mutex<CatchUp>,
 }
 
-/// Measures how old the state of this member is. Under load some committed entries are always waiting to be applied,
-/// so their number does not tell. Instead, this notes the commit index, and waits until that index is applied.
+/// Measures how far this member's state lags behind, in time. The number of unapplied entries is a poor measure,
+/// because under load there are always some. So `is_current` notes the commit index and the time. Once that index is
+/// applied, the state is known to be current as of that time.
 #[derive(Debug, Default)]
 struct CatchUp {
-    /// This member has applied all entries that it knew to be committed at this time.
+    /// The latest time as of which the state is current: all entries then known to be committed are applied now.
     current_at: Option<Instant>,
     /// The commit index that is not applied yet, and when it was noted.
     target: Option<(u64, Instant)>,
@@ -85,7 +87,7 @@ impl Vitals {
         lock(&self.monitored).elapsed()
     }
 
-    /// Records that this member has just applied everything up to a read index.
+    /// Records that the state is current now. Call this after this member has applied the log up to a new read index.
     pub(crate) fn note_caught_up(&self) {
         lock(&self.progress).current_at = Some(Instant::now());
     }

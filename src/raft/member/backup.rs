@@ -31,7 +31,7 @@ use std::time::Duration;
 
 /// How many bytes of a backup file are read at once. A restore writes them in one transaction.
 const READ_BYTES: usize = 4 << 20;
-/// The time limit for closing the restored state, which has no readers to wait for.
+/// The time limit for closing the restored state. Closing waits only for open readers, and there should be none.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 
 impl MemberContext {

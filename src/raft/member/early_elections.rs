@@ -51,8 +51,8 @@ pub(super) async fn elect_early(context: Arc<MemberContext>) {
             (pin!(next_exit(&context, last)), pin!(campaign.then(|_| pending())));
         let (exit, _) = select(next, campaign).await.factor_first();
         let (node, member) = (context.identity.node, exit.vote.leader_id.node_id);
-        // Tell the local openraft that the old leader transfers the leadership to itself. The only effect is that this
-        // member stops respecting that leader's Raft lease, and so can grant votes.
+        // Disable the old leader's Raft lease, so that this member can grant votes. openraft does that when it is told
+        // of a leadership transfer, so report a transfer from the old leader to itself, which has no other effect.
         let nowhere = TransferLeaderRequest::new(exit.vote, member, None);
         let disabled = quietly(Library::Openraft, context.raft.handle_transfer_leader(nowhere));
         let _ = timeout(context.timing.patience(), disabled).await;
@@ -67,7 +67,7 @@ pub(super) async fn elect_early(context: Arc<MemberContext>) {
     }
 }
 
-/// Waits until this member is a voter whose leader's process has ended. Does not return the `last` exit again.
+/// Waits until the leader's process has ended and this member is a voter. Ignores `last`, the previous result.
 async fn next_exit(context: &MemberContext, last: Option<LeaderExit>) -> LeaderExit {
     let (mut ended, mut leadership) = (context.exits.ended(), context.leader.changes());
     loop {

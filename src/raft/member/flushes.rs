@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The longest time for which entries are collected.
 const COLLECT_TIME: Duration = Duration::from_secs(2);
-/// Entries are flushed before they take this much memory. A larger flush would not fit into the cache that keeps
-/// recently flushed data for reads.
+/// The member flushes before the unflushed entries take this much memory. A larger flush would not fit into the cache
+/// that keeps recently flushed data for reads.
 const COLLECT_BYTES: u64 = 8 << 20;
 
 /// The entries that are applied but not flushed.
@@ -25,7 +25,7 @@ const COLLECT_BYTES: u64 = 8 << 20;
 struct Unflushed {
     age: Duration,
     bytes: u64,
-    /// The part of `bytes` that was added since the previous check. As much is expected until the next check.
+    /// The part of `bytes` that was added since the previous check. `is_due` expects the same growth by the next check.
     new_bytes: u64,
     /// Whether entries were applied since the previous check.
     is_growing: bool,

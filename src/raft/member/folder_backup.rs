@@ -1,7 +1,8 @@
-//! A backup from the folder of a stopped member, for a group that has lost its majority.
+//! Makes a backup from the folder of a stopped member. This is for a group that has lost its majority.
 //!
-//! The tables of the state are behind the log: by the entries that were not flushed yet, and by those that the member
-//! did not know to be committed. The backup has to contain both, because a lost leader may have acknowledged them.
+//! The tables of the state lack the last entries of the log: those that were applied but not flushed, and those that
+//! the member did not know to be committed. The backup needs all of them, because a leader may have acknowledged them
+//! to clients. So they are applied to a *draft*, a temporary copy of the tables, and the backup is read from the draft.
 //!
 //! ```text
 //! tables ── copy of the file ──▶ draft ──▶ BackupReader ─▶ chunks
@@ -11,8 +12,9 @@
 //! Invariants
 //! - No entry is applied to the member's own tables. If its group returns, a leader may replace entries that were not
 //!   committed, and a state that had applied them would differ from the group's.
-//! - The draft is never published. It is deleted at the end, or by the next start after a crash.
-//! - Nothing is created in a folder that has no log and state.
+//! - The draft never becomes the member's state. It is deleted after the backup, or, after a crash, when the member
+//!   next starts.
+//! - Nothing is created in a folder that lacks the log or the state.
 //! - All functions block, and need no runtime.
 
 use super::folders::{MemberFolders, refusal};
@@ -37,9 +39,10 @@ use std::time::Duration;
 
 /// The size of the applied changes in memory at which they are written to the draft.
 const FLUSH_BYTES: usize = 16 << 20;
-/// The time limit for closing the log or a state, which have no readers to wait for.
+/// The time limit for closing the log or the tables. Closing waits for their other users, and there should be none.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
-/// How often a lock is tried, and the pause in between. The threads of a node that has just ended may still hold it.
+/// The number of attempts to lock a folder, and the pause between them. Several are needed because the threads of a
+/// node that has just ended may still hold the lock.
 const LOCK_TRIES: u32 = 200;
 const LOCK_PAUSE: Duration = Duration::from_millis(5);
 
@@ -62,7 +65,8 @@ impl StoppedMember {
         map_bytes: usize,
     ) -> Result<Self, Fault> {
         let folders = MemberFolders::new(folder, log_dir)?;
-        // Locking creates a folder and a file, so check first. Check again under the locks, when nothing can change.
+        // Check that the folder holds a member before locking it, because locking would create a missing folder and a
+        // lock file. Check again under the locks, when nothing can change.
         find_files(folder, &folders)?;
         let locks = (lock(folder)?, folders.log_dir().map(lock).transpose()?);
         let files = find_files(folder, &folders)?;
@@ -75,7 +79,8 @@ impl StoppedMember {
         }
         let generations = Generations::open(folder)?;
         let store = Store::open(&generations.current(), map_bytes)?;
-        // The member may have had a larger map, and the draft has to grow beyond the member's file.
+        // Reserve at least twice the size of the member's file for the draft, which starts as a copy of it and grows.
+        // The given `map_bytes` may be less than the member was configured with.
         let needed = store.bytes()?.saturating_mul(2).next_multiple_of(MAP_STEP as u64);
         let map_bytes = usize::try_from(needed).map_or(map_bytes, |needed| needed.max(map_bytes));
         let log = LogStore::open(&files, Retention::default().segment_bytes())?;
@@ -107,7 +112,8 @@ impl StoppedMember {
         Ok(info?)
     }
 
-    /// The member's group. Fails if the member has never had the group's state.
+    /// The id and name of the member's group, for the backup's metadata. Fails if the member has never had the group's
+    /// state.
     fn origin(&self) -> Result<BackupOrigin, Fault> {
         let folder = self.folder.display();
         let (view, records) = (self.store.view()?, Records::find(&self.log)?);
@@ -126,7 +132,9 @@ impl StoppedMember {
         if view.applied().is_none() {
             let base = base_of(&view);
             records.check_base(base)?;
-            // The log of a restored group does not contain the restored keys. A member that joins gets a snapshot.
+            // No entry is applied, so the tables must hold what the group began with: the restored backup (`base`), if
+            // there was one. The log does not contain those keys, so a member that has joined lacks them until it gets
+            // a snapshot. Without such a backup, the log must have entries.
             if base != founding.base || base.is_none() && self.log.ends().1.is_none() {
                 return Err(empty());
             }
@@ -140,7 +148,8 @@ impl StoppedMember {
         let (purged, last) = self.log.ends();
         let [first, start, end] =
             [purged, applied, last].map(|id| id.map_or(0, |id| id.index.saturating_add(1)));
-        // The tables may be ahead of the log, if the member has stopped just after it installed a snapshot.
+        // If the log has the last applied index, the log ids must match. It need not have that index: the member may
+        // have stopped just after it installed a snapshot.
         let in_log = applied.map(|applied| self.log.id_at(applied.index)).transpose()?.flatten();
         if start < first || in_log.is_some_and(|id| Some(id) != applied) {
             return Err(Fault::corrupt(format!(
@@ -151,7 +160,8 @@ impl StoppedMember {
         Ok(start..end)
     }
 
-    /// Tables with all entries of the log: the member's own if they lack none, and otherwise a copy in `draft`.
+    /// Returns tables in which the whole log is applied: the member's own tables if they lack no entry, and otherwise
+    /// an updated copy in the folder `draft`.
     fn with_whole_log(&self, draft: &Path, go_on: &dyn Fn() -> bool) -> Result<Store, Fault> {
         let mut missing = self.missing_entries()?;
         if missing.is_empty() {
@@ -161,7 +171,7 @@ impl StoppedMember {
         while !missing.is_empty() {
             go_on().then_some(()).ok_or_else(cancelled)?;
             for entry in self.read_entries(&missing)? {
-                // Apply one entry at a time, because a small entry that deletes a range can change many keys.
+                // Check the memory use after each entry, because even a small entry can delete a range of many keys.
                 core.charge(entry_bytes(&entry));
                 core.apply(&[plain(&entry)])?;
                 if core.bytes() >= FLUSH_BYTES {
@@ -220,7 +230,8 @@ fn lock(folder: &Path) -> Result<FolderLock, Fault> {
     FolderLock::take(folder)
 }
 
-/// Identifies a restored state. No entry may be applied to it yet.
+/// The revision and hash of the backup that `view` was restored from, or `None` if it was not restored. Call this only
+/// for a state to which no log entry has been applied.
 fn base_of(view: &View) -> Option<Base> {
     let revision = view.revision();
     (revision > Revision::FIRST).then(|| Base { revision: revision.get(), hash: view.hash() })

@@ -9,11 +9,13 @@
 //! raft.copy   the log while it moves in
 //! ```
 //!
-//! A [link file](super::log_link) has a random token and counts the starts. Version 0.1.0 refuses a data folder in
-//! which `raft` is a file.
+//! The two [link files](super::log_link) pair the folders: both hold the same random token, and the number of the
+//! member's starts. quorate 0.1.0, which knows no log folders, refuses a data folder in which `raft` is a file, and so
+//! cannot start with an empty log by mistake.
 //!
-//! To *move* the log, the operator renames `raft` to `raft.move` and changes the option. A changed option alone never
-//! moves anything. A new log folder and a move take these steps, each on the disk before the next:
+//! To *move* the log, the operator renames `raft` to `raft.move` and changes the option `log_dir`. A changed option
+//! alone never moves anything. To set up a new log folder or to move the log, the starting member takes these steps,
+//! and syncs each before the next:
 //!
 //! ```text
 //! to a log folder      raft.new ─▶ OWNER ─▶ raft-log/, with a copy ─▶ rename raft.new to raft ──┐
@@ -21,12 +23,13 @@
 //! ```
 //!
 //! Invariants
-//! - A log is opened only after `raft` leads to it and `raft.move` is gone. So an interrupted start has written nothing
-//!   to the new log, and the next start repeats the steps. It recognizes its log folder by the token in `raft.new`.
+//! - A log is opened only after `raft` leads to it and `raft.move` is gone. So a start that is interrupted during these
+//!   steps has appended nothing, and the next start can repeat them. It recognizes the half-prepared log folder by the
+//!   token in `raft.new`.
 //! - An old log is removed only after a comparison with its copy.
-//! - A start counts itself in `OWNER` first. So `OWNER` has the same number as `raft`, or one more. With any other
-//!   number, one folder is an older copy.
-//! - [`MemberFolders::check`] changes nothing, and every change is preceded by it.
+//! - Each start increments the count in `OWNER` first, and then in `raft`. So the count in `OWNER` equals that in
+//!   `raft`, or is one higher. Any other difference means that one folder is an older copy.
+//! - [`MemberFolders::check`] changes nothing, and runs before every change to the folders.
 
 use super::log_files;
 use super::log_link::{LogLink, is_absent};
@@ -45,7 +48,7 @@ const COPY: &str = "raft.copy";
 const OWNER: &str = "OWNER";
 const FILES: &str = "raft-log";
 
-/// The time limit for closing a state that has no readers.
+/// The time limit for closing a state. Closing waits only for open readers, and there should be none.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 /// The last sentence of an error about a log that may be lost.
 const IF_LOST: &str =
@@ -106,7 +109,7 @@ impl MemberFolders {
         self.log_dir.as_ref().map_or_else(|| self.data.join(RAFT), |log_dir| log_dir.join(FILES))
     }
 
-    /// The folder of the files of a log that is being moved.
+    /// During a move of the log, the folder that its files are moved from.
     fn old_files(&self, old: &LogPlace) -> PathBuf {
         match old {
             LogPlace::Inside => self.data.join(MOVE),
@@ -114,7 +117,7 @@ impl MemberFolders {
         }
     }
 
-    /// What `raft` and `raft.move` say.
+    /// The places of the logs that `raft` and `raft.move` refer to. Each is `None` if that name does not exist.
     fn places(&self) -> Result<(Option<LogPlace>, Option<LogPlace>), Fault> {
         Ok((LogPlace::find(&self.data.join(RAFT))?, LogPlace::find(&self.data.join(MOVE))?))
     }
@@ -178,7 +181,7 @@ impl MemberFolders {
                 "{data} is an older copy of the data folder of the log in {log}: use the current one, last at {}",
                 owner.data
             ),
-            // The first start creates the first file of the log before it counts itself.
+            // The first start creates a log file before it raises `starts` to 1, so missing files have been lost.
             Some(owner) if owner.starts > 0 && !log_files::has_log(&files)? => {
                 format!("{} has lost the log of {data}: put its files back", files.display())
             }
@@ -187,7 +190,8 @@ impl MemberFolders {
         Err(refusal(format!("{why}. {IF_LOST}")))
     }
 
-    /// Checks that the log folder is free for this member. `is_move` allows the rest of an interrupted copy.
+    /// Checks that the log folder is free for this member. If `is_move` is set, it may contain the files of an
+    /// interrupted copy of the log.
     fn check_unused(&self, is_move: bool) -> Result<(), Fault> {
         let Some(log_dir) = &self.log_dir else { return Ok(()) };
         let (data, log) = (self.data.display(), log_dir.display());
@@ -245,7 +249,7 @@ impl MemberFolders {
         )))
     }
 
-    /// Checks that the old log is only left over from a move that is otherwise complete.
+    /// Checks that the `old` log can be deleted: the current log must be a complete copy of it.
     fn check_moved(&self, old: &LogPlace) -> Result<(), Fault> {
         if log_files::is_copied(&self.old_files(old), &self.files())? {
             return Ok(());
@@ -257,8 +261,8 @@ impl MemberFolders {
         )))
     }
 
-    /// Refuses a data folder that has applied entries and no trace of its log, before a new log folder is tied to it.
-    /// The caller holds the lock of the data folder.
+    /// Refuses a data folder whose state has applied entries, but which has neither `raft` nor `raft.move`: its log is
+    /// lost. Call this before a new log folder is set up for it. The caller holds the lock of the data folder.
     pub(crate) fn check_log_is_not_lost(&self, map_bytes: usize) -> Result<(), Fault> {
         let (None, None) = self.places()? else { return Ok(()) };
         let Some(state) = Generations::find_current(&self.data)? else { return Ok(()) };
@@ -291,7 +295,7 @@ impl MemberFolders {
                 log_files::rename(&self.data.join(COPY), &self.data.join(RAFT))?;
             }
             (Some(LogPlace::Inside) | None, _, None) => {}
-            // The process that has renamed `raft` may have ended before it synced the name.
+            // An earlier start may have crashed between the rename to `raft` and the sync of the folder, so sync now.
             (Some(_), _, _) => lmdb::sync_existing_names(&self.data)?,
         }
         if let Some(old) = &old {
@@ -305,14 +309,15 @@ impl MemberFolders {
         Ok(self.log_dir.is_some().then(|| self.files()))
     }
 
-    /// The log folder from which the log moves away, as long as it belongs to this member.
+    /// The log folder that the log is moved out of. `None` if the old log is in the data folder, or if the old log
+    /// folder no longer belongs to this member.
     fn old_log_dir(old: &LogPlace) -> Result<Option<&Path>, Fault> {
         let LogPlace::Outside(link) = old else { return Ok(None) };
         let owner = LogLink::read(&link.log_dir.join(OWNER))?;
         Ok(owner.filter(|owner| owner.token == link.token).map(|_| link.log_dir.as_path()))
     }
 
-    /// Ties `log_dir` to the data folder. It gets a copy of the log in `from`, if there is one.
+    /// Pairs `log_dir` with the data folder by writing both link files. If `from` is given, copies the log from there.
     fn set_up(&self, log_dir: &Path, from: Option<&Path>) -> Result<(), Fault> {
         let token = self.pending_token()?.unwrap_or_else(random_u128);
         let link = LogLink::new(token, 0, &resolve(&self.data)?, log_dir);
@@ -325,15 +330,17 @@ impl MemberFolders {
         log_files::rename(&self.data.join(NEW), &self.data.join(RAFT))
     }
 
-    /// Counts this start in both link files, and records the present paths. Call it before the log gets new content.
+    /// Increments the number of starts in both link files, and records the current paths. Call this before the member
+    /// writes entries or votes, so that a copy of a folder that lacks them has a lower number.
     pub(crate) fn count_start(&self) -> Result<(), Fault> {
         let Some(log_dir) = &self.log_dir else { return Ok(()) };
         let Some(last) = LogLink::read(&self.data.join(RAFT))? else { return Ok(()) };
         let link =
             LogLink::new(last.token, last.starts.saturating_add(1), &resolve(&self.data)?, log_dir);
         match link.write(&log_dir.join(OWNER)).and_then(|()| link.write(&self.data.join(RAFT))) {
-            // A member has to start on a full disk, to delete keys. But after a change of the path, the folder at the
-            // old path may be a copy that must be refused from now on.
+            // Tolerate a failed write, because a member must be able to start on a full disk, so that clients can
+            // delete keys. The exception is a changed `log_dir`: a copy of the log may remain at the old path, and only
+            // a higher number of starts makes later starts refuse that copy.
             Err(error) if last.log_dir == *log_dir => {
                 tracing::warn!(%error, "this start is not counted, so an older copy of the log folder may go unnoticed");
                 Ok(())
@@ -342,7 +349,8 @@ impl MemberFolders {
         }
     }
 
-    /// The folder of the files of an existing log, for reading it without a start. `None` if there is no log.
+    /// The folder of the files of an existing log, for reading it without starting the member. `None` if there is no
+    /// log.
     pub(super) fn existing_files(&self) -> Result<Option<PathBuf>, Fault> {
         match self.places()? {
             (None, Some(_)) => Err(refusal(format!(
@@ -350,7 +358,7 @@ impl MemberFolders {
                 self.data.display()
             ))),
             (None, None) => {
-                // Without the log folder, the check finds only a data folder that is a log folder.
+                // There is no log. Run `check` without `log_dir`, only to report if `data` is really a log folder.
                 Self { data: self.data.clone(), log_dir: None }.check().map(|()| None)
             }
             (Some(_), _) => {

@@ -21,8 +21,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The leader looks for a successor this many times in each heartbeat. A follower usually catches up within a round
-/// trip, and during a shutdown all writes wait meanwhile.
+/// How many times per heartbeat the leader checks whether a successor has caught up. The checks are frequent because a
+/// follower usually needs only a round trip, and because during a shutdown all writes wait for the hand-over.
 const LOOKS_PER_HEARTBEAT: u32 = 50;
 /// After a hand-over because of its disk, a member makes no second one for this many heartbeats. Otherwise the
 /// leadership could circulate among members whose disks all stall now and then.
@@ -116,8 +116,8 @@ pub(crate) async fn move_leader(context: &MemberContext, to: NodeId) -> Result<R
     }
 }
 
-/// Waits until `successor` has all entries that the log has now, and has answered a message that was sent after `asked`.
-/// An older answer does not count, because the member may have ended since.
+/// Waits until `successor` has all entries that the leader's log has now, and has answered a message that was sent
+/// after `asked`, the start of the request. An older answer does not count, because `successor` may have crashed since.
 async fn wait_for_successor(
     context: &MemberContext,
     successor: u64,
@@ -150,7 +150,8 @@ async fn wait_for_successor(
 /// Hands the leadership over if the disk of this leader has stalled and those of the others have not.
 #[derive(Debug, Default)]
 pub(super) struct StallGuard {
-    /// The last log index when the stall was noticed. A voter that has this entry has a disk that works.
+    /// The leader's last log index when it noticed the stall. If another voter has synced this entry, that voter's disk
+    /// is assumed to work.
     last_index: Option<u64>,
     handed_over: Option<Instant>,
 }
@@ -170,7 +171,8 @@ impl StallGuard {
         self.last_index = self.last_index.or(metrics.last_log_index);
         let mut voters = answering(context, &metrics, heartbeat * 2);
         voters.retain(|(_, matched)| *matched >= self.last_index);
-        // This member cannot vote, because a vote has to be written to its disk. So the others must be a majority alone.
+        // This member cannot vote for the successor, because it would have to write the vote to its stalled disk. So
+        // the other working voters must be a majority without it.
         let has_enough = |all: &BTreeSet<u64>| {
             voters.iter().filter(|(voter, _)| all.contains(voter)).count() * 2 > all.len()
         };
@@ -189,7 +191,7 @@ impl StallGuard {
             "the disk has stalled: handing the leadership over"
         );
         self.handed_over = Some(Instant::now());
-        // The time limit keeps the caller running if openraft's queue is full.
+        // Limit the wait, so that a full queue in openraft does not block the monitor task, which calls this method.
         let _ = timeout(heartbeat, begin(context, successor)).await;
     }
 }

@@ -58,7 +58,7 @@ pub(crate) async fn manage_leases(context: Arc<MemberContext>) {
     }
 }
 
-/// Confirms the leadership, waits until all earlier entries are applied, and passes all leases to the lessor, which
+/// Confirms the leadership, waits until all earlier entries are applied, and passes all leases to `state.lessor`, which
 /// tracks their deadlines. Returns whether all steps succeeded.
 async fn begin_lease_term(context: &Arc<MemberContext>, term: u64) -> bool {
     point(Point::ReignBegins);
@@ -143,9 +143,11 @@ async fn compact_by_age(context: &MemberContext, time: Duration) {
 /// Waits until this member has led for `time` since the last tick, and returns its current term. `mark` reads a value
 /// from the state that changes when a tick takes effect. Returns `None` after the shutdown.
 ///
-/// `time` is divided into equal pieces, so that this member keeps the completed pieces if another member leads for a
-/// while. Any tick resets the count. A piece counts only if this member has led throughout it, and had applied all
-/// earlier entries when it began. Otherwise this member could overlook a tick among those entries.
+/// `time` is measured in equal pieces, so that a short loss of the leadership discards only the current piece. A tick
+/// of any leader resets the count of pieces.
+///
+/// A piece counts only if this member has led throughout it, and had applied all earlier entries when it began.
+/// Otherwise this member could overlook a tick among those entries.
 async fn wait_interval<M: PartialEq>(
     context: &MemberContext,
     time: Duration,

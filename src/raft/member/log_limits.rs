@@ -29,8 +29,8 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(if cfg!(test) { 1 } else {
 /// ones can take many gigabytes.
 ///
 /// The limit is `retention.bytes`, or an eighth of the disk if that is less. While the disk is nearly full, the limit
-/// drops to a sixteenth of that, which forces a purge and frees space. The log would not grow to its usual limit then,
-/// because client writes are refused.
+/// drops to a sixteenth, which forces a purge and frees space. Without that drop no purge might come, because client
+/// writes are refused and the log stops growing.
 ///
 /// openraft does not purge entries that a reachable follower still needs, so a slow follower could block the purge for
 /// ever. This task therefore stores the index of the purge in `log_cut`. If a follower is behind that index, the
@@ -58,8 +58,8 @@ pub(crate) async fn bound_log(context: Arc<MemberContext>, log: LogStore, retent
                 }
                 Some(())
             };
-            // Wait at least `patience()`, because openraft may delay the purge until a running call to a follower has
-            // ended. An unanswered call times out after half of that time.
+            // openraft may delay the purge until a running call to a follower has ended. So wait at least
+            // `timing.patience()`, which is twice the usual timeout of such a call.
             let patience = PURGE_LIMIT.max(context.timing.patience());
             let _ = timeout(patience, is_purged).await;
             // Force the log to write the purge and remove the purged files. It would otherwise defer both until a later

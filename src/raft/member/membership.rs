@@ -47,7 +47,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A learner can become a voter only if it lacks at most this many entries. About as many are in transit at any time.
+/// A learner can become a voter only if it lacks at most this many entries. The limit is not zero, because in a busy
+/// group about this many entries are always in transit.
 const LAG_MAX: u64 = 1000;
 
 /// How long `check_address` waits for a member that has never answered this leader. This must be shorter than the
@@ -90,7 +91,7 @@ fn settled(metrics: &RaftMetrics<Types>) -> Result<Arc<StoredMembership>, Error>
 
 // ------------------------------------------------------------------------------------------------------------- joining
 
-/// Adds a joining node as a learner, or returns its id if it was added before. Only on the leader.
+/// Adds a joining node as a learner, or returns its id if it was added before. Call this only on the leader.
 pub(crate) async fn admit(context: &MemberContext, join: &Join) -> Result<Response, Error> {
     let founding = context.bootstrap.founding().ok_or_else(|| Error::from(Reason::Starting))?;
     // A node of an older version sends the address as the application passed it, possibly with `http://`.
@@ -153,9 +154,11 @@ fn known(members: &Membership, join: &Join) -> Result<Option<u64>, Error> {
 }
 
 /// Refuses a joining node if an existing member answers at the same address. Calls to the node would reach that member,
-/// and the node would wait for ever. If that member is silent, the node may join, because it may be the replacement. As
-/// in [`check_quorum`], only answers after the start of this check count, so that a node can take over the address of a
-/// member that has just stopped.
+/// and the node would wait for ever.
+///
+/// If that member is silent, the node may join, because it may be that member's replacement. As in [`check_quorum`],
+/// only answers after the start of this check count, so that a node can take over the address of a member that has just
+/// stopped.
 async fn check_address(
     context: &MemberContext,
     members: &Membership,
@@ -164,7 +167,8 @@ async fn check_address(
     let there = members.nodes().filter(|(_, it)| address::is_same(&it.address, &join.address));
     let there: Vec<u64> = there.map(|(node, _)| *node).collect();
     let asked = Instant::now();
-    // A new leader gets the first answer of each member within a heartbeat or two.
+    // A new leader gets the first answer of a running member within two heartbeats. So after three, a member that has
+    // never answered counts as gone.
     let first_answer_limit = (context.timing.heartbeat * 3).min(FIRST_ANSWER_LIMIT);
     loop {
         let (metrics, so_far) = (metrics(&context.raft), asked.elapsed());
@@ -207,7 +211,7 @@ async fn add_learner(
 
 // ------------------------------------------------------------------------------------------------- changing the voters
 
-/// Promotes, removes or replaces a member. Only on the leader.
+/// Promotes, removes or replaces a member. Call this only on the leader.
 pub(crate) async fn change(
     context: &MemberContext,
     change: MembershipChange,
@@ -410,7 +414,7 @@ fn refused(context: &MemberContext, error: &ClientWriteError<Types>) -> Error {
 
 // ------------------------------------------------------------------------------------------------- listing the members
 
-/// Lists the members with their state. Only on the leader.
+/// Lists the members with their state. Call this only on the leader.
 pub(crate) async fn list(context: &MemberContext) -> Result<Response, Error> {
     confirm(context).await?;
     let metrics = metrics(&context.raft);
@@ -506,8 +510,8 @@ async fn check_removal(context: &MemberContext) {
         );
         let call = Call { request: Request::Status, timeout: context.timing.patience() };
         let answer = other.call(call).await;
-        // Record only errors. A success would erase the record that the other member refuses this member's Raft
-        // messages, although an answer to a status request does not prove that it accepts them again.
+        // Record only errors. Recording a success would clear an earlier refusal, but a member that answers a status
+        // request may still refuse this member's Raft messages.
         if answer.is_err() {
             context.refusals.note(id, &answer);
         }

@@ -106,7 +106,7 @@ pub(crate) struct MemberParts {
     pub(crate) detects_exits: bool,
     pub(crate) exits: ProcessExits,
     pub(crate) traffic: Traffic,
-    /// The time from which a request is logged as slow.
+    /// A request that takes at least this long is logged as slow.
     pub(crate) slow_request: Duration,
 }
 
@@ -250,8 +250,8 @@ impl RaftMember {
         self.context.failed.clone()
     }
 
-    /// Ends openraft and all tasks. The data files close when their last reader is dropped. Waits at most `grace` for
-    /// each of three steps: the shutdown of openraft, the sync of the log, and the flush of the state.
+    /// Ends openraft and all tasks. The data files stay open until their last reader is dropped. This function waits at
+    /// most `grace` for each of three steps: the shutdown of openraft, the sync of the log, and the flush of the state.
     pub(crate) async fn stop(mut self, grace: Duration) -> (LogStore, Arc<State>) {
         // The shutdown fails only if openraft has panicked, in which case openraft has ended already.
         let _ = timeout(grace, quietly(Library::Openraft, self.context.raft.shutdown())).await;

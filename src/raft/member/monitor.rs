@@ -1,5 +1,5 @@
-//! The monitor task: with every heartbeat, and at each change of the leader, it looks at the member and reports what
-//! has changed.
+//! The monitor task: once per heartbeat it inspects this member and reports what has changed. A change of the leader is
+//! reported at once.
 //!
 //! ```text
 //! leader, members ───────────────────┬─▶ events ─▶ Node::events, Client::recent_events
@@ -8,8 +8,8 @@
 //! status ──────────────────────────────▶ gauges
 //! ```
 //!
-//! The task never waits for the disk or for another member, so it also reports while these hang. It compares the
-//! present with what it saw last, and so misses a change that is undone between two looks.
+//! The task never waits for the disk or for another member, so it also reports while these hang. It compares each
+//! inspection with the previous one, and so misses a change that is undone in between.
 
 use super::hand_over::StallGuard;
 use super::log_limits::DiskSpeed;
@@ -28,8 +28,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// The parts of the quota, in percent, at which an alarm is raised. Each ends `QUOTA_MARGIN` percent lower, so that it
-/// does not begin and end with every flush.
+/// An alarm is raised when the state uses one of these percentages of the quota. The alarm is cleared only
+/// `QUOTA_MARGIN` percentage points lower, so that it does not flap.
 const QUOTA_MARKS: [u8; 2] = [80, 90];
 const QUOTA_MARGIN: u8 = 2;
 
@@ -40,7 +40,7 @@ pub(super) struct Monitor {
     traffic: Traffic,
     /// The leader and its term.
     leader: Option<(u64, u64)>,
-    /// The last term that was counted as a change of the leader.
+    /// The last term for which the metric `LeaderChanges` was incremented.
     counted_term: u64,
     /// For each member, whether it is a voter. Empty until this member has learned a membership.
     members: BTreeMap<u64, bool>,
@@ -88,8 +88,9 @@ impl Monitor {
             self.has_failed = true;
             self.context.events.push(GroupEvent::Failed { cause: error.to_string() });
         }
-        // Watches become stale only at the second look without readiness. Otherwise each short election would wake the
-        // clients of all watches twice.
+        // Watches are *stale*, that is, may lack committed changes, while this member is not ready. Mark them only if
+        // it was not ready at the previous look either. Otherwise each short election would wake all watching clients
+        // twice: to set the mark, and to clear it.
         let is_ready = self.context.health().is_ready;
         let was_ready = std::mem::replace(&mut self.was_ready, is_ready);
         if is_ready == was_ready || is_ready {
@@ -110,7 +111,7 @@ impl Monitor {
         if before == now {
             return;
         }
-        // A failed member cannot tell what has become of its leader.
+        // Report no `LeaderLost` if this member has failed: the leader may still be leading the others.
         if let Some((leader, term)) = before.filter(|_| context.failure().is_none()) {
             let cause = cause_of_loss(context, leader, term);
             context.events.push(GroupEvent::LeaderLost { leader: leader.into(), cause });
@@ -123,11 +124,11 @@ impl Monitor {
         }
     }
 
-    /// Reports the committed changes of the members, and none that a later leader could still undo.
+    /// Reports changes of the membership. Only committed ones count, because a later leader could undo the others.
     fn report_members(&mut self) {
         let committed = self.context.committed();
         let membership = committed.membership();
-        // While the voters change, a learner counts as promoted only when the change is complete.
+        // During joint consensus use the old set of voters, so that a promotion is reported only when it is complete.
         let is_voter = |id: &u64| match &membership.get_joint_config()[..] {
             [old, ..] => old.contains(id),
             [] => false,
@@ -164,7 +165,7 @@ impl Monitor {
             let raised = now.iter().filter(|other| other.name() == alarm.name()).count();
             meters.labelled(Labelled::Alarms { name: alarm.name(), raised });
         }
-        // The other alarms are logged where they are found.
+        // Log only the quota alarm here. The other alarms are logged by the code that detects their conditions.
         if !now.iter().any(|alarm| matches!(alarm, Alarm::QuotaNearlyUsed { .. })) {
             self.nearly_full.ends();
         } else if self.nearly_full.holds().is_some() {
@@ -174,7 +175,7 @@ impl Monitor {
         }
     }
 
-    /// The alarms whose conditions hold now. `before` are those that were raised so far.
+    /// The alarms whose conditions hold now. `before` is the result of the previous call.
     fn alarms(&mut self, before: &BTreeSet<Alarm>) -> BTreeSet<Alarm> {
         let context = &self.context;
         let flags = [
@@ -240,19 +241,20 @@ impl Monitor {
     }
 }
 
-/// The task is dropped when the member ends. The process may go on, and export the gauges for much longer.
+/// Resets the gauges and ends the event streams when the member ends. The process may keep running, and would otherwise
+/// go on exporting the ended member as ready, or as the leader.
 impl Drop for Monitor {
     fn drop(&mut self) {
         let meters = &self.context.state.meters;
         for gauge in [Gauged::HasLeader, Gauged::IsLeader, Gauged::IsReady] {
             meters.set(gauge, 0);
         }
-        // If the member is started again in this process, its monitor knows nothing of these alarms, and would never
-        // clear their gauges.
+        // Clear the gauges of the alarms. If the member is started again in this process, its new monitor knows nothing
+        // of these alarms, and would never clear them.
         for alarm in self.context.events.alarms() {
             meters.labelled(Labelled::Alarms { name: alarm.name(), raised: 0 });
         }
-        // An application that shuts a failed node down at once still gets the event.
+        // Report a failure that `look` has not seen yet, because the application may shut a failed node down at once.
         if let Some(error) = self.context.failure().filter(|_| !self.has_failed) {
             self.context.events.push(GroupEvent::Failed { cause: error.to_string() });
         }

@@ -12,7 +12,7 @@
 //! if a firewall or a proxy refuses connections to its port, a running process gives such a sign: it connects to all
 //! members when the leader is silent or changes.
 //!
-//! Invariant: a new leader counts the two heartbeats from the start of its own term at the earliest.
+//! Invariant: a new leader waits the full two heartbeats after its election, even if it noticed the exit earlier.
 
 use crate::api::member_leases::MemberLeases;
 use crate::fault::{Bug, Point, bug, point};
@@ -79,8 +79,8 @@ async fn check(context: &MemberContext, member: u64) -> u64 {
             context.exits.note_ended(member);
             break;
         }
-        // Pause to limit the rate of probes. Count the probe's duration towards the pause, to keep the pause short: a
-        // running probe notices an exit at once, whereas an exit during the pause is noticed only afterwards.
+        // Begin at most four probes per heartbeat. Add no pause after a slow probe, because an exit during a pause is
+        // noticed only afterwards.
         sleep_until(began + context.timing.heartbeat / 4).await;
         if context.leader.current().leader != Some(member) || context.exits.is_connected(member) {
             break;

@@ -33,9 +33,9 @@ use std::time::Duration;
 /// How often the free space is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// The upper bound of the reserve, in bytes. The reserve leaves room for running writes, the log, and the commands that
-/// are allowed during an alarm. It is a sixteenth of the disk, clamped between `RESERVE_MIN` (a few files of the log)
-/// and `RESERVE`, and never more than a quarter of the disk.
+/// The upper and lower bounds of the reserve, in bytes. The reserve leaves room for running writes, the log, and the
+/// commands that are allowed during an alarm. It is a sixteenth of the disk, clamped between `RESERVE_MIN` (a few files
+/// of the log) and `RESERVE`, and never more than a quarter of the disk.
 const RESERVE: u64 = 256 << 20;
 pub(crate) const RESERVE_MIN: u64 = 96 << 20;
 
@@ -115,7 +115,7 @@ pub(crate) async fn compact_for_space(context: Arc<MemberContext>, history: Hist
         if !version.is_short_of_room() || !before.is_me || !has_caught_up(&context).await {
             continue;
         }
-        // Flush, because the rows of compacted history are deleted only after the compaction was flushed.
+        // Flush, because the rows of compacted history are deleted only after the `Compact` command was flushed.
         if context.state.flush().await.is_err() {
             return;
         }

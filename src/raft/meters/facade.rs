@@ -21,9 +21,10 @@ struct Handles {
     counters: Vec<Counter>,
     gauges: Vec<Gauge>,
     histograms: Vec<Histogram>,
-    /// One counter for each pair of kind and outcome. Most pairs never occur, so each is registered at its first use.
+    /// One counter for each pair of request kind and outcome. Most pairs never occur, so each is registered at its
+    /// first use.
     requests: Vec<OnceLock<Counter>>,
-    /// One histogram for each kind, also registered at its first use.
+    /// One histogram for each kind of request, registered at its first use.
     request_times: Vec<OnceLock<Histogram>>,
 }
 
@@ -129,7 +130,7 @@ impl Meters {
         });
     }
 
-    /// Records `count` requests that had the same kind, outcome and time.
+    /// Records `count` requests that had the same kind, outcome and duration.
     pub(crate) fn requests(
         &self,
         kind: RequestKind,

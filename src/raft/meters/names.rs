@@ -91,7 +91,8 @@ pub(crate) const FAILED_CALLS: Described = (
     "Heartbeats and other calls to another member that have failed",
 );
 
-/// A value of a metric that has one more label. Recording it allocates, so it must not be done for each request.
+/// A value of a metric that has a third label besides `group` and `member`. Recording it allocates, so it must not be
+/// done for each request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Labelled {
     Alarms { name: &'static str, raised: usize },
@@ -126,7 +127,7 @@ label! {
 }
 
 label! {
-    /// The label `outcome` of a request: success, the kind of its error, or a caller that has stopped waiting.
+    /// The label `outcome` of a request: `ok`, the kind of its error, or `cancelled` if the client has stopped waiting.
     RequestOutcome {
         Ok = "ok", Cancelled = "cancelled", InvalidInput = "invalid_input", NotFound = "not_found",
         Conflict = "conflict", Compacted = "compacted", LeaseExpired = "lease_expired", Overloaded = "overloaded",

@@ -12,7 +12,8 @@ const CHUNK_BYTES: usize = 512 << 10;
 
 impl Gateway {
     /// Returns the chunk of a backup that begins at `offset`, or the summary after the last chunk. Offset 0 begins a
-    /// backup. If this future is dropped or fails, the backup ends.
+    /// backup, under the id `transfer` that the client has chosen. A chunk cannot be requested twice, so if an answer
+    /// is lost, the client must begin again.
     pub(super) async fn backup(&self, transfer: u64, offset: u64) -> Result<Response, Error> {
         let backups = &self.context.client_backups;
         let reading = if offset == 0 {
@@ -25,7 +26,8 @@ impl Gateway {
         match run_blocking(move || context.read_backup(&read, CHUNK_BYTES)).await?? {
             Piece::Chunk(chunk) => {
                 backups.keep(transfer, offset + chunk.len() as u64, reading)?;
-                // A backup shares the rate of snapshots, because it uses the same disk and network as the group's writes.
+                // Apply the rate limit of snapshots, so that the backup leaves disk and network time for the group's
+                // writes.
                 self.context.rate_limiter.after(chunk.len()).await;
                 Ok(Response::BackupChunk(chunk))
             }

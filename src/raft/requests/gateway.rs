@@ -14,9 +14,9 @@
 //! up to the timeout of the request.
 //!
 //! Invariants
-//! - The gateway never repeats a write that may have been appended to the log, and the write's error says so. It repeats
-//!   a write that no leader has taken, until the deadline. The requests in `on_leader` are idempotent, so it repeats
-//!   them whatever their outcome was.
+//! - The gateway never repeats a write that may have been appended to the log, and the write's error says so. It
+//!   repeats a write that no leader has taken, until the deadline. Other requests for the leader (`on_leader`) are
+//!   idempotent, so the gateway repeats them even if their outcome is unknown.
 //! - A forwarded request is not forwarded again.
 //! - No request is kept after its deadline, and [`Admission`](crate::raft::consensus::forwarding::Admission) limits the
 //!   bytes of all running writes.
@@ -87,7 +87,8 @@ impl tower::Service<Call> for Gateway {
             record_invalid(&self.context, &request);
             return ready(Err(reason.into())).boxed();
         }
-        // `answer` records reads and writes itself, because they have phases.
+        // Record the metrics here only for requests that just the leader answers. Reads and writes are recorded further
+        // down, together with the durations of their phases.
         let Some(kind) = kind_at_leader(&request) else {
             return self.clone().answer(request, times);
         };
@@ -202,11 +203,12 @@ impl Gateway {
         }
     }
 
-    /// Answers a call for the changes of watches, and tells the caller whether this member may lack some.
+    /// Answers a client that waits for the changes of its watches. The answer also says whether the watches are
+    /// *stale*: this member is not ready, and so may lack committed changes.
     async fn watch(&self, watch: WatchRequest) -> Result<Response, Error> {
         let response = self.watch_streams.follow(watch).await?;
-        // The monitor task clears the flag only with the next heartbeat. A watch that is opened right after
-        // `Node::ready` must not be stale until then.
+        // Clear the stale flag if this member has become ready. The monitor task does that only once per heartbeat, so
+        // a watch that is opened right after `Node::ready` would otherwise be reported as stale.
         let watches = &self.context.state.watches;
         if watches.is_stale() && self.context.health().is_ready {
             watches.set_stale(false);
@@ -416,8 +418,8 @@ impl Gateway {
     /// Waits until the leader changes, or for a short pause. Returns whether there is time left.
     pub(super) async fn wait_for_change(&self, before: &LeadershipTerm, deadline: Instant) -> bool {
         let mut changes = self.context.leader.changes();
-        // Pause only briefly after a change of the leader, and longer the older the change is. A new leader refuses
-        // requests only until a quorum has answered it, which takes one round trip.
+        // Retry soon if the leader has just changed, because a new leader is ready after one round trip to a quorum.
+        // The pause grows with the time since the change, so that a long outage does not cause constant retries.
         let pause = self.context.leader.unchanged_for().clamp(RETRY_MIN, RETRY_MAX);
         let retry_at = (Instant::now() + pause).min(deadline);
         let changed = changes.wait_for(|now| now != before && now.leader.is_some());
@@ -492,8 +494,8 @@ fn refused(context: &MemberContext, error: &ClientWriteError<crate::raft::Types>
     }
 }
 
-/// Waits for the result of a change until the deadline. If openraft has begun the change by then, it may still complete
-/// it, so the error says that the outcome is unknown.
+/// Runs `change`, a request about the members or the leadership, until the deadline. After a timeout the outcome is
+/// reported as unknown: dropping the future does not undo what it has already passed to openraft.
 async fn within<T>(
     deadline: Instant,
     change: impl Future<Output = Result<T, Error>>,

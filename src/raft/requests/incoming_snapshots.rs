@@ -28,7 +28,7 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::time::Instant;
 
 /// The maximum number of snapshots in progress. Usually one leader sends one snapshot; a new leader can begin another
-/// while the old one is cut off. Each draft takes disk space, and any member can begin one.
+/// while the old one is cut off. The limit protects the disk, because each draft can be as large as the whole state.
 const SNAPSHOTS_MAX: usize = 4;
 /// How long a draft may be idle before it is dropped. This is far longer than the pauses of a slow sender, or of one
 /// whose connection broke.
@@ -139,8 +139,8 @@ impl IncomingSnapshots {
     }
 }
 
-/// Drops a slot on the current task. Dropping a draft can be slow, so the caller passes only `None`, or a slot whose
-/// draft a guard keeps alive.
+/// Drops a slot on the current task. This must not drop the draft in it, which can be slow. So pass only `None`, or a
+/// slot whose draft is also held by a `SnapshotGuard`.
 fn drops(_: Option<SenderSlot>) {}
 
 /// Validates a complete draft, unless that is already done. After an error the draft is gone.

@@ -189,7 +189,8 @@ impl PeerServer {
         if self.context.is_removed(from) {
             return Err(Reason::MemberRemoved { node: from.into() }.into());
         }
-        // The successor's request can arrive before the old leader's announcement of the hand-over.
+        // The candidate is the successor in a hand-over of the leadership. Record the hand-over here as well as in
+        // `transfer`, because this vote request can arrive before the old leader's own message.
         if request.leadership_transfer {
             self.context.vitals.note_hand_over(request.vote.leader_id.term.saturating_sub(1));
         }
@@ -240,8 +241,9 @@ impl PeerServer {
     async fn begin_repair_source(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {
         let transfer: u64 = read(body)?;
         point(Point::SeedBegin);
-        // The caller wants to repair its state by copying this member's. Refuse if the members' state hashes differ and
-        // no hash has a majority: this member's state may be wrong, and a second copy could give it a majority.
+        // The member `from` wants to repair its state by copying this member's. Refuse if the members' state hashes
+        // differ and no hash has a majority: this member's state may be wrong, and a second copy could give it a
+        // majority.
         if matches!(*self.context.compared.borrow(), Verdict::Undecided { .. }) {
             return Err(malformed("repair: no majority has the state of this member"));
         }
@@ -263,8 +265,9 @@ impl PeerServer {
             run_blocking(move || state.repair_sources.next(from, transfer, offset, &rate_limiter))
                 .await?;
         let next = match next {
-            // If rows are damaged, `report_damage` stops this member only if the voters outside `without` are a
-            // majority. The caller is in `without` too, because it cannot vote before its repair is complete.
+            // This member's own rows are damaged. `report_damage` stops this member, unless the group would then lose
+            // its majority. For that decision, count two members as missing: this one, and `from`, which cannot vote
+            // before its repair is complete.
             Err(LoadError::Fault(fault)) => {
                 let without = [self.context.identity.node, from];
                 Err(self.context.state.report_damage(fault, &without))

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// When a request has arrived, and until when its caller waits.
+/// The arrival time and the deadline of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RequestTimes {
     pub(super) arrived: Instant,
@@ -29,8 +29,8 @@ pub(super) struct RequestTimes {
 }
 
 impl RequestTimes {
-    /// The outcome of a request whose future was dropped. The caller's own timer can drop the future just before the
-    /// gateway notices the deadline, so the last hundredth of the time counts as a timeout.
+    /// The outcome of a request whose future was dropped. The client's own timer can drop the future just before the
+    /// deadline, so a drop in the last 1 % of the allowed time counts as a timeout, and not as a cancellation.
     fn outcome_if_dropped(self) -> RequestOutcome {
         let margin = (self.deadline - self.arrived) / 100;
         match Instant::now() + margin >= self.deadline {
@@ -40,7 +40,7 @@ impl RequestTimes {
     }
 }
 
-/// The time of each phase of a slow request. A phase that the request does not have, or has not reached, is `None`.
+/// The duration of each phase of a slow request. A phase that the request does not have, or has not reached, is `None`.
 #[derive(Default)]
 struct Phases {
     wait: Option<Duration>,
@@ -59,7 +59,8 @@ fn log_if_slow(
     took: Duration,
     phases: impl FnOnce() -> Phases,
 ) {
-    // A change of the members or of the leader waits for another member to catch up, which may take long by design.
+    // Requests of the kind `Members` never count as slow. They include changes of the members or of the leader, which
+    // wait for another member to catch up.
     if took < context.slow_requests.from || kind == RequestKind::Members {
         return;
     }
@@ -90,7 +91,8 @@ pub(super) fn record_immediate<T>(
     read: impl FnOnce() -> Result<T, Error>,
 ) -> Result<T, Error> {
     context.vitals.count_requests(1);
-    // Such a read takes half a microsecond, so reading the clock would slow it down by a tenth. Only metrics need it.
+    // Read the clock only if metrics are on. A read of one key takes half a microsecond, so the clock would slow it
+    // down by a tenth.
     let arrived = Meters::ARE_ON.then(Instant::now);
     let result = read();
     if let Some(arrived) = arrived {
@@ -100,7 +102,7 @@ pub(super) fn record_immediate<T>(
     result
 }
 
-/// Counts a request that breaks a rule.
+/// Counts a request that was refused as invalid.
 pub(super) fn record_invalid(context: &MemberContext, request: &Request) {
     let kind = match request {
         Request::Propose { proposals, .. } => proposals.first().map(kind_of_write),
@@ -113,14 +115,16 @@ pub(super) fn record_invalid(context: &MemberContext, request: &Request) {
     }
 }
 
-/// Records reads, or a request that only the leader answers, when it is dropped.
+/// The measurements of one call with reads, or of a request that only the leader answers. Dropping this value records
+/// them.
 #[derive(Debug)]
 pub(super) struct RequestRecord<'a> {
     context: &'a MemberContext,
     kind: RequestKind,
     count: usize,
     pub(super) times: RequestTimes,
-    /// When a quorum had confirmed the leader, and when this member had applied all that the read must see.
+    /// `confirmed` is when a quorum confirmed the leader. `applied` is when this member had applied all entries that
+    /// the read must see.
     pub(super) confirmed: Option<Instant>,
     pub(super) applied: Option<Instant>,
     outcome: Option<RequestOutcome>,
@@ -128,7 +132,7 @@ pub(super) struct RequestRecord<'a> {
 }
 
 impl<'a> RequestRecord<'a> {
-    /// `count` is the number of requests that share the call.
+    /// `count` is the number of requests that the client has batched into this call.
     pub(super) fn begin(
         context: &'a MemberContext,
         (kind, count): (RequestKind, usize),
@@ -179,12 +183,12 @@ pub(super) struct WriteProgress {
     pub(super) index: Option<u64>,
 }
 
-/// The writes of one call. Records them when it is dropped.
+/// The writes of one call, with their measurements. `end` records them; if `end` is not called, the drop does.
 #[derive(Debug)]
 pub(super) struct WriteRecord {
     context: Arc<MemberContext>,
     pub(super) payloads: Vec<Payload>,
-    /// Whether another member has forwarded the writes. That member counts them.
+    /// Whether another member has forwarded the writes. If so, that member counts them, and this one does not.
     pub(super) forwarded: bool,
     pub(super) times: RequestTimes,
     pub(super) progress: WriteProgress,
@@ -248,7 +252,7 @@ impl WriteRecord {
                 }
             }
         }
-        // The writes of one call take the same time, so the last one stands for all.
+        // All writes of a call are answered together, so report a slow call only once, as its last write.
         if let Some(last) = writes.next_back() {
             log_if_slow(context, last, took, || self.phases(now));
         }
@@ -301,7 +305,7 @@ fn kind_of_write(proposal: &Proposal) -> RequestKind {
         Command::Grant { .. } => RequestKind::LeaseGrant,
         Command::Revoke(_) | Command::Expire { .. } => RequestKind::LeaseRevoke,
         Command::Compact(_) | Command::HistoryTick { .. } => RequestKind::Compact,
-        // Of these, clients may send only `Register`.
+        // Clients may send only `Register`, so the other commands need no kind of their own.
         Command::Register
         | Command::ClientTick { .. }
         | Command::SpaceAlarm { .. }
@@ -309,13 +313,15 @@ fn kind_of_write(proposal: &Proposal) -> RequestKind {
     }
 }
 
-/// If a client has sent a request that only the leader answers, returns its kind, and as how many requests it counts.
+/// For a request that only the leader answers, returns its kind and how many requests to count: one, or one for each
+/// renewed lease. `None` for other requests, and for those that another member has forwarded.
 pub(super) fn kind_at_leader(request: &Request) -> Option<(RequestKind, usize)> {
     match request {
         Request::KeepAlive { leases, forwarded: false } => {
             Some((RequestKind::LeaseRenew, leases.len()))
         }
-        // A renewal without leases is a ping, and one with a connection was forwarded.
+        // Do not count a renewal without leases, which is only a ping, nor one with `connection` set, which another
+        // member has forwarded.
         Request::RenewSessions(renewal)
             if renewal.connection.is_none() && !renewal.leases.is_empty() =>
         {

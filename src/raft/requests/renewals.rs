@@ -75,9 +75,11 @@ impl Gateway {
         self.on_leader(own, Request::RenewSessions(renewal.clone()), forwarded, deadline).await
     }
 
-    /// The term that clients must send to have their sessions bound, or 0 if sessions cannot be bound. Returns 0 while
-    /// the current term has no known leader: the leader of an earlier term could still acknowledge renewals, and the
-    /// next leader would then not know which renewal of a session is the latest.
+    /// The term that clients must send to have their sessions bound, or 0 if sessions cannot be bound.
+    ///
+    /// The result is also 0 while the current term has no known leader. Until a leader is elected, the leader of an
+    /// earlier term can still acknowledge renewals. The new leader would not know of them, and could bind a session to
+    /// the connection of an older renewal.
     fn term_for_bindings(&self) -> u64 {
         let leadership = self.context.leader.current();
         let binds =

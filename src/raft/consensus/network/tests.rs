@@ -299,7 +299,7 @@ async fn a_snapshot_is_sent_at_the_configured_rate() {
     const RATE: u64 = 2_000_000;
     let mut kit = kit(&[], RATE).await;
     let begun = Instant::now();
-    // Use a new rate limiter. The old one has been idle, and would let the first chunk go early.
+    // Use a new rate limiter. The old one would credit its idle time to the transfer, which could then end early.
     kit.connection.source.rate_limiter = RateLimiter::new(NonZeroU64::new(RATE).unwrap());
     let sending = kit.connection.source.state.sending.clone();
     assert!(!sending.is_any());
@@ -422,8 +422,8 @@ async fn damaged_rows_are_not_sent_and_stop_the_sender() {
         let members = crate::raft::Membership::new(vec![(1..=voters).collect()], nodes).unwrap();
         damage(&folder, &[3; 1000]);
         let mut kit = kit(&[], 1 << 40).await;
-        // Apply a membership that the snapshot does not contain. A sender with damaged rows stops only if the other
-        // voters are a majority without it, and must decide that from its current membership.
+        // A sender with damaged rows stops only if the other voters are a majority without it. To test that it decides
+        // this from its current membership, apply one that the snapshot does not contain.
         let position = LogPosition { term: 1, node: 1, index: 9 };
         let body = EntryBody::Membership(members.to_bytes());
         kit.connection.source.state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);

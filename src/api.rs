@@ -1,8 +1,8 @@
-//! The requests of clients to nodes, the commands in the log, and their answers.
+//! The requests that clients send to nodes, the commands in the log, and the answers to both.
 //!
-//! A node in this process and the connection to a remote one both implement `tower::Service<Call>`, so there is only
-//! one `Client` type. Inside a process a request is passed as it is. Between processes it is encoded by [`layout`],
-//! under its [`Request::method`] number.
+//! One `Client` type works with a node in this process and with a connection to a remote node, because both implement
+//! `tower::Service<Call>`. Inside a process a request is passed as it is. Between processes it is encoded by
+//! [`layout`], under its [`Request::method`] number.
 //!
 //! ```text
 //! client ── Call { request, timeout } ──▶ gateway of a node ──▶ check() ──▶ log, or local state ──▶ Response
@@ -13,7 +13,7 @@
 //!   it.
 //! - [`check`] refuses every command that a member could not apply. Otherwise one member could fail on an entry that
 //!   others accept.
-//! - One call can carry many writes, watches or lease renewals, so that a busier caller does not need more calls.
+//! - One call can carry many writes, watches or lease renewals, so the number of calls need not grow with the load.
 
 pub(crate) mod address;
 mod layout;
@@ -35,9 +35,9 @@ use std::time::Duration;
 
 /// The most reads in one [`Request::Queries`].
 pub(crate) const QUERIES_MAX: usize = 128;
-/// The node's limit for the total size of the key ranges in one watch stream (all watches of one client). A client
-/// stays within half of it, because the node may still count watches that the client has closed. Above the limit the
-/// node would refuse the stream, and the client would have to send all its watches again.
+/// The node's limit for the total size of the key ranges in one watch stream (all watches of one client). Above the
+/// limit the node refuses the stream, and the client has to send all its watches again. So a client uses only half of
+/// the limit. The other half is a margin for watches that the client has closed and the node still counts.
 pub(crate) const RANGE_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
 /// The size in bytes up to which a client batches a write with other writes. Batching saves little for a larger write.
 const SMALL: usize = 16 * 1024;
@@ -60,8 +60,8 @@ pub(crate) enum Request {
     Propose { proposals: Vec<Proposal>, forwarded: bool },
     /// Read without a log entry.
     Query(Query),
-    /// Several reads of one key each. The node answers all of them with the strictest consistency that any of them asks
-    /// for, in the order of the reads. A result that does not fit into the response is replaced by `ResultTooLarge`,
+    /// Several reads of one key each. The node runs all reads with the strictest consistency that any read asks for,
+    /// and returns the results in order. A result that does not fit into the response is replaced by `ResultTooLarge`,
     /// and the client can repeat that read in a call of its own.
     Queries(Vec<Query>),
     /// Wait until any of the caller's watches has events, then return the events.
@@ -82,20 +82,20 @@ pub(crate) enum Request {
     ReadIndex,
     /// The status of the asked node.
     Status,
-    /// A message between the founding members, before the group exists. Only the bootstrap code decodes it.
+    /// A message between nodes that are about to create a new group. Only the bootstrap code decodes it.
     Bootstrap(Bytes),
-    /// Add the sender to the group. The leader answers when the group has agreed.
+    /// Add the sender to the group. The leader answers when the change is committed.
     Join { join: Join, forwarded: bool },
     /// List the members. The leader answers, after a quorum has confirmed that it leads.
     Members { forwarded: bool },
-    /// Change the voters. The leader answers when the group has agreed.
+    /// Promote, remove or replace a member. The leader answers when the change is committed.
     ChangeMembers { change: MembershipChange, forwarded: bool },
     /// Hand the leadership to a voter. The leader answers when that voter leads.
     MoveLeader { to: NodeId, forwarded: bool },
-    /// The latest events of the asked node.
+    /// The latest changes of leader, members and alarms that the asked node has seen.
     Events,
-    /// The chunk of a backup of the asked node that begins at `offset`. `transfer` is a random number that identifies
-    /// the backup, and offset 0 begins it.
+    /// Read one chunk of a backup of the asked node, from byte `offset` on. A request with `offset` 0 starts a new
+    /// backup. All requests for one backup carry the same random number in `transfer`.
     Backup { transfer: u64, offset: u64 },
 }
 
@@ -107,7 +107,8 @@ pub(crate) enum Response {
     Query(TxnOutcome),
     Queries(Vec<Result<TxnOutcome, Error>>),
     Watch(WatchResponse),
-    /// The same as `Watch`, from a member that is not ready and so may lack committed changes.
+    /// Like `Watch`, but warns that the answering member may lack committed changes, for example because it has no
+    /// leader.
     StaleWatch(WatchResponse),
     /// For each lease, in order, its time to live or the reason why it could not be renewed.
     KeepAlive(Vec<Result<Duration, Reason>>),
@@ -134,8 +135,9 @@ pub(crate) enum Response {
     EndSessions,
     RenewSessions {
         renewed: Vec<Result<Duration, Reason>>,
-        /// The leader's term, which the client sends in its next `SessionRenewal` to have its sessions bound. It is 0
-        /// if the answering member knows no leader, or if binding is turned off or not yet supported by the group.
+        /// The leader's term. The client must send this term in its next `SessionRenewal`, or the leader does not bind
+        /// the sessions to the connection. It is 0 if the answering member knows no leader, or if binding is turned off
+        /// or not yet supported by the group.
         term: u64,
     },
 }
@@ -149,11 +151,12 @@ pub(crate) struct SessionRenewal {
     pub(crate) leases: Vec<LeaseId>,
     /// The client's sequence number of this renewal. It lets the leader detect renewals that arrive out of order.
     pub(crate) number: u64,
-    /// The latest term that the client knows, or 0. Only the leader of this term binds the sessions. The leader of a
-    /// later term has not seen the renewals that went to its predecessor, so it could take a delayed renewal for the
-    /// newest, and bind the sessions to an old connection.
+    /// The latest term that the client knows, or 0. A leader binds the sessions only if this is its own term. Without
+    /// that rule, a new leader could bind them to an old connection: it has not seen the renewals that went to the
+    /// previous leader, so it could mistake a delayed renewal for the newest one.
     pub(crate) term: u64,
-    /// The number of the client's connection. A member sets it when it forwards the request to the leader.
+    /// The id of the connection on which a member has received this renewal from the client. That member sets the id
+    /// when it forwards the renewal to the leader.
     pub(crate) connection: Option<u64>,
 }
 
@@ -162,8 +165,8 @@ pub(crate) struct SessionRenewal {
 pub(crate) struct Query {
     pub(crate) txn: TxnOp,
     pub(crate) consistency: Consistency,
-    /// The read must see at least this revision, even if it is serializable. A client sets this so that it never reads
-    /// an older state than it has already seen.
+    /// The read must see at least this revision, even if it is serializable. A client sets this to the newest revision
+    /// that it has seen, so that its reads never go back in time.
     pub(crate) revision_min: Option<Revision>,
 }
 
@@ -171,17 +174,18 @@ pub(crate) struct Query {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct CursorId(pub(crate) u64);
 
-/// One call of a watch stream.
+/// One call of a watch stream. The stream carries all watches of a client, and each watch is a `Cursor`.
 ///
 /// The node keeps the cursors of a stream as long as the connection lives, so that a call carries only the cursors that
-/// have changed. Three numbers make sure that no event is lost when calls or answers are lost, late or repeated:
+/// have changed. These rules make sure that no event is lost when calls or answers are lost, late or repeated:
 ///
 /// - Each answer has a number. `after` is the number of the last answer that the client has received. If the node has
 ///   sent a newer one, that answer was lost, and the node sends its events again.
 /// - With `after` = 0 the client starts the stream again, with all its cursors. It has to do so if the node does not
 ///   know the stream.
-/// - `call` numbers the calls, from 1. The node ignores a call that arrives after a later call. Otherwise the stale
-///   `after` would make the node treat its latest answer as lost, and reuse that answer's number for other events.
+/// - `call` numbers the calls, from 1. The node ignores a call that arrives after a later call, because its `after` is
+///   outdated. Otherwise the node would take its latest answer for lost, and send other events under the number of that
+///   answer.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct WatchRequest {
     pub(crate) stream: u64,
@@ -253,18 +257,20 @@ impl Position {
 }
 
 impl Request {
-    /// Whether the request may change the state. If it fails, its outcome may be unknown.
+    /// Whether the request may change the replicated state. Such a request may have taken effect even if it returns an
+    /// error.
     pub(crate) fn is_write(&self) -> bool {
         matches!(self, Self::Propose { .. } | Self::ChangeMembers { .. })
     }
 
-    /// Whether request and answer are so small that sharing a call with others pays off: a read of one key, a write
-    /// that returns no keys, or a renewal of a few leases.
+    /// Whether the request and its answer are small enough to be batched with other requests in one call. That is true
+    /// for a read of one key, a write that returns no keys, or a renewal of a few leases.
     pub(crate) fn is_small(&self) -> bool {
         match self {
             Self::Query(query) => query.txn.as_get().is_some(),
             Self::KeepAlive { leases, .. } => leases.len() <= FEW_LEASES,
-            // Batch forwarded proposals whatever their number and size: the follower has already validated them.
+            // Forwarded proposals are exempt from the limits on number and size in the next arm: the follower that
+            // forwards them has already validated them.
             Self::Propose { proposals, forwarded: true } => {
                 proposals.iter().all(|proposal| proposal.command.is_small())
             }
@@ -319,7 +325,7 @@ impl Request {
         }
     }
 
-    /// The id of the write, if the request is a single write that has one.
+    /// The `origin` (write id) of the proposal, if the request consists of exactly one proposal.
     pub(crate) fn origin(&self) -> Option<RequestOrigin> {
         match self {
             Self::Propose { proposals, .. } if proposals.len() == 1 => proposals[0].origin,
@@ -369,7 +375,8 @@ impl TxnOp {
     }
 }
 
-/// A command, with the id of the client's write. The state machine deduplicates only commands that have an `origin`.
+/// A command for the log. If it has an `origin`, which identifies a client's write, the state machine applies it only
+/// once, even if the client sends it again.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Proposal {
     pub(crate) origin: Option<RequestOrigin>,
@@ -385,8 +392,9 @@ pub(crate) struct RequestOrigin {
     /// The client has the answers to all its writes with a `sequence` below this, so the group can discard those
     /// answers.
     pub(crate) lowest_outstanding: u64,
-    /// Whether an earlier attempt of this write may have been applied. If so, the leader appends the retry to the log
-    /// even while the group is out of storage space, so that the state machine can return the stored answer.
+    /// Whether an earlier attempt of this write may have been applied. If so, the leader accepts this retry even while
+    /// it refuses new writes for lack of storage space. The retry has to go through the log for the client to get the
+    /// stored answer of the earlier attempt.
     pub(crate) again: bool,
 }
 
@@ -394,14 +402,14 @@ impl RequestOrigin {
     /// The largest valid `sequence`. No correct client sends this many writes.
     const SEQUENCE_MAX: u64 = 1 << 62;
 
-    /// Whether the numbers can come from a correct client.
+    /// Whether `sequence` and `lowest_outstanding` have values that a correct client can send.
     pub(crate) fn is_possible(&self) -> bool {
         let Self { sequence, lowest_outstanding, .. } = *self;
         (1..=sequence).contains(&lowest_outstanding) && sequence <= Self::SEQUENCE_MAX
     }
 }
 
-/// Names the write in traces, by the same text in every process that handles it.
+/// Formats the id of the write for traces. Every process that handles the write prints the same id.
 impl std::fmt::Display for RequestOrigin {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}-{}", self.client, self.sequence)
@@ -423,18 +431,23 @@ pub(crate) enum Command {
     Expire { deciding_term: u64, leases: Vec<LeaseId> },
     /// Remove the history before a revision.
     Compact(Revision),
-    /// A clock tick for automatic compaction: the leader of `deciding_term` has measured that a tenth of the history's
-    /// retention time has passed. Applying it removes the history that is older than [`HISTORY_TICKS`] ticks. It has no
-    /// effect if it enters the log in another term, because a new leader measures the interval again. Never forwarded.
+    /// A clock tick for automatic compaction. The leader proposes it [`HISTORY_TICKS`] times per retention time of the
+    /// history. Applying it removes the history that is older than that many ticks.
+    ///
+    /// The tick has no effect unless it enters the log in `deciding_term`, the term of the proposing leader, because a
+    /// new leader restarts the timer. A member never forwards this command.
     HistoryTick { deciding_term: u64 },
     /// Assign an id to a client, so that the group can deduplicate the client's retried writes.
     Register,
-    /// A clock tick for forgetting idle clients: the leader of `deciding_term` has measured that a tenth of
-    /// `limits::CLIENT_IDLE` has passed. Applying it removes the deduplication state of clients that have not written
-    /// for more than `CLIENT_TICKS` ticks. It has no effect if it enters the log in another term. Never forwarded.
+    /// A clock tick for forgetting idle clients. The leader proposes it ten times per `limits::CLIENT_IDLE`. Applying
+    /// it removes the deduplication state of clients that have not written for more than `CLIENT_TICKS` ticks.
+    ///
+    /// The tick has no effect unless it enters the log in `deciding_term`, the term of the proposing leader. A member
+    /// never forwards this command.
     ClientTick { deciding_term: u64 },
     /// Raise or clear the alarm that the group has no space left. While it is raised, commands that need space are
-    /// refused. The leader proposes it when its state reaches the quota, or its disk is nearly full. Never forwarded.
+    /// refused. The leader raises the alarm when its stored data reaches the quota, or its disk is nearly full. A
+    /// member never forwards this command.
     SpaceAlarm { is_raised: bool },
     /// From this entry on, the group uses the log, storage and message formats of this [level]. The leader proposes the
     /// command when all members support the level. A member never forwards this command.
@@ -532,8 +545,8 @@ fn txn_bytes(txn: &TxnOp) -> usize {
     compared.chain(done).map(|bytes| OPERATION + bytes).sum()
 }
 
-/// The result of applying a [`Command`]. A command that breaks a rule is answered by a [`Reason`]
-/// instead.
+/// The result of applying a [`Command`] successfully. If the state machine rejects the command, the result is a
+/// [`Reason`] instead.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Applied {
     Txn(TxnOutcome),
@@ -590,8 +603,8 @@ impl From<Command> for Proposal {
 pub(crate) struct Join {
     /// The address at which the other members reach the node.
     pub(crate) address: String,
-    /// A random number that identifies the node's data folder. If a request repeats this number, the group answers with
-    /// the same member id as before.
+    /// A random number that identifies the node's data folder. If the node repeats its request, the group recognizes it
+    /// by this number, and assigns the same member id as before.
     pub(crate) incarnation: u64,
     /// The expected name of the group; empty if any name is accepted.
     pub(crate) name: String,

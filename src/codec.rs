@@ -1,10 +1,11 @@
 //! Encoding and decoding. There are two formats.
 //!
-//! - [`layout`] is a binary format that is defined in this crate. It encodes everything that is frequent or must stay
-//!   readable by later versions: log entries, table rows and requests. Tests contain the expected bytes of each type.
-//! - [`encode`] and [`decode`] use bincode. It encodes internal structs that are rarely written and are stored with a
-//!   version number, and values of applications that choose bincode. Only this file uses bincode, so that the
-//!   dependency can be replaced.
+//! - [`layout`] is a binary format that is defined in this crate. It is used for all data that is encoded often, or
+//!   that later versions must be able to read: log entries, table rows and requests. Tests contain the expected bytes
+//!   of each type.
+//! - [`encode`] and [`decode`] use bincode. It is used for two things: internal structs that are rarely written (these
+//!   are stored with a version number), and an application's values, if the application chooses bincode as its codec.
+//!   Only this file uses bincode, so that the dependency can be replaced.
 //!
 //! Decoding a [`layout`] type never panics and allocates memory only in proportion to the length of the input. bincode
 //! is less safe in two ways. First, it allocates memory for whatever length the input claims for a list or string, up
@@ -23,7 +24,7 @@ use bincode::serde::BorrowCompat;
 use layout::Malformed;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The maximum size of an internal struct. A list of hundreds of members fits.
+/// The maximum encoded size of an internal struct. It is large enough for a struct that lists hundreds of members.
 const COLD_BYTES_MAX: usize = 1024 * 1024;
 
 /// Encodes an internal struct.
@@ -65,8 +66,8 @@ pub(crate) fn encode_value<T: Serialize>(value: &T, stack: usize) -> Result<Vec<
     }
 }
 
-/// Decodes a value of an application from all of `bytes`. Returns an error if that takes more than `stack` bytes of the
-/// stack, or far more memory than the input has bytes.
+/// Decodes a value of an application from all of `bytes`. Fails if decoding needs more than `stack` bytes of stack, or
+/// allocates far more memory than the length of the input.
 pub(crate) fn decode_value<T: DeserializeOwned>(bytes: &[u8], stack: usize) -> Result<T, Unfit> {
     let config = bincode::config::standard();
     // Limit the memory for decoding to a generous multiple of the input length: a decoded element can be dozens of
@@ -140,7 +141,7 @@ impl Stack {
     }
 }
 
-/// The error for a value that exceeds the limit of the stack.
+/// The error message for a value that is nested so deeply that it exceeds the stack limit.
 pub(crate) const TOO_DEEP: &str = "it nests too deep to be read again";
 
 /// Collects encoded bytes. A write fails if the encoder has recursed beyond the stack limit.

@@ -1,9 +1,9 @@
 //! [`Error`], which every call returns, and `Fault`, which stops a node.
 //!
-//! A request can fail in two ways. If it breaks a rule, every member refuses it with the same [`Reason`], and that is a
-//! regular answer. If the disk of one member fails, or its data is damaged, that is a `Fault` of this member alone, and
-//! stops it. The types keep the two apart: the state machine returns `Result<Result<_, Reason>, Fault>`, and only the
-//! inner result is replicated.
+//! A request can fail in two ways. If the request is invalid, for example because it names an unknown lease, every
+//! member refuses it with the same [`Reason`]. That is a normal answer. If the disk of one member fails, or its data is
+//! damaged, that is a `Fault` of this member alone, and stops it. The types keep the two apart: the state machine
+//! returns `Result<Result<_, Reason>, Fault>`, and only the inner result is replicated.
 
 mod fault;
 mod text;
@@ -70,16 +70,16 @@ struct Inner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// A key, a value, a transaction or an argument breaks a rule. Correct the call.
+    /// A key, a value, a transaction or an argument is invalid. Correct the call.
     InvalidInput,
     /// The call names something that does not exist.
     NotFound,
     /// The call would create something that exists already, or it lost a race with another client.
     Conflict,
-    /// The revision is not in the history that the group keeps.
+    /// The requested revision is not in the group's history: it was compacted away, or does not exist yet.
     Compacted,
-    /// The session is lost, with its lease and all keys, locks and leaderships that depended on it. A call that names
-    /// an expired lease fails with [`NotFound`](Self::NotFound) instead.
+    /// A session (a lease that the client renews in the background) is lost, with all keys, locks and leaderships that
+    /// depended on it. A call that names an expired lease fails with [`NotFound`](Self::NotFound) instead.
     LeaseExpired,
     /// There are too many requests at once. Call again later, or ask for less.
     Overloaded,
@@ -91,7 +91,8 @@ pub enum ErrorKind {
     Timeout,
     /// The peer belongs to another group, is not the expected member, or speaks another protocol version.
     WrongGroup,
-    /// One side does not trust the certificate of the other. Replace the certificate, or add its authority.
+    /// One side does not trust the certificate of the other. Replace the certificate, or add its issuer to the trusted
+    /// authorities.
     Unauthenticated,
     /// A stored value does not decode as the requested type, or a value to be written could not be read back.
     Codec,
@@ -152,8 +153,8 @@ pub enum Reason {
         /// The most keys that a transaction may delete.
         limit: u64,
     },
-    /// The comparisons and ranges of the write would examine too many keys. Read the keys first, and compare their
-    /// revisions in the write.
+    /// The comparisons and range reads of a writing transaction would examine too many keys. Read the keys in a
+    /// separate request, and let the transaction compare only their revisions.
     TooManyKeysRead {
         /// The most keys that a write may examine.
         limit: u64,
@@ -211,7 +212,8 @@ pub enum Reason {
         /// The lease.
         lease: LeaseId,
     },
-    /// The lease would have too many keys. Keys that the same transaction detaches or deletes still count.
+    /// The transaction would attach more keys to the lease than allowed. The count includes keys that the same
+    /// transaction detaches from the lease or deletes.
     LeaseFull {
         /// The lease.
         lease: LeaseId,
@@ -235,8 +237,8 @@ pub enum Reason {
     },
     /// The client could not renew the lease of its session in time, so the session counts as lost.
     SessionLost,
-    /// The group has used up its quota, or the disk of its leader is nearly full. It still deletes keys, compacts
-    /// history and answers reads.
+    /// The group has used up its storage quota, or the disk of its leader is nearly full. Deletes, compactions and
+    /// reads still work.
     NoSpace,
     /// The node has reached its limit of waiting requests.
     TooManyRequests,
@@ -261,9 +263,9 @@ pub enum Reason {
     },
     /// The node is starting, and does not answer requests yet.
     Starting,
-    /// The group has dropped this client's registration, which it needs to recognize retried writes. Either the client
-    /// has not written for an hour, or the group was restored from a backup. The client registers again with its next
-    /// write. Earlier writes that got no answer may have been applied.
+    /// The group registers each client in order to recognize its retried writes, and has dropped the registration of
+    /// this client. Either the client has not written for an hour, or the group was restored from a backup. The client
+    /// registers again with its next write. Earlier writes that got no answer may have been applied.
     ClientForgotten,
     /// A delayed copy of a write reached the group after the client had reported that it no longer waits for that
     /// write. The group does not apply the copy. The client handles this error itself.
@@ -282,7 +284,7 @@ pub enum Reason {
         limit: u64,
     },
     /// The group registers each client in order to recognize its retried writes, and has reached its limit of
-    /// registered clients. Further clients can still write, but do not send a write again if its answer is lost.
+    /// registered clients. An unregistered client can still write, but does not retry a write whose answer is lost.
     TooManyClients {
         /// The most clients that the group remembers.
         limit: u64,
@@ -340,8 +342,8 @@ pub enum Reason {
         /// The difference.
         detail: String,
     },
-    /// The members have different heartbeat intervals or election timeouts. They refuse each other, because they would
-    /// disagree about when a lease expires.
+    /// Two members have different heartbeat intervals or election timeouts. They refuse to connect to each other,
+    /// because they would disagree about when a lease expires.
     TimingDiffers,
     /// The peer and this node have no protocol version in common. Only version 0.1.0 reports this; later ones report
     /// [`VersionsDiffer`](Self::VersionsDiffer).
@@ -356,16 +358,17 @@ pub enum Reason {
         /// The key, and what is wrong.
         detail: String,
     },
-    /// A disk operation failed. If the disk is full, the text begins with "disk full", and names the file and the space
-    /// that is left.
+    /// A disk operation failed. If the disk is full, the error message begins with "disk full", and names the file and
+    /// the space that is left.
     DiskFailed {
         /// The operation.
         detail: String,
     },
     /// Data on the disk has changed since it was written.
     ///
-    /// If the state of a member is damaged and the group has other members, the error message says so. Restart the
-    /// member: it then fetches the state from another member before it serves requests.
+    /// The error message says whether the member can repair the damage. It can if only its state (the applied data) is
+    /// damaged and the group has other members. In that case restart the member: it fetches the state from another
+    /// member before it serves requests.
     ///
     /// If the log is damaged, or there is no other member, acknowledged writes may be lost.
     /// [Replace](crate::Client::replace_member) the member, or restore a backup.
@@ -373,8 +376,8 @@ pub enum Reason {
         /// What is damaged, and where.
         detail: String,
     },
-    /// The data has a format that this version cannot read. Another version of quorate, or a program with another LMDB,
-    /// has written it.
+    /// The data has a format that this version cannot read. It was written by another version of quorate, or with
+    /// another version of LMDB.
     UnreadableFormat {
         /// The format that was found.
         detail: String,
@@ -391,8 +394,8 @@ pub enum Reason {
         /// What is wrong, and where: the byte offset, and the table and row if the damage is inside a row.
         detail: String,
     },
-    /// A backup cannot be restored into a folder that has data of a member. The text names the file that is in the way.
-    /// Files that do not belong to a member do not matter.
+    /// A backup cannot be restored into a folder that has data of a member. The error message names the member's file
+    /// that was found. Unrelated files in the folder are allowed.
     FolderNotEmpty {
         /// The folder.
         path: String,
@@ -412,9 +415,9 @@ pub enum Reason {
         /// The hash of the majority.
         others: u128,
     },
-    /// The transfer of a snapshot, or of a state that repairs a damaged member, was aborted because it took too long.
-    /// The sender's state file and log keep growing during a transfer, and could fill its disk. The transfer starts
-    /// again.
+    /// A member has aborted sending its state to another member (as a snapshot, or to repair damage), because the
+    /// transfer took too long. The time is limited because the sender's state file and log keep growing during a
+    /// transfer, and could fill its disk. The transfer starts again.
     ///
     /// There are two causes. Either the transfer ran at less than an eighth of the sender's
     /// [`snapshot_rate`](crate::NodeBuilder::snapshot_rate): lower that rate if the connection cannot carry more. Or
@@ -435,7 +438,7 @@ pub enum Reason {
     Closed,
     /// The peer has a newer version, and sent a reason that this version does not know.
     Unrecognized {
-        /// The text of the reason.
+        /// The peer's error message.
         text: String,
     },
     /// Two nodes support no common version of the message and storage formats (format level). One of the nodes runs a
@@ -573,7 +576,7 @@ impl Error {
         &self.0.reason
     }
 
-    /// Whether the same call may succeed later without a correction.
+    /// Whether the failure may be temporary, so that repeating the same call later may succeed.
     ///
     /// If the write [may have been applied](Self::may_have_applied), a second call could apply it twice.
     #[must_use]
@@ -588,8 +591,8 @@ impl Error {
     ///
     /// - the deadline passed, or the client was shut down, before an answer came;
     /// - the member in the client's process failed or was removed during the write;
-    /// - an answer was lost, and then the client's only endpoint refused the client permanently, for example because
-    ///   its certificate has expired;
+    /// - an answer was lost, the client has only one endpoint, and that endpoint then refused the retry with a
+    ///   permanent error, for example because a certificate has expired;
     /// - an answer was lost, and the group had [forgotten](Reason::ClientForgotten) the client or had reached its limit
     ///   of clients;
     /// - the answer was lost and [not kept](Reason::AnswerNotKept): then the write was applied;
@@ -619,7 +622,8 @@ impl fmt::Debug for Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.0.reason, &self.0.source) {
-            // The text of `Closed` is "shut down". If the client was closed for another cause, print only that cause.
+            // Omit the message of `Closed`, "shut down": the source gives the real cause for which the client was
+            // closed.
             (Reason::Closed, Some(source)) => write!(f, "{source}")?,
             (reason, Some(source)) => write!(f, "{reason}: {source}")?,
             (reason, None) => reason.fmt(f)?,

@@ -1,12 +1,12 @@
 //! Named points in the code where a test can interfere, and known bugs that a test can switch on.
 //!
-//! Without the feature `sim`, the functions are empty, and the compiler removes them. With it they call the installed
-//! hook (`src/testing/sim.rs`).
+//! With the feature `sim`, the functions `point` and `bug` call a *hook*: callbacks that the test has installed
+//! (`src/testing/sim.rs`). Without the feature both functions are empty, and the compiler removes them.
 //!
-//! - When the code reaches a [`Point`], the hook counts the visit, and can crash or suspend the member there. The
-//!   behaviour of the code must not depend on a point. At a point the code must hold no lock that another thread needs.
+//! - When the code reaches a [`Point`], the hook counts the visit, and can crash or suspend the member there. The code
+//!   must work the same with and without its points. At a point the code must hold no lock that another thread needs.
 //! - A [`Bug`] is a defect that this library or a similar system has had. A test switches it on to prove that the
-//!   checks of the simulation find it. If no check finds it, a check is missing.
+//!   checks of the simulation find it. If they do not, the simulation needs a further check.
 
 /// Declares an enum whose variants can be listed and looked up by name.
 macro_rules! named {
@@ -44,7 +44,7 @@ named! {
         CoreEntry, CoreMembership, CoreChange, CoreLease, CoreExpire,
         // Flushing applied entries.
         FlushFrozen, FlushBegun, FlushWritten, FlushCommitted, FlushShown,
-        // Snapshots, repairs, and small files.
+        // Snapshots, the repair of a damaged state (`Seed…`), and the atomic creation of files.
         SnapshotAsked, SnapshotBuild, SnapshotSynced, SnapshotSend, SnapshotSendsChunk, SnapshotSent,
         SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResumes, SnapshotResumed, SnapshotValid, SnapshotInstall,
         SnapshotLogFlushed, SnapshotPublished, SnapshotSwapped, SnapshotInstalled,
@@ -97,11 +97,11 @@ named! {
         ReportsAnotherHash, UntrustedIsOpened, TrustedTooEarly,
         // Duplicate requests, and unknown outcomes.
         RefusedMayHaveHappened, DuplicateCarriedOut, SeenIsForgotten,
-        // Different versions in one group.
+        // Members that run different versions of quorate.
         LevelRaisedTooEarly,
-        // Processes that have ended.
+        // Detecting that the process of a member has ended.
         ExitWithoutProof, ExitWithoutGrace, NoSignOfLife, StartEndsOtherSessions, EarlierRenewalsIgnored,
-        // Connections of remote clients that have closed.
+        // Ending the sessions of a remote client after its connection has closed.
         ClientWithoutGrace, OldConnectionCounts, ClientDoesNotPing, ClientOutlivesConnection, BoundWithoutPromise,
         LateRenewalBinds,
     }

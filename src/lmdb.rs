@@ -9,13 +9,14 @@
 //! conditions:
 //! - no other program changes the file: [`FolderLock`] keeps other processes out;
 //! - this process does not open the file twice: heed refuses a second opening;
-//! - the file is on a local disk: the user has to see to that.
+//! - the file is on a local disk: the user must ensure this.
 //!
 //! Invariants
 //! - A write transaction begins and ends on the [`Worker`] thread of its environment. Only the thread that took LMDB's
 //!   writer lock can release it. If a transaction ended on another thread, the next writer would wait for ever.
-//! - The linked LMDB is the one that was compiled with this crate ([`LMDB_VERSION`]). If a program links a second copy
-//!   of LMDB, the linker silently keeps one of them, and that one may write another file format.
+//! - The linked LMDB is the one that was compiled with this crate ([`LMDB_VERSION`]). `open` checks this. If a program
+//!   links a second copy of LMDB, the linker silently keeps only one copy, and it may keep a version with another file
+//!   format.
 //! - The pages of a file are checked before LMDB maps it ([`audit`]), because LMDB trusts every page number and offset
 //!   in the file.
 //! - A failed write is not retried: after a failed sync the content of the disk is unknown.
@@ -74,8 +75,8 @@ pub(crate) struct Options {
     /// The size of LMDB's memory map: the address space to reserve. The file grows only as it is used. The reservation
     /// cannot change while the environment is open.
     pub(crate) map_bytes: usize,
-    /// The exact number of tables. A higher number would cost time, because each transaction copies one record for
-    /// every possible table.
+    /// The number of tables (LMDB's `max_dbs`). Do not add a margin: each transaction copies one record per allowed
+    /// table, so a higher number costs time.
     pub(crate) tables: u32,
     /// The largest number of simultaneous read transactions.
     pub(crate) readers: u32,
@@ -86,11 +87,11 @@ pub(crate) struct Options {
 /// Which commits survive a loss of power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sync {
-    /// All commits survive except the last one, which may be lost as a whole. This saves one of the two disk syncs of
-    /// each commit.
+    /// The last commit may be lost as a whole, and all earlier commits survive. In return, a commit needs one disk sync
+    /// instead of two.
     LastCommitMayBeLost,
     /// No commit is sure to survive, and the file may be damaged. For tests, which open thousands of environments and
-    /// never lose power, and for benchmarks that leave the disk out.
+    /// never lose power, and for benchmarks that should not measure the disk.
     #[cfg(any(test, feature = "bench"))]
     Never,
 }
@@ -116,8 +117,9 @@ pub(crate) fn open(folder: &Path, options: Options) -> Result<Env, Fault> {
         )));
     }
     make_folder(folder)?;
-    // A node of this process that has just shut down may still have the environment open, so wait for it to close. No
-    // running node can have it open, because the caller has locked the data folder.
+    // A node of this process that has just shut down may still have the environment open, so wait for it to close.
+    // Waiting is enough: no running node can have it open, because the node that calls `open` holds the lock of the
+    // data folder.
     if !wait_until_closed(folder) {
         return Err(Fault::already_open(folder));
     }
@@ -139,7 +141,7 @@ pub(crate) fn open(folder: &Path, options: Options) -> Result<Env, Fault> {
 fn make_empty(folder: &Path, options: Options) -> Result<(), Fault> {
     let draft = folder.join("draft");
     let fault = cannot("make", &draft);
-    // An earlier attempt may have been cut short by a loss of power.
+    // Remove the incomplete draft that an earlier, interrupted attempt may have left.
     remove_if_there(&draft).map_err(fault)?;
     fs::create_dir(&draft).map_err(fault)?;
     // The draft has no readers, so the smallest reader table is enough.
@@ -170,7 +172,8 @@ fn open_mapped(folder: &Path, options: Options) -> Result<Env, Fault> {
     let mut map_bytes = files::map_within(&file, in_file, options.map_bytes)?;
     loop {
         match open_once(folder, Options { map_bytes, ..options }) {
-            // Retry with half the map, which is still large. Containers and 32-bit systems may limit the address space.
+            // The process has too little address space for the map, as may happen in a container or on a 32-bit system.
+            // Retry with half the size.
             Err(heed::Error::Io(error))
                 if error.kind() == io::ErrorKind::OutOfMemory && map_bytes > 64 << 20 =>
             {
@@ -226,9 +229,9 @@ fn open_once(folder: &Path, options: Options) -> heed::Result<Env> {
 /// Sets the close-on-exec flag of LMDB's data file. Otherwise child processes would inherit the open file, and its disk
 /// space would stay in use after the file is removed.
 ///
-/// LMDB sets the flag for its other files only, and heed does not expose the data file's descriptor, so this function
-/// finds the descriptor by its inode. A child process that starts between LMDB's `open` and this call still inherits
-/// the descriptor.
+/// LMDB sets the flag on its other files, but not on the data file. heed does not expose the data file's descriptor, so
+/// this function searches `/dev/fd` for the descriptor with the same inode. A child process that starts between LMDB's
+/// `open` and this call still inherits the descriptor.
 #[expect(unsafe_code, reason = "a descriptor can only be borrowed by its number")]
 fn close_on_exec(env: &Env) {
     // Skip the search in a simulation, which starts no child processes and opens thousands of environments.
@@ -283,8 +286,8 @@ pub(crate) fn process_id() -> u32 {
     std::process::id()
 }
 
-/// Copies the file of an environment into `folder`. No write transaction may run meanwhile. Some file systems share the
-/// blocks of both files, and then the copy takes neither time nor space.
+/// Copies the file of an environment into `folder`. No write transaction may run meanwhile. On a copy-on-write file
+/// system the copy may share the blocks of the original, and then takes almost no time or space.
 pub(crate) fn copy_file(env: &Env, folder: &Path) -> Result<(), Fault> {
     make_folder(folder)?;
     let copy = folder.join(DATA);

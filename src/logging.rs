@@ -1,8 +1,8 @@
 //! What reaches the application's log, and how often.
 //!
-//! - A condition that lasts, such as a member that is down, is a [`LoggedCondition`]: it is logged when it begins, when
-//!   it ends, and once a minute in between. Code that retries ten times a second would otherwise write ten lines a
-//!   second.
+//! - [`LoggedCondition`] limits the records about a lasting condition, such as a member that is down. The condition is
+//!   logged when it begins, when it ends, and once a minute in between. Code that retries ten times a second would
+//!   otherwise write ten lines a second.
 //! - openraft and tarpc log every message and every call. [`mod@quiet`] keeps these records from the application's
 //!   subscriber, unless the application asks for them.
 
@@ -32,7 +32,7 @@ pub(crate) struct LoggedCondition {
     begun: [Option<Instant>; BURST],
 }
 
-/// The kind of message that the caller has to log now.
+/// Which record is due. `LoggedCondition` writes no records itself: the code that calls `holds` writes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Due {
     /// The condition has begun.

@@ -9,11 +9,12 @@
 //!
 //! Invariants
 //! - Parsing removes only quotes, white space, a scheme and the like, and keeps the spelling of host and port.
-//!   Otherwise the address would differ from the one that an existing group has stored, and an application would not
-//!   find its own address, as it typed it, in the list of members.
+//!   Otherwise the result could differ from the address that an existing group has stored. Also, an application that
+//!   searches the list of members for its own address would not find it.
 //! - Addresses are compared in canonical form (lower-case names, IP addresses in standard notation), never as typed.
 //! - No name is resolved here, so an invalid address is refused at once.
-//! - An error quotes the address, but no user name, password or path of a URL.
+//! - An error message quotes the address, but leaves out the user name, password and path of a URL, which may be
+//!   secret.
 
 use crate::error::Reason;
 use std::borrow::Cow;
@@ -57,11 +58,11 @@ impl fmt::Display for Host<'_> {
     }
 }
 
-/// Returns all addresses in `typed`. Each text may contain several addresses, separated by commas, semicolons or white
-/// space. If `typed` is an empty slice, the result is an empty list.
+/// Returns all addresses in `typed`. Each string may contain several addresses, separated by commas, semicolons or
+/// white space. If `typed` is an empty slice, the result is an empty list.
 ///
 /// # Errors
-/// If a text contains anything other than addresses, or all texts are empty.
+/// If a string contains anything other than addresses, or all strings are empty.
 pub(crate) fn parse_list<A: AsRef<str>>(typed: &[A]) -> Result<Vec<String>, Reason> {
     let mut found = Vec::new();
     for typed in typed {
@@ -86,7 +87,8 @@ pub(crate) fn parse_one(typed: &str) -> Result<String, Reason> {
     }
 }
 
-/// Refuses an address on which a node can listen, but to which other nodes cannot connect.
+/// Refuses port 0 and wildcard hosts such as 0.0.0.0. A node can listen on such an address, but other nodes cannot
+/// connect to it.
 pub(crate) fn check_reachable(address: &str) -> Result<(), Reason> {
     let (host, port) = parse(address).map_err(|why| bad_address(address, &why))?;
     let is_any = match host {
@@ -107,8 +109,8 @@ pub(crate) fn check_reachable(address: &str) -> Result<(), Reason> {
     ))
 }
 
-/// Returns the canonical form of an address. A text that is not an address is returned unchanged, for example the empty
-/// address of a single member that does not listen.
+/// Returns the canonical form of an address. A string that is not an address is returned unchanged. An example is the
+/// empty string, which is the address of a member that listens on no port.
 pub(crate) fn canonical(address: &str) -> Cow<'_, str> {
     match parse(address) {
         Ok((host, port)) => Cow::Owned(format!("{host}:{port}")),
@@ -121,7 +123,7 @@ pub(crate) fn canonical(address: &str) -> Cow<'_, str> {
 }
 
 /// Returns the canonical form of each address in `list`. Also replaces `localhost:port` by `127.0.0.1:port`, unless the
-/// list already contains that address.
+/// list already contains `127.0.0.1:port`.
 pub(crate) fn canonical_list<A: AsRef<str>>(list: &[A]) -> Vec<String> {
     let found: Vec<String> =
         list.iter().map(|address| canonical(address.as_ref()).into_owned()).collect();
@@ -182,7 +184,7 @@ pub(crate) fn is_loopback(address: &str) -> bool {
 /// Splits an address into host and port.
 ///
 /// # Errors
-/// The text says what is wrong with the address, and what to write instead.
+/// The error message says what is wrong with the address, and what to write instead.
 pub(crate) fn parse(address: &str) -> Result<(Host<'_>, u16), String> {
     if address.is_empty() {
         return Err(format!("is empty: {EXAMPLE}"));
@@ -295,7 +297,7 @@ fn ipv4(host: &str) -> Result<Ipv4Addr, String> {
     Ok(first.fold(*last, |ip, number| ip | number).into())
 }
 
-/// Returns the addresses in a text, without quotes, brackets and schemes around them.
+/// Returns the addresses in a string, without quotes, brackets and schemes around them.
 fn parse_text(typed: &str) -> Result<Vec<String>, Reason> {
     if let Some((_, rest)) = typed.rsplit_once('@') {
         let next = "has a user name or password, which no member asks for: write host:port only";
@@ -331,7 +333,7 @@ fn without_scheme(typed: &str) -> Result<Cow<'_, str>, Reason> {
     if address.contains(['/', '?', '#']) {
         return Err(bad_address(typed, &format!("has a path: {EXAMPLE}")));
     }
-    // A URL has `%25` in the place of the percent sign before an interface.
+    // A URL escapes the `%` between an IPv6 address and its network interface as `%25`.
     let address = match address.split_once("%25") {
         Some((ip, interface)) if scheme.is_some() => Cow::Owned(format!("{ip}%{interface}")),
         _ => Cow::Borrowed(address),
@@ -342,7 +344,8 @@ fn without_scheme(typed: &str) -> Result<Cow<'_, str>, Reason> {
     }
 }
 
-/// Whether the character is one that editors, shells and files leave around an address.
+/// Whether to strip this character from the ends of an address: white space, quotes, separators and invisible
+/// characters.
 fn surrounds_address(char: char) -> bool {
     char.is_whitespace()
         || char.is_control()
@@ -361,7 +364,8 @@ fn to_half_width(char: char) -> char {
     }
 }
 
-/// Returns the error about an address. It does not quote what follows the host of a URL, because that may be a secret.
+/// Builds a `BadAddress` error that quotes `typed`. The quote leaves out the path and query of a URL, because they may
+/// contain a secret.
 fn bad_address(typed: &str, why: &str) -> Reason {
     let from = typed.find("://").map_or(0, |at| at + 3);
     let until = typed[from..].find(['/', '?', '#']).map_or(typed.len(), |at| from + at + 1);

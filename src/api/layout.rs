@@ -1,10 +1,10 @@
 //! The encoding of requests and answers between processes, and of commands in the log.
 //!
 //! Never change or reuse the number of a variant, method or reason: other versions and stored logs depend on it. The
-//! tests at the end compare the bytes of each command with fixed ones.
+//! tests at the end of this file check that the encoding of each command stays the same.
 //!
-//! A log entry with an unknown command does not decode, and stops the node. If the node skipped it, its state would
-//! differ from that of the other members.
+//! A log entry with an unknown command does not decode, and stops the node. If the node skipped the entry instead, its
+//! state would differ from that of the other members.
 
 use super::{
     Applied, Command, Cursor, CursorId, CursorUpdate, Join, MembershipChange, Position, Proposal,
@@ -132,7 +132,7 @@ layout!(struct Member { id, address, is_voter, is_leader, behind, silent_for });
 layout!(struct Join { address, incarnation, name, heartbeat });
 layout!(enum MembershipChange { 1 => Promote(node), 2 => Remove(node), 3 => Replace { old, new } });
 
-/// The version of the encoding of [`Proposal`]. New fields go to the end, with a new version.
+/// The version of the encoding of [`Proposal`]. To add a field, append it to the encoding and increase this number.
 const PROPOSAL_VERSION: u8 = 1;
 
 impl Layout for Proposal {
@@ -465,7 +465,8 @@ mod tests {
         assert_eq!(Proposal::from(raise).to_bytes()[..], [1, 0, 10, 0, 2]);
     }
 
-    /// These bytes must not change: other versions decode them, and refuse any bytes after the fields that they know.
+    /// These encodings must not change, not even by an appended field: other versions of quorate refuse a request with
+    /// trailing bytes.
     #[test]
     fn the_bytes_of_requests_about_sessions_are_golden() {
         let number = u64::to_be_bytes;

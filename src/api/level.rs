@@ -12,7 +12,7 @@
 //! ```
 //!
 //! The two sides of a connection exchange their supported levels in the preamble, the first message of the handshake. A
-//! member refuses connections to members that do not support the level of the group.
+//! member refuses the connection if the other side is a member that does not support the group's level.
 //!
 //! | level | first version | adds |
 //! |---|---|---|
@@ -21,8 +21,9 @@
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
-//! - Members and clients receive only formats that they support. The log contains a new format only after the
-//!   `RaiseLevel` entry for its level, and a connection carries it only if the preambles have agreed on that level.
+//! - Members and clients receive only formats that they support. A format of a new level appears in the log only after
+//!   the `RaiseLevel` entry for that level. It is sent over a connection only if both sides have agreed on that level
+//!   in the handshake.
 
 use crate::codec::layout::{Input, Layout, Malformed};
 use std::fmt;
@@ -101,7 +102,8 @@ impl Levels {
         (highest >= self.lowest && highest >= other.lowest).then_some(highest)
     }
 
-    /// Of the levels that this side accepts, returns the level that is nearest to the range `other`.
+    /// Returns the level in `self` that is nearest to the range `other`. If two sides have no level in common, the
+    /// refusing side reports this level, so that the other side can tell which of them is too old.
     pub(crate) fn nearest_to(self, other: Self) -> Level {
         if other.highest < self.lowest { self.lowest } else { self.highest.min(other.highest) }
     }

@@ -1,4 +1,4 @@
-//! The ids of the leases that belong to the sessions of a process.
+//! Allocates the lease ids of sessions, so that an id shows which process has opened the session.
 //!
 //! A session is a lease that a client renews in the background. When the process of a member exits, the group ends the
 //! sessions that were opened in that process, without waiting for their leases to expire. For that, every member must
@@ -8,11 +8,12 @@
 //! 0 1 | 31 bits: hash of group id and member id | 31 bits: a counter, which each process starts at a random value
 //! ```
 //!
-//! The session leases of remote clients encode the member id 0, which no member has. So a new leader can tell them from
-//! leases without a session.
+//! A remote client runs in no member's process. Its session leases encode the member id 0, which no member has. So a
+//! newly elected leader can tell from the id alone that a lease is the session of a remote client.
 //!
-//! Other leases are unlikely to be mistaken for session leases. The ids that the group chooses count up from 1. An id
-//! that an application chooses at random falls into the range of a given member with a probability of 1 in 2^33.
+//! A plain lease is unlikely to be mistaken for a session lease. If the group chooses the id, it counts up from 1, far
+//! below the session ids, which begin at 2^62. If an application chooses a random id, that id falls into the range of a
+//! given member with a probability of 1 in 2^33.
 //!
 //! No process uses a lease id twice, because a late request of an old session could otherwise affect a new session. A
 //! restarted member reuses an id of its earlier process with a probability of 1 in 2^31 for each session.
@@ -37,7 +38,7 @@ pub(crate) struct ProcessLeases {
 
 impl MemberLeases {
     pub(crate) fn new(group: u128, node: u64) -> Self {
-        // The finalizer of SplitMix64, which changes half of the bits if one bit of its input changes.
+        // Hash the group id and the member id with the mixing function of the SplitMix64 generator.
         let group = (group >> 64) as u64 ^ group as u64;
         let mut mixed = group ^ node.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -56,8 +57,8 @@ impl MemberLeases {
 }
 
 impl Status {
-    /// Tells from the id of a lease which process has opened it as a session. Returns `None` for a plain lease, and for
-    /// the session of a process with version 0.1.0 or with `detect_exits(false)`.
+    /// Tells from the id of a lease which process has opened it as a session. Returns `None` if the lease is not a
+    /// session. Also returns `None` if that process runs quorate 0.1.0 or has set `detect_exits(false)`.
     ///
     /// ```
     /// # #[tokio::main]

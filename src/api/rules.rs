@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
-/// Refuses a request that could not be applied. Every member refuses it for the same reason.
+/// Refuses an invalid request. The check does not read the stored data, so all members come to the same result.
 ///
 /// `ttl_floor` is the shortest time to live that this group grants.
 pub(crate) fn check(request: &Request, ttl_floor: Duration) -> Result<(), Reason> {
@@ -108,13 +108,17 @@ pub(crate) fn check_txn(txn: &TxnOp) -> Result<(), Reason> {
         .try_for_each(|ops| changed_keys(ops).map(drop))
 }
 
-/// Whether `ops` needs the check for keys that change twice. A single put, the most frequent case, skips the check.
+/// Whether `ops` could change a key twice. If not, as with the frequent single put, `check_txn` skips the check for
+/// that.
 fn may_overlap(ops: &[Op]) -> bool {
     ops.len() > 1 || ops.iter().any(|op| matches!(op.0, OpKind::Txn(_)))
 }
 
-/// Checks a transaction and those nested in it, and returns their size in bytes. `budget` is the part of the operation
-/// limit that the enclosing transactions have not used. Adds the number of comparisons and operations to `all`.
+/// Checks a transaction and those nested in it, and returns their size in bytes. Adds the number of their comparisons
+/// and operations to `all`.
+///
+/// `budget` is the most items that each list of `txn` (`when`, `then`, `otherwise`) may have. `depth` is how many more
+/// levels of nesting are allowed.
 fn check_level(txn: &TxnOp, budget: usize, depth: usize, all: &mut usize) -> Result<usize, Reason> {
     *all += txn.when.len() + txn.then.len() + txn.otherwise.len();
     let used = txn.when.len().max(txn.then.len()).max(txn.otherwise.len());
@@ -302,7 +306,7 @@ impl<'a> ChangedKeys<'a> {
     }
 }
 
-/// Checks the data that a joining node sends, because all members store it.
+/// Validates a request to join the group. Invalid data must not get in, because every member would store it.
 fn check_join(join: &Join) -> Result<(), Reason> {
     let bad = |detail: &str| Err(Reason::BadMembers { detail: detail.to_owned() });
     if join.address.len() > ADDRESS_BYTES_MAX || join.name.len() > ADDRESS_BYTES_MAX {
@@ -375,7 +379,8 @@ mod tests {
         assert_eq!(check_ops([Op::delete("a".."m"), Op::delete("k".."z")]), Ok(()));
     }
 
-    /// If the check compared every pair of operations, it would take minutes and block a thread that requests need.
+    /// The check for keys that change twice must not compare every pair of operations. That would take minutes, and
+    /// block a thread that serves other requests.
     #[test]
     fn a_transaction_with_thousands_of_nested_operations_is_checked_quickly() {
         let nested = |ops: Vec<Op>| -> Vec<Op> {

@@ -109,7 +109,8 @@ macro_rules! numbers {
                 out.extend_from_slice(&self.to_be_bytes());
             }
             fn read(input: &mut Input) -> Result<Self, Malformed> {
-                // Read the number in place. Taking a slice would change a reference count twice.
+                // Read directly from the buffer. `Input::take` would be slower, because it creates a reference-counted
+                // slice.
                 if input.remaining() < size_of::<$type>() {
                     return Err(Malformed);
                 }
@@ -223,8 +224,9 @@ impl<T: Layout> Layout for Vec<T> {
     fn read(input: &mut Input) -> Result<Self, Malformed> {
         let count = u32::read(input)? as usize;
         // Do not trust the count. Each item has at least one byte, so refuse a count above the number of remaining
-        // bytes. Even for a lower count, reserve memory only as items are decoded: a decoded item can be larger than
-        // its encoding, and each of several nested lists could claim all remaining bytes.
+        // bytes. Even a lower count must not size the allocation, for two reasons: a decoded item can be larger than
+        // its encoding, and in nested lists every level could claim that count. So grow the vector as items are
+        // decoded.
         if count > input.remaining() {
             return Err(Malformed);
         }

@@ -35,12 +35,13 @@ impl Fault {
         Self { is_of_tables: true, ..Self::corrupt(what) }
     }
 
-    /// Records that the damage is not in the live tables of the state machine, but for example in an unfinished copy.
+    /// Clears `is_of_tables`. Use this if the damage is not in the tables that the member uses, but for example in an
+    /// unfinished copy of them.
     pub(crate) fn elsewhere(self) -> Self {
         Self { is_of_tables: false, ..self }
     }
 
-    /// Whether only the tables of the state are damaged.
+    /// Whether only the state machine's tables are damaged, so that a copy from another member can repair the damage.
     pub(crate) fn is_of_tables(&self) -> bool {
         self.is_of_tables
     }

@@ -2,8 +2,8 @@
 //!
 //! LMDB trusts every number in its file. If one bit flips in the head of a page, LMDB may read beyond its map or
 //! overwrite its own memory, and the process dies or goes on with wrong data. So this module first follows everything
-//! that LMDB would follow (page numbers, offsets, sizes), and checks it. The content of the rows has checksums of its
-//! own.
+//! that LMDB would follow (page numbers, offsets, sizes), and checks it. It does not check the content of the rows,
+//! which their own checksums protect.
 //!
 //! ```text
 //! meta 0, meta 1 ─ the newer one ─┬─ free ──▶ leaves ─▶ lists of free pages
@@ -18,8 +18,8 @@
 //! The checked invariants
 //! - Every reachable page lies within the file and carries its own number. No page is referenced twice, and no page is
 //!   both in use and listed as free.
-//! - The nodes of a page lie within it and do not overlap. Their keys ascend, and lie between the keys of the branches
-//!   above.
+//! - The nodes of a page lie within it and do not overlap. Their keys ascend, and lie within the key range that the
+//!   parent page assigns to the page.
 //! - A tree has the depth, the page counts and the entry count that LMDB has recorded for it.
 //! - The number of the last transaction is on the right meta page (0 if even, 1 if odd), and is far from overflowing.
 //!   No list of free pages carries a higher transaction number.
@@ -81,7 +81,7 @@ pub(super) enum Depth {
 /// Why a file failed the check.
 #[derive(Debug)]
 pub(super) enum Finding {
-    /// The file is damaged. The text names the page and the fault.
+    /// The file is damaged. The string names the page and what is wrong with it.
     Wrong(String),
     Io(io::Error),
 }
@@ -153,7 +153,7 @@ pub(super) fn audit(path: &Path, depth: Depth) -> Result<(), Finding> {
         free.extend(list.chunks_exact(8).skip(1).take(number(&list) as usize).map(number));
         Ok(())
     })?;
-    // Free pages come last: by now all pages in use are known.
+    // Mark the free pages last, when all pages in use are marked, to detect a page that is both free and in use.
     free.into_iter().try_for_each(|page| audit.visit(page, "it is free and in use"))?;
     let unwritten = (in_file..meta.pages).find(|page| !audit.seen[*page as usize]);
     unwritten.map_or(Ok(()), |page| wrong(page, "it is beyond the end of the file"))
@@ -216,7 +216,8 @@ fn newest_meta(file: &mut File) -> Result<Option<Meta>, Finding> {
     Ok(Some(newest))
 }
 
-/// The record of a tree: its root, and the counts that the tree must match.
+/// LMDB's stored description of a B-tree: its root page, and the counts of its pages and entries. The audit compares
+/// these counts with the actual tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Tree {
     depth: u16,
@@ -370,7 +371,7 @@ impl Audit {
         self.visit(page, "it is used twice")
     }
 
-    /// Marks a page as reached. If it was reached before, fails with the text `twice`.
+    /// Marks a page as reached. If it was reached before, fails with the message in the argument `twice`.
     fn visit(&mut self, page: u64, twice: &str) -> Result<(), Finding> {
         let index = usize::try_from(page).ok().filter(|_| page >= FIRST_PAGE);
         let seen = index.and_then(|index| self.seen.get_mut(index));
@@ -466,7 +467,8 @@ fn check_keys(
     }
 }
 
-/// Checks a list of free pages: its length, then the page numbers in descending order.
+/// Checks a list of free pages. The list must consist of a count, followed by that many page numbers in descending
+/// order.
 fn check_free(page: u64, list: &[u8]) -> Result<(), Finding> {
     let count = list.get(..8).map(number);
     let count = count.filter(|count| *count < list.len() as u64 / 8);

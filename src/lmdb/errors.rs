@@ -1,5 +1,5 @@
-//! Turns errors of the file system and of LMDB into [`Fault`]s that name the file, and says when the cause is a full
-//! disk.
+//! Turns errors of the file system and of LMDB into [`Fault`]s that name the file. If the cause is a full disk, the
+//! fault says so.
 //!
 //! The system reports a full disk by one of three errors: no space is left, a quota is used up, or the file has reached
 //! the largest size that the process may write. But if only a part of a write fits on the disk, LMDB reports EIO
@@ -15,16 +15,17 @@ use std::path::Path;
 pub(super) const DATA: &str = "data.mdb";
 /// The small file that is written to find the cause of an EIO, and removed at once.
 const PROBE: &str = "PROBE";
-/// The size of the `PROBE` file: the largest single write of LMDB.
+/// The size of the `PROBE` file. It equals LMDB's largest single write, so that the probe fails if such a write does
+/// not fit on the disk.
 const PROBE_BYTES: usize = 256 << 10;
 
-/// Returns a function that turns an I/O error into a fault with the text "cannot {action} {path}".
+/// Returns a function that turns an I/O error into a fault with the message "cannot {action} {path}".
 pub(crate) fn cannot<'a>(action: &'a str, path: &'a Path) -> impl Fn(io::Error) -> Fault + Copy {
     move |error| disk_fault(format!("cannot {action} {}", path.display()), path, error)
 }
 
-/// Turns an I/O error into a fault with the text `context`. If the disk is full, the fault says so, with the free space
-/// of the file system of `path`. The path need not exist, and is empty if it is not known.
+/// Turns an I/O error into a fault with the message `context`. If the disk is full, the message also says so, and gives
+/// the free space of the file system of `path`. `path` need not exist. Pass an empty path if it is unknown.
 pub(crate) fn disk_fault(context: String, path: &Path, error: io::Error) -> Fault {
     let text = match error.kind() {
         ErrorKind::StorageFull => format!("disk full: {context}{}", free_space(path)),
@@ -39,7 +40,8 @@ pub(crate) fn disk_fault(context: String, path: &Path, error: io::Error) -> Faul
 
 /// Describes the free space on the file system of `path`, as text to append to an error message.
 fn free_space(path: &Path) -> String {
-    // Leave the free space out in a simulation: it differs between runs, and every run must send the same bytes.
+    // Omit the free space in a simulation, which must be reproducible. The free space differs between runs, and error
+    // messages are sent over the simulated network.
     #[cfg(feature = "sim")]
     if crate::sim::world().is_some() {
         return String::new();

@@ -1,9 +1,9 @@
-//! Folders and small files that survive a loss of power, and the limits of the file system: free space, and the largest
-//! file.
+//! Creates folders and small files so that they survive a loss of power. Also reports the free disk space, and checks
+//! the limit on file sizes.
 //!
-//! A process that writes beyond its limit to the size of files (`ulimit -f`) is killed by the signal SIGXFSZ, unless it
-//! ignores the signal. So no file of a member may reach the limit:
-//! - a process whose limit is too low for a file of the log cannot open the data folder ([`check_log`]);
+//! A process that writes beyond its file size limit (`ulimit -f`) is killed by the signal SIGXFSZ, unless it ignores
+//! the signal. So no file of a member may reach the limit:
+//! - a node refuses to open the data folder if a file of the Raft log could exceed the limit ([`check_log`]);
 //! - LMDB's memory map is no larger than the limit ([`map_within`]), so LMDB reports a full map before its file exceeds
 //!   the limit.
 
@@ -31,7 +31,8 @@ pub(crate) fn disk_space(folder: &Path) -> Option<DiskSpace> {
     Some(DiskSpace { all: bytes(found.f_blocks), left: bytes(found.f_bavail) })
 }
 
-/// Creates a folder and its missing parents, and syncs their names, so that they survive a loss of power.
+/// Creates a folder and its missing parents, and syncs their directory entries, so that the folders survive a loss of
+/// power.
 pub(crate) fn make_folder(folder: &Path) -> Result<(), Fault> {
     let here = |above| if above == Path::new("") { Path::new(".") } else { above };
     let above = || folder.ancestors().skip(1).map(here);
@@ -42,8 +43,8 @@ pub(crate) fn make_folder(folder: &Path) -> Result<(), Fault> {
         File::open(above).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
     };
     // Sync the parent even if the folder existed already: an earlier process may have created the folder and ended
-    // before that sync. The exception is a parent that this process has no permission to open. Then this program cannot
-    // have created the folder, and there is nothing to sync.
+    // before that sync. The exception is a parent that this process has no permission to open. In that case quorate
+    // cannot have created the folder, so no sync is missing.
     let closed = above().next().filter(is_closed);
     if was_there && closed.is_some() {
         return Ok(());
@@ -57,7 +58,7 @@ pub(crate) fn sync_existing_names(folder: &Path) -> Result<(), Fault> {
     if bug(Bug::FoundNamesNotSynced) { Ok(()) } else { sync_folder(folder) }
 }
 
-/// Syncs a folder, so that the names in it survive a loss of power.
+/// Syncs a folder, so that its directory entries survive a loss of power.
 pub(crate) fn sync_folder(folder: &Path) -> Result<(), Fault> {
     let synced = File::open(folder).and_then(|folder| folder.sync_all());
     point(Point::FolderSynced);

@@ -1,8 +1,9 @@
 //! The lock of a data folder. It keeps out other processes, and other nodes of this process.
 //!
-//! It is an operating system lock on the file `LOCK`. Such a lock belongs to the open file, which a forked child shares
-//! until it calls `exec`. If the parent only closed the file, the child would keep the folder locked, so the parent
-//! unlocks the file explicitly. The child must not unlock it, because the parent may still use the folder.
+//! It is an operating system lock on the file `LOCK`. A forked child process shares the open file, and with it the
+//! lock, until the child calls `exec`. So:
+//! - the parent unlocks the file explicitly. If it only closed the file, the child's copy would keep the folder locked;
+//! - the child never unlocks the file, because that would release the lock of the parent.
 
 use super::errors::{cannot, disk_fault};
 use super::files::{check_log, make_folder};
@@ -42,7 +43,7 @@ impl FolderLock {
 impl Drop for FolderLock {
     fn drop(&mut self) {
         if self.owner == process::id() {
-            // If this fails, closing the file releases the lock, unless a child shares the file.
+            // Ignore an error: closing the file also releases the lock, unless a forked child shares the file.
             let _ = self.file.unlock();
         }
     }

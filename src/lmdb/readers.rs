@@ -12,8 +12,8 @@
 //! Invariants
 //! - Before an environment is opened, the file is rewritten if it has holes. A loss of power or an earlier version of
 //!   quorate may have left holes.
-//! - A file without holes is not written again, because one of LMDB's tools may have it open. If the tool took or
-//!   released a slot between this module's read and its write, that change would be lost.
+//! - A file that is large enough and has no holes is not rewritten. A tool such as `mdb_stat` may have the file open,
+//!   and a rewrite (read, then write back) could undo the tool's concurrent change of a reader slot.
 
 use super::errors::disk_fault;
 use crate::error::Fault;
@@ -58,7 +58,8 @@ pub(super) fn reserve(folder: &Path, readers: u32) -> Result<(), Fault> {
         let before = table.len();
         table.resize(before.max(needed), 0);
         file.write_all_at(&table, 0).inspect_err(|_| {
-            // Undo the partial write. Otherwise the error message would report too little free space.
+            // Undo the partial write. The error message reports the free disk space, which the partial write would have
+            // used up.
             let _ = file.set_len(before as u64);
         })
     };

@@ -2,9 +2,11 @@
 //! have crashed on a damaged page.
 //!
 //! LMDB trusts the pages of its file, so reading a damaged page can kill the process. A starting node therefore checks
-//! the pages first. For a large file the check takes long, so it runs only if the marker asks for it. A full scan, in
-//! which the running node reads every page through LMDB, sets the marker before it begins and removes the marker when
-//! it ends. If the process dies in between, the next start finds the marker.
+//! the pages first. For a large file the check takes long, so it runs only if the marker asks for it.
+//!
+//! The marker comes from the *full scan*, in which a running node reads every page through LMDB. The scan creates the
+//! marker before it begins, and removes the marker when it ends. If the process dies in between, the next start finds
+//! the marker.
 //!
 //! Sending a snapshot and writing a backup read all pages too, but they do not set the marker. Both take long, so a
 //! leader may be killed during one of them for an unrelated reason. The marker would then delay its restart with a
@@ -38,7 +40,8 @@ pub(super) fn check_pages(folder: &Path, file: &Path) -> Result<(), Fault> {
     let marked = fs::metadata(&marker).ok().map(|found| found.len());
     let is_suspect = matches!(marked, Some(SCANNING | DAMAGED));
     if marked == Some(SCANNING) {
-        // This check can take so long that an operator kills the process. `CHECKING` makes the next start skip it.
+        // The check of all pages can take so long that an operator kills the process. In that case the next start finds
+        // `CHECKING`, and skips the long check.
         let _ = mark(CHECKING);
     }
     let depth = if is_suspect { audit::Depth::All } else { audit::Depth::Small };
@@ -54,8 +57,8 @@ pub(super) fn check_pages(folder: &Path, file: &Path) -> Result<(), Fault> {
     })
 }
 
-/// Marks that a full scan is running, until it is dropped. Several scans may run at once; the last one to end removes
-/// the marker.
+/// A guard that keeps the marker file in place while a full scan runs. Several scans may run at once; the last one to
+/// end removes the marker.
 #[derive(Debug)]
 pub(crate) struct ScanMarker {
     file: PathBuf,
@@ -120,7 +123,7 @@ mod tests {
         drop(other);
         assert!(!folder.path().join(WALK).exists());
         assert!(close(env, Duration::from_secs(5)));
-        // Make the file too large for the usual check at each start.
+        // Make the file so large that `open` checks its pages only if the marker is set.
         let path = folder.path().join(DATA);
         File::options().write(true).open(&path).unwrap().set_len(300 << 20).unwrap();
         let file = File::options().read(true).write(true).open(&path).unwrap();

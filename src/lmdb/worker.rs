@@ -1,4 +1,4 @@
-//! The threads that write: a [`Worker`] owns one thread, which handles the messages of a queue in order.
+//! Threads for writing to the disk. A [`Worker`] owns one thread, which handles the messages of a queue in order.
 
 use crate::error::{Fault, Reason};
 #[cfg(feature = "sim")]
@@ -16,8 +16,10 @@ use std::thread;
 /// still handles the queued messages, in the background; [`Worker::join`] waits for that.
 pub(crate) struct Worker<M> {
     messages: mpsc::Sender<M>,
-    /// In a simulation, gives the thread its turns to run. Dropping it waits for the thread to end, and the thread ends
-    /// only after `messages` is dropped. Fields drop in order, so declaring this field before `messages` would hang.
+    /// In a simulation, decides when the thread runs.
+    ///
+    /// Keep this field after `messages`, because fields are dropped in order. Dropping the pump waits for the thread to
+    /// end, and the thread ends only after `messages` is dropped. The other order would deadlock.
     #[cfg(feature = "sim")]
     pump: Option<sim::Pump>,
     thread: thread::JoinHandle<()>,
@@ -88,7 +90,7 @@ impl<M: Send + 'static> Worker<M> {
         Ok(())
     }
 
-    /// Why the thread has ended, for a sender that got no answer.
+    /// Why the thread has ended: its panic, or else `Closed`. A sender calls this if its message got no answer.
     pub(crate) fn cause(&self) -> Fault {
         self.cause.get().cloned().unwrap_or_else(|| Fault::from_reason(Reason::Closed))
     }

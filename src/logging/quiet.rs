@@ -39,11 +39,11 @@ pub(crate) enum Library {
 impl Library {
     /// Whether the application's subscriber enables DEBUG for the library.
     fn is_wanted(self) -> bool {
-        // Register `SILENCE` first, or the query below could make the application lose its next record. A layer with
-        // its own filter (`tracing_subscriber::Layer::with_filter`) remembers that it answered "no" to the query, and
-        // applies that answer to the next record unless the filter runs again. tracing skips the filter for a callsite
-        // that all registered subscribers always enable. `SILENCE` enables no callsite, so once it is registered, the
-        // filter runs for each record of the application.
+        // Register `SILENCE` first, or the `event_enabled!` query below could make the application lose a record:
+        // - A layer with its own filter (`tracing_subscriber::Layer::with_filter`) remembers a "no" that it gave to the
+        //   query. It then drops the next record, unless the filter runs again for that record.
+        // - tracing does not run the filter for a callsite that all registered subscribers always enable.
+        // - `SILENCE` enables no callsite. So once it is registered, the filter runs for every record.
         LazyLock::force(&SILENCE);
         match self {
             Self::Openraft => tracing::event_enabled!(target: "openraft", Level::DEBUG),
@@ -62,7 +62,8 @@ impl Subscriber for Silence {
         Interest::never()
     }
 
-    /// Returns `OFF`, because tracing takes the most verbose hint of all subscribers as the global maximum level.
+    /// Returns `OFF`, so that this subscriber does not raise the global maximum level. tracing sets that level to the
+    /// most verbose hint of all subscribers.
     fn max_level_hint(&self) -> Option<LevelFilter> {
         Some(LevelFilter::OFF)
     }
@@ -82,10 +83,12 @@ impl Subscriber for Silence {
     fn exit(&self, _: &Id) {}
 }
 
-/// The subscriber that discards everything. Using `Dispatch::none()` instead would lose records of the application.
-/// tracing does not register `Dispatch::none()`, so it would count only one subscriber, the application's. In that case
-/// it asks only the thread's current subscriber whether a new callsite is enabled, and caches the answer. A callsite
-/// that is first reached under `Dispatch::none()` would thus stay disabled for the whole process.
+/// The subscriber that discards everything.
+///
+/// `Dispatch::none()` would not do, because it could disable callsites of the application. tracing does not register
+/// it, and so would believe that the process has only one subscriber. With one subscriber, tracing asks the thread's
+/// current subscriber whether a new callsite is enabled, and caches the answer for the whole process. So a callsite
+/// that is first reached under `Dispatch::none()` would stay disabled for ever.
 static SILENCE: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Silence));
 
 thread_local! {
@@ -127,13 +130,13 @@ impl Drop for Scope {
     }
 }
 
-/// Runs `work` without the records of `library`.
+/// Runs `work` and discards its log records, unless the application has enabled DEBUG for `library`.
 pub(crate) fn quiet<T>(library: Library, work: impl FnOnce() -> T) -> T {
     let _scope = Scope::silent(library);
     work()
 }
 
-/// Polls a future of `library` without the library's records.
+/// Polls a future of `library` and discards its log records, unless the application has enabled DEBUG for `library`.
 pub(crate) async fn quietly<F: Future>(library: Library, future: F) -> F::Output {
     let mut future = pin!(future);
     poll_fn(|cx| quiet(library, || future.as_mut().poll(cx))).await

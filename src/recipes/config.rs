@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Invariants
-//! - `get()` always returns a value: the stored one, or the default of the program if none is stored.
+//! - `get()` always returns a value: the stored one, or the application's default if none is stored.
 //! - A value that cannot be decoded never takes effect, and does not end the watch.
 
 use super::range_watch::{RangeUpdate, RangeWatch, end_of_copy, log_end};
@@ -56,8 +56,8 @@ pub struct Config<T> {
     client: Client,
     key: Bytes,
     state: watch::Receiver<State<T>>,
-    /// Encodes a value, and checks that the result can be decoded. The check needs `T: DeserializeOwned`, so
-    /// [`Client::config`], which has that bound, stores this function pointer for `set`, which does not.
+    /// Encodes a value, and checks that the result can be decoded. The check needs `T: DeserializeOwned`, a bound that
+    /// `set` lacks. So [`Client::config`], which has the bound, creates this function pointer for `set` to call.
     encode: fn(&T) -> Result<Bytes>,
     /// Owns the task that updates the state.
     _task: Arc<ForkSafe<JoinSet<()>>>,
@@ -65,7 +65,8 @@ pub struct Config<T> {
 
 struct State<T> {
     value: Arc<T>,
-    /// The revision at which the value was written; 0 for the default of the program.
+    /// The revision at which the value was written; 0 if the value does not come from the key, but is the application's
+    /// default.
     revision: Revision,
     last_error: Option<Error>,
     end: Option<Error>,
@@ -164,7 +165,8 @@ impl<T> Config<T> {
         (state.value.clone(), state.revision)
     }
 
-    /// The revision at which the current value was written; 0 if this is the `default` of the program.
+    /// The revision at which the current value was written; 0 if the value does not come from the key, but is the
+    /// `default` that was passed to `Client::config`.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.state.borrow().revision
@@ -197,9 +199,9 @@ impl<T> Config<T> {
         end_of_copy(&self.state, self.client.sender().runtime(), |state| &state.end)
     }
 
-    /// Whether the value may be outdated because changes cannot reach it: its member is not
-    /// [ready](crate::Health::is_ready), the client reaches no member, or the value has [ended](Self::ended). It never
-    /// waits. The [page on health](crate::_docs::health) says how soon an outage shows.
+    /// Whether the local value may be outdated. That is the case if the client reaches no member, if the member that
+    /// serves it is not [ready](crate::Health::is_ready), or if the updates have [ended](Self::ended). This method
+    /// never waits. The [page on health](crate::_docs::health) says how soon an outage is detected.
     ///
     /// ```
     /// # fn f(config: quorate::recipes::Config<u64>) {
@@ -232,8 +234,8 @@ impl<T> Config<T> {
             return Err(self.client.sender().closed());
         }
         let changed = self.state.changed().await;
-        // The value may be newer than the change that ended the wait. Mark it as seen, so that it is not reported
-        // again.
+        // The value may have changed once more since the wait ended. Mark the returned value as seen, so that the next
+        // call does not report it again.
         let state = self.state.borrow_and_update();
         match &state.end {
             Some(error) => Err(error.clone()),
@@ -280,8 +282,8 @@ impl<T: Serialize> Config<T> {
     /// # Errors
     ///
     /// [`WrongType`](crate::Reason::WrongType) if `value` would not decode again, or if the stored value does not
-    /// decode. In the second case a retry cannot succeed, because `current` never returns the revision of an invalid
-    /// value. Overwrite the stored value with [`set`](Self::set) instead.
+    /// decode. In the second case a retry cannot succeed: `current` returns the revision of the last valid value, which
+    /// is not the last write of the key. Overwrite the stored value with [`set`](Self::set) instead.
     ///
     /// # Cancel safety
     ///
@@ -338,7 +340,8 @@ async fn keep_current<T: DeserializeOwned>(
     }
 }
 
-/// The stored value. It is decoded before the state is locked, because readers wait for that lock.
+/// The result of decoding the stored value. Decoding happens before `State` is locked, so that it does not block
+/// readers.
 enum Stored<T> {
     Valid(Arc<T>, Revision),
     Invalid(Error),

@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Invariants
-//! - The group has at most one leader for an election. If a leader cannot reach the group, it counts its session as
-//!   lost by its own clock, before the group lets the next candidate lead.
+//! - The group has at most one leader for an election. A leader that cannot reach the group times its lease with its
+//!   own clock, and gives up the leadership before the group lets the next candidate lead.
 //! - [`Election::observe`] reports the candidate whose key has the smallest create revision, not the candidate whose
 //!   key was written last.
 //! - When [`Election::lead`] loses the leadership, it drops the application's `work` future before it campaigns again,
@@ -166,7 +166,8 @@ impl Election {
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = Result<()>>,
     {
-        // Closing the caller's session ends `lead`, even if a newer session has replaced it after a loss.
+        // End `lead` when the application closes `self.session`, even if that session was lost earlier and the
+        // candidate now campaigns with a new one.
         let closed = pin!(self.session.closed());
         match select(closed, pin!(self.campaign_and_work(name.into(), work))).await {
             Either::Left(_) => Err(Reason::SessionLost.into()),
@@ -207,7 +208,8 @@ impl Election {
                     let _ = leadership.entry.remove().await;
                     return result;
                 }
-                // The work finished after the leadership was lost. Return, because another campaign would run it again.
+                // The work finished, but only after the leadership was lost. Return instead of campaigning again, which
+                // would run the finished work a second time.
                 WorkOutcome::TooLate(result, lost) => return result.and(Err(lost)),
                 WorkOutcome::Stopped(_) => {}
             }
@@ -325,7 +327,7 @@ fn may_succeed_later(error: &Error) -> bool {
 #[must_use = "leadership is resigned when this is dropped"]
 pub struct Leadership {
     entry: QueueEntry,
-    /// Whether the call of [`Election::lead`] that created this leadership has ended it.
+    /// Becomes true when the call of [`Election::lead`] that created this leadership resigns or is dropped.
     is_over: watch::Sender<bool>,
 }
 
@@ -337,7 +339,7 @@ impl Leadership {
         self.entry.token()
     }
 
-    /// A condition for your own transactions. It is true only while this leadership lasts.
+    /// Returns a condition to add to your own transactions. It is true only while this leadership lasts.
     pub fn held(&self) -> Compare {
         self.entry.held()
     }

@@ -63,7 +63,8 @@ impl Session {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future withdraws the request. The next call waits behind all other contenders.
+    /// Dropping the future withdraws the request and gives up its place in the queue. A new call starts at the end of
+    /// the queue.
     ///
     /// ```
     /// # #[tokio::main]

@@ -104,8 +104,8 @@ enum Edit<T> {
 }
 
 // These impls let applications read a mirror within `catch_unwind`. That is safe: readers only clone an `Arc`, so a
-// panic cannot leave a change half done. Without the impls, the tokio features that the application enables would
-// decide whether `Mirror` has these traits.
+// panic cannot leave a change half done. Without the impls, `Mirror` would have these traits only with some
+// combinations of tokio's features.
 impl<T> UnwindSafe for Mirror<T> {}
 impl<T> RefUnwindSafe for Mirror<T> {}
 
@@ -282,9 +282,9 @@ impl<T> Mirror<T> {
         end_of_copy(&self.state, &self.runtime, |state| &state.end)
     }
 
-    /// Whether the copy may be outdated because changes cannot reach it: its member is not
-    /// [ready](crate::Health::is_ready), the client reaches no member, or the copy has [ended](Self::ended). It never
-    /// waits. The [page on health](crate::_docs::health) says how soon an outage shows.
+    /// Whether the copy may be outdated. That is the case if the client reaches no member, if the member that serves it
+    /// is not [ready](crate::Health::is_ready), or if the updates have [ended](Self::ended). This method never waits.
+    /// The [page on health](crate::_docs::health) says how soon an outage is detected.
     ///
     /// ```
     /// # fn f(mirror: quorate::recipes::Mirror<u64>) {
@@ -347,7 +347,8 @@ async fn keep_current<T: DeserializeOwned>(
             }
             Ok(RangeUpdate::Changes(mut changes)) => {
                 let (began, mut edits, mut bytes) = (Instant::now(), Vec::new(), 0);
-                // Apply all waiting changes at once: if the application holds a snapshot, each `apply` copies the map.
+                // Collect the waiting changes into one batch, to call `apply` less often: each call copies the whole
+                // map if the application holds a `snapshot()` of it.
                 loop {
                     edits.extend(changes.events.iter().map(|event| decoder.decode_event(event)));
                     bytes += changes.events.iter().map(value_bytes).sum::<usize>();
@@ -397,7 +398,8 @@ impl<T> State<T> {
         self.revision = revision;
         for edit in edits {
             match edit {
-                // The range was read again, and this entry is the same.
+                // The copy already has this write. That happens when the mirror reads all keys again after a
+                // compaction.
                 Edit::Put(key, _, revision) if self.written.get(&key) == Some(&revision) => {}
                 Edit::Put(key, value, revision) => {
                     self.written.insert(key.clone(), revision);
@@ -455,7 +457,7 @@ impl EntryDecoder {
 }
 
 /// Returns the name of a key in the mirror: the key without the prefix. A key that is not UTF-8 is escaped, as in
-/// `\xff`. Its name can therefore collide with a key that contains the same escapes as literal text.
+/// `\xff`. So a key with the byte 0xff and a key with the four characters `\xff` can get the same name.
 fn name(prefix: &[u8], key: &[u8]) -> String {
     let rest = &key[prefix.len().min(key.len())..];
     match std::str::from_utf8(rest) {

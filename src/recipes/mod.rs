@@ -28,8 +28,8 @@
 //! To take a lock or leadership away from a holder, revoke its lease. The holder's key contains the id of the lease in
 //! hexadecimal. The holder then loses its session, and everything that depends on that session.
 //!
-//! Do not delete the key instead: the next contender would get the lock, but the holder would not be told. Only the
-//! token and `held()` would stop its writes.
+//! Do not delete the key instead: the next contender would get the lock, but the holder would not be told. The old
+//! holder would go on writing, and only writes that are guarded by the token or by `held()` would be refused.
 
 pub mod config;
 #[cfg(feature = "discover")]

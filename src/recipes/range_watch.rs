@@ -59,7 +59,8 @@ impl RangeWatch {
             }
             self.client.sender().sleep(backoff.next()).await;
             let watch = self.client.watch(self.range.clone()).from(self.watch.position());
-            // If opening the new watch fails, the old watch stays. It returns its error again, so the loop retries.
+            // If opening the new watch fails, keep the failed one. Its `recv` returns the same error in the next
+            // iteration, which then tries again to open a watch.
             if let Ok(watch) = watch.await {
                 self.watch = watch;
             }
@@ -87,7 +88,8 @@ impl RangeWatch {
     }
 }
 
-/// Logs that a local copy gets no changes any more. Its readers go on with old data, and may not notice.
+/// Logs that a local copy is no longer updated. Without this record the end could go unnoticed, because reads of the
+/// copy still return the old data.
 pub(super) fn log_end(error: &Error) {
     match error.kind() {
         ErrorKind::Closed => tracing::info!("a local copy ends with its client"),

@@ -16,7 +16,8 @@
 //! key …a7-0    lease a7 (the caller's session) ── lost ──▶ lease c4 (a session of the registration) ── lost ──▶ lease d9 …
 //! ```
 //!
-//! The task goes on until the registration is dropped, or the caller closes its session.
+//! The task goes on until the application drops the registration, or closes the session on which it has called
+//! `register`.
 //!
 //! Invariants
 //! - Each key is written by only one registration. The registration reuses its key when it registers the instance
@@ -85,9 +86,10 @@ struct State {
     value: Bytes,
     /// The revision of the newest `update` that is known to have succeeded; 0 before the first.
     written: Revision,
-    /// The session whose lease the key has, or is about to get.
+    /// The session to whose lease the key is attached, or is about to be attached. It begins as `Entry::session`, and
+    /// the task replaces it by a new session after each loss.
     holder: Session,
-    /// The revision at which the key was created under the lease of the caller's session; `None` until that is known.
+    /// The revision at which `register` created the key; `None` until that write is answered.
     created: Option<Revision>,
     /// Why the registration has ended. Once this is set, the task does not register the instance again.
     end: Option<Error>,
@@ -223,7 +225,8 @@ impl Registration {
         if session.is_closed() {
             return Some(session.loss());
         }
-        // The runtime may have ended before the task could store the reason.
+        // If the client's runtime has shut down, the background task may have died without setting `end`. So check the
+        // client too.
         let sender = session.client().sender();
         let end = self.entry.state().end.clone();
         end.or_else(|| sender.has_ended().then(|| sender.closed()))
@@ -263,8 +266,8 @@ impl Registration {
             let mut state = entry.state();
             let written = answer.as_ref().ok().filter(|outcome| outcome.succeeded);
             let written = written.map(|outcome| outcome.revision);
-            // Remember the description for registering again, unless a later write is known to have replaced it. The
-            // answers to concurrent updates may arrive out of order.
+            // Store the description, which the task needs if it has to register the instance again. Skip that if a
+            // newer update has already succeeded: the answers to concurrent updates may arrive out of order.
             if written.is_none_or(|revision| revision > state.written) {
                 state.value = value.clone();
                 state.written = written.unwrap_or(state.written);
@@ -326,7 +329,8 @@ impl Entry {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stops the task from registering the instance again. Returns the session whose lease the key may have.
+    /// Stops the task from registering the instance again. Returns the latest session, to whose lease the key may still
+    /// be attached.
     fn end(&self, why: Error) -> Session {
         let mut state = self.state();
         state.end.get_or_insert(why);
@@ -336,7 +340,8 @@ impl Entry {
     /// Registers the instance again after each loss of its session.
     async fn keep(self: Arc<Self>) {
         let error = match select(pin!(self.session.closed()), pin!(self.renew())).await {
-            // Closing the caller's session has also closed the session under which the instance was registered last.
+            // The application has closed its session. That also closes the sessions that this task has opened, so
+            // nothing is left to clean up.
             Either::Left(_) => self.session.loss(),
             Either::Right((error, _)) => error,
         };
@@ -358,7 +363,8 @@ impl Entry {
                 if !self.take_over(&successor) {
                     return Err(Reason::SessionLost.into());
                 }
-                // If the write fails, mark the new session as lost: the loop waits for that loss before it tries again.
+                // If the write fails, mark the new session as lost. Otherwise the next iteration would block in
+                // `holder.lost()` instead of trying again.
                 self.write(&successor).await.inspect_err(|_| successor.lose())
             };
             match again.await {
@@ -398,8 +404,8 @@ impl Entry {
         is_on
     }
 
-    /// Writes the key with the latest description, under the lease of `holder`. Also returns `Ok` if that session is
-    /// lost meanwhile.
+    /// Writes the key with the latest description, under the lease of `holder`. If that session is lost meanwhile,
+    /// returns `Ok` although the key may not be written: `renew` notices the loss and tries again.
     async fn write(&self, holder: &Session) -> Result<()> {
         let mut backoff = Backoff::outage();
         while holder.is_alive() {
@@ -433,7 +439,7 @@ impl Entry {
             return Ok(outcome.succeeded);
         };
         // The key exists, because its old lease has not ended yet, or because the answer to an earlier write was lost.
-        // If this write is delayed, the comparison keeps it from overwriting a newer write.
+        // Overwrite the key only if it is unchanged, so that this write cannot replace a newer one if it is delayed.
         let unchanged = Compare::mod_revision(&self.key).equals(found.mod_revision);
         Ok(client.txn().when(unchanged).then(put).await?.succeeded)
     }

@@ -1,4 +1,4 @@
-//! A queue of contenders, in the order in which the group saw them come. Locks and elections are built on it.
+//! A first-come, first-served queue of the contenders for a lock or a leadership. Locks and elections are built on it.
 //!
 //! Each contender puts a key, its *entry*, below the prefix of the queue, under the lease of its session. The key with
 //! the lowest create revision is at the head: its contender has the lock, or leads. Each other contender watches its
@@ -19,9 +19,9 @@
 //! - dropping an entry deletes its key in the background. If an attempt to write the key was not answered, the client
 //!   repeats the deletion for a while: that write may be applied late, and its key would block the queue.
 //!
-//! If an operator deletes a key, a contender can wrongly believe that it is at the head, in two cases. If it was
-//! already at the head, it is not told. If it was about to reach the head, it may read the queue from a lagging member
-//! that still has the key. The condition [`QueueEntry::held`] is false in both cases.
+//! If an operator deletes a contender's key, that contender can wrongly believe that it is at the head, in two cases.
+//! If it was already at the head, nothing tells it about the deletion. If it was about to reach the head, it may read
+//! the queue from a lagging member that still has the key. The condition [`QueueEntry::held`] is false in both cases.
 
 use crate::client::Session;
 use crate::client::backoff::Backoff;
@@ -116,7 +116,8 @@ impl WaitQueue {
                 entry.if_alive().map(Some)
             }
             _ => {
-                // The key was not written, so there is nothing to delete, unless an earlier attempt is still under way.
+                // The key was not written, so `drop` has nothing to delete, unless an unanswered earlier attempt may
+                // still write the key.
                 entry.removed.store(!entry.in_doubt, Ordering::Relaxed);
                 Ok(None)
             }
@@ -128,7 +129,7 @@ impl WaitQueue {
     /// The read is only serializable: any member may answer once it has applied the newest revision that this client
     /// has seen. That is safe, because new entries always go behind `entry`: a stale answer may name a deleted
     /// predecessor, but never misses an existing one. A stale answer may also hide that the lease of `entry` has
-    /// expired, so the caller checks the session's deadline afterwards with `if_alive`.
+    /// expired, so `wait_for_head` finally checks the session's deadline with `if_alive`.
     async fn predecessor(&self, entry: &QueueEntry) -> Result<Option<(Bytes, Revision)>> {
         let created = entry.created();
         let before = range(RangeOp {
@@ -181,8 +182,8 @@ impl QueueEntry {
         &self.session
     }
 
-    /// Returns the entry if its session is still alive by the local clock. Since the last read, the process may have
-    /// been paused for longer than the time to live of the lease.
+    /// Returns the entry if its session is still alive by the local clock. Reading the queue does not prove that: after
+    /// the read, the process may have been paused until its lease expired.
     fn if_alive(self) -> Result<Self> {
         if self.session.is_alive() { Ok(self) } else { Err(self.session.loss()) }
     }
@@ -222,8 +223,8 @@ impl QueueEntry {
     }
 
     fn created(&self) -> Revision {
-        // The fallback is never used, because the queue hands out an entry only once `created` is set. It must not be
-        // 0: a missing key compares as create revision 0, so `held()` would be true for a missing key.
+        // The queue returns an entry only after setting `created`, so the fallback is never used. It is `u64::MAX` and
+        // not 0 to be safe: a missing key has create revision 0, so with 0 `held()` would be true for a missing key.
         self.created.unwrap_or_else(|| Revision::from(u64::MAX))
     }
 
@@ -257,8 +258,8 @@ impl QueueEntry {
                     self.session.run(client.sender().sleep(backoff.next())).await?;
                 }
                 Err(error) => {
-                    // The group has refused the transaction, so there is no key, unless an earlier attempt has written
-                    // it.
+                    // The error is permanent. `drop` has to delete the key only if this attempt or an earlier one may
+                    // have been applied.
                     self.in_doubt = in_doubt | error.may_have_applied();
                     self.removed.store(!self.in_doubt, Ordering::Relaxed);
                     return Err(error);
@@ -268,7 +269,7 @@ impl QueueEntry {
     }
 
     /// Waits until a key that existed at `revision` is deleted. After a compaction this may return while the key still
-    /// exists, so the caller has to read the queue again.
+    /// exists, so read the queue again afterwards.
     async fn wait_until_deleted(&self, key: &Bytes, revision: Revision) -> Result<()> {
         let client = self.session.client();
         let watch = client.watch(key).from(revision.next()).deletes_only();
@@ -278,7 +279,8 @@ impl QueueEntry {
                 client.sender().observe_revision(changes.revision);
                 Ok(())
             }
-            // The deletion may be in the history that was compacted.
+            // The watch may have missed the deletion, because that history was compacted. Return, so that
+            // `wait_for_head` reads the queue again.
             Err(error) if error.kind() == ErrorKind::Compacted => Ok(()),
             Err(error) => Err(error),
         }

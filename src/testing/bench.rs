@@ -10,9 +10,10 @@
 //! a watch    State::events(range, from)                     opens a view, reads events up to the newest revision
 //! ```
 //!
-//! The functions contain no logic of their own. They only check that the measured work was done.
+//! The wrappers add no work of their own, except for checking that the measured call succeeded.
 //!
-//! Invariant: batches are applied in the order of their creation, because `State::batch` assigns the log indexes.
+//! A benchmark must apply batches in the order in which it has created them, because `State::batch` assigns the log
+//! indexes.
 
 use crate::api::{self, Command, Cursor, Position, Proposal};
 use crate::codec::layout::Layout;
@@ -63,8 +64,8 @@ impl State {
         Batch(puts.into_iter().map(entry).collect())
     }
 
-    /// Applies a batch in memory, publishes the new version, and returns the newest revision. Like a member, flushes
-    /// when the memtable is full.
+    /// Applies a batch in memory, makes the result visible to reads, and returns the newest revision. Like a member,
+    /// writes the changes to LMDB once they take too much memory.
     pub fn apply(&self, batch: &Batch) -> Result<u64> {
         let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
         let applied = core.apply(&batch.0)?;
@@ -78,7 +79,7 @@ impl State {
         refused.map_or(Ok(applied.revision.get()), |reason| Err(reason.into()))
     }
 
-    /// Flushes the applied entries.
+    /// Writes the applied changes from memory to LMDB.
     pub fn flush(&self) -> Result<()> {
         let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(mut flush) = core.freeze() {
@@ -93,12 +94,13 @@ impl State {
         Ok(View::open(|| Ok(self.version.load_full()))?)
     }
 
-    /// Opens a view and reads from it.
+    /// Opens a read view of the state, and runs the read-only transaction on it.
     pub fn ask(&self, question: &Question) -> Result<Answer> {
         Ok(Answer(mvcc::read(|| Ok(self.version.load_full()), &question.0)??))
     }
 
-    /// Reads the events of a range from a revision on, in steps like those of a watch. Returns the number of events.
+    /// Reads the events of `range` from revision `from` on, as a watch does: in steps of at most `STEP_BYTES`. Returns
+    /// the number of events.
     pub fn events(&self, range: &KeyRange, from: u64) -> Result<usize> {
         let next = Position::start_of(Revision::from(from));
         let mut cursor =

@@ -37,7 +37,7 @@ pub struct Peek {
     pub applied: Option<u64>,
     /// The index of the last log entry that is on the disk.
     pub durable: Option<u64>,
-    /// The index of the last applied entry that was flushed to the tables.
+    /// The index of the last applied entry whose changes were written to the state's file.
     pub durable_state: Option<u64>,
     /// The log index of the last snapshot that the member has installed since it started.
     pub installed: Option<u64>,
@@ -47,7 +47,8 @@ pub struct Peek {
     pub compacted: u64,
     /// The hash of the state at the newest revision.
     pub hash: u128,
-    /// The log index at which the members' state hashes differed and no majority had the same hash, if that happened.
+    /// Set if the members have compared the hashes of their states, and no majority had the same hash: the log index of
+    /// that comparison.
     pub states_differ_at: Option<u64>,
     /// The format level of the group: which log entries, rows and messages its members may use.
     pub level: u16,

@@ -18,7 +18,8 @@
 //! runs at any time, and the outcome of a simulation depends only on its seed.
 //!
 //! Invariants
-//! - Without a [`World`] everything works as without the feature. So normal tests and simulations share one build.
+//! - If no [`World`] (simulated network) is installed, the code behaves as it does without the feature `sim`. So normal
+//!   tests and simulations share one build.
 //! - A dropped worker first finishes its messages, like a normal thread.
 //! - A worker is suspended in the middle of its work only at a [`Point`], where it holds no lock that another thread
 //!   needs.
@@ -68,7 +69,7 @@ pub trait Hook: Send + Sync + 'static {
     fn shrinks_early(&self) -> bool {
         false
     }
-    /// The pause of a simulated member between two defragmentations. `None` selects the short default.
+    /// How long a simulated member waits between two defragmentations of its file. `None` selects the short default.
     fn defragmentation_pause(&self) -> Option<Duration> {
         None
     }
@@ -96,15 +97,17 @@ pub(crate) fn world() -> Option<&'static dyn World> {
     WORLD.get().map(|world| &**world)
 }
 
-/// In a simulation, sleeps so that cancelled tasks can end and release their resources. Call this before blocking the
-/// thread to wait for such a resource. All tasks share that thread, so they could not release it during the wait.
+/// In a simulation, sleeps so that cancelled tasks can end and release their resources. Call this before a blocking
+/// wait for such a resource. Without the sleep that wait could not succeed, because it blocks the only thread on which
+/// those tasks run.
 pub(crate) async fn let_others_end() {
     if world().is_some() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
-/// How often each worker runs in [`give_way`]. This is enough to write, sync and publish a flush.
+/// How often [`give_way`] resumes each worker. A flush of the state to disk takes several turns (write, sync, publish),
+/// and this is enough for all of them.
 const GIVE_WAY_ROUNDS: usize = 4;
 
 /// Whether a worker is running, or else why it has stopped.
@@ -135,8 +138,8 @@ thread_local! {
     static WORKERS: RefCell<Vec<Weak<Baton>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Interrupts the calling task to run the workers of its member, as if they were concurrent threads. Simulated disk
-/// delays are skipped. Has no effect on the thread of a worker.
+/// Runs the worker threads of the current member now, in the middle of the calling task, as a real scheduler might.
+/// Simulated disk delays are skipped. Has no effect on the thread of a worker.
 pub fn give_way() {
     let Ok(runtime) = Handle::try_current() else { return };
     let workers = workers_of(runtime.id());
@@ -268,8 +271,8 @@ impl Drop for Pump {
 }
 
 /// A guard that lets a worker finish its messages when the member's runtime is dropped, and with it the pump task.
-/// Without the guard the worker thread might never end: it ends when its handle is dropped, and unprocessed messages
-/// may hold the last references to that handle.
+/// Without the guard the worker thread might never end. The thread ends only when its `Worker` is dropped, and an
+/// unprocessed message may hold the last reference to that `Worker`.
 struct Drained(Arc<Baton>);
 
 impl Drained {
@@ -337,7 +340,8 @@ mod tests {
         Drained::new(baton)
     }
 
-    /// Unprocessed messages would keep the state of the member and its files open.
+    /// When a member ends, its workers must handle all their messages. An unprocessed message would keep the member's
+    /// state and its files open.
     #[test]
     fn work_that_one_worker_sends_to_another_is_done_when_the_member_ends() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

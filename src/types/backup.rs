@@ -25,7 +25,7 @@ pub struct BackupInfo {
     pub group: u128,
     /// The revision of the state.
     pub revision: Revision,
-    /// The oldest revision that the history in the backup can be read at; 0 if the history was never compacted.
+    /// The oldest revision whose history the backup contains; 0 if the history was never compacted.
     pub compact_revision: Revision,
     /// The number of keys.
     pub keys: u64,

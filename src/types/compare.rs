@@ -11,8 +11,9 @@ use std::fmt;
 
 /// A condition of a transaction, on one key or on all keys of a range.
 ///
-/// For a missing key the version, the revisions and the lease compare as 0, and a comparison of its *value* is false
-/// with every relation. Over a range all keys must satisfy the condition. An empty range compares like one missing key.
+/// If a key is missing, its version, revisions and lease count as 0, and every comparison of its *value* is false, even
+/// `differs`. Over a range all keys must satisfy the condition. A range that contains no key is treated like one
+/// missing key.
 ///
 /// ```
 /// # use quorate::{Compare, KeyRange};

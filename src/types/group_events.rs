@@ -1,4 +1,4 @@
-//! Changes of a group itself, as one member sees them: of its leader, its members and its alarms.
+//! Changes of a group's leader, members and alarms, as one member sees them.
 
 use super::{Alarm, NodeId};
 use serde::{Deserialize, Serialize};
@@ -66,10 +66,10 @@ pub enum GroupEvent {
     },
     /// This member has stopped after a fault, or was removed from its group.
     Failed {
-        /// The text of the error that `Node::failed` returns.
+        /// The message of the error that `Node::failed` returns.
         cause: String,
     },
-    /// The application has not received its events in time, so the oldest ones were dropped. Read the
+    /// The application reads the events too slowly, so the oldest unread events were dropped. Read the
     /// [`Status`](super::Status) to learn the present leader, members and alarms.
     Missed {
         /// The number of dropped events.
@@ -93,11 +93,11 @@ pub enum GroupEvent {
 pub enum LeaderLoss {
     /// The leader has handed the leadership over: for a shutdown, on request, or because its disk has stalled.
     HandedOver,
-    /// The port of the leader refuses connections.
+    /// The leader's process has ended: its port refuses connections.
     ProcessEnded,
     /// The leader has sent no message for an election timeout.
     Silent,
-    /// This member was the leader, and no majority answers it.
+    /// This member was the leader itself, and has lost contact with a majority.
     NoMajority,
     /// The leader was removed from the group.
     Removed,

@@ -5,8 +5,9 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
-/// Whether a member can serve requests, and why not. `Node::health` returns it, and so does
-/// [`Status::health`](super::Status::health). Its `Display` form is one line for the answer of a probe.
+/// Whether a member can serve requests, and if not, why. `Node::health` returns it, and so does
+/// [`Status::health`](super::Status::health). Its `Display` form is one line, suitable as the response to a health
+/// probe.
 ///
 /// ```
 /// # #[tokio::main]
@@ -23,9 +24,10 @@ use std::time::Duration;
 #[non_exhaustive]
 pub struct Health {
     /// `false` if the process should be restarted: the member has failed, or its threads have been blocked for fifty
-    /// heartbeats. It stays `true` without a majority and while the disk hangs, because a restart does not help then.
+    /// heartbeat intervals. It stays `true` if the member cannot reach a majority or its disk hangs, because a restart
+    /// does not help then.
     pub is_alive: bool,
-    /// Whether the member can serve writes and current reads. This is the same as `problems.is_empty()`.
+    /// Whether the member can serve writes and linearizable reads. This is the same as `problems.is_empty()`.
     pub is_ready: bool,
     /// Whether the member knows a leader: see [`Status::leader`](super::Status::leader).
     pub has_leader: bool,
@@ -50,7 +52,7 @@ pub struct Health {
 pub enum Problem {
     /// The member has stopped after a fault, or was removed from its group.
     Failed {
-        /// The text of the error that `Node::failed` returns.
+        /// The message of the error that `Node::failed` returns.
         cause: String,
     },
     /// The member's threads have not run for more than ten heartbeats.
@@ -68,7 +70,8 @@ pub enum Problem {
     },
     /// The member is too far behind to catch up from the log, and is receiving the state of the leader.
     ReceivingSnapshot,
-    /// The member has not caught up since its start, or lacks entries that were committed ten heartbeats ago.
+    /// The member lags behind the leader: it has not caught up since it started, or it still lacks entries that were
+    /// committed ten heartbeats ago.
     Behind {
         /// How many committed entries it lacks.
         entries: u64,
@@ -90,12 +93,14 @@ pub enum Problem {
 pub enum Alarm {
     /// The group refuses writes that need space: see [`Status::is_short_of_room`](super::Status::is_short_of_room).
     NoSpace,
-    /// This member's state uses at least `percent` of its quota. The alarm ends two percent below that.
+    /// This member's state uses at least `percent` of its quota. The alarm ends when the use falls two percentage
+    /// points below `percent`.
     QuotaNearlyUsed {
-        /// 80 or 90. From 90 % on, both alarms are raised.
+        /// The threshold that was reached: 80 or 90. At 90 % or more, the member reports one alarm for each threshold.
         percent: u8,
     },
-    /// Another member has a different quota, so the limit changes with the leader.
+    /// Another member has a different storage quota. The group enforces the quota of its leader, so a change of leader
+    /// can change the limit.
     QuotasDiffer,
     /// This member's disk is nearly full.
     DiskNearlyFull,

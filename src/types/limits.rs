@@ -11,13 +11,14 @@
 
 use std::time::Duration;
 
-/// A factor in the large limits below. It is 250 in unit tests, so that the tests reach the limits with fewer keys.
+/// The unit of the limits on numbers of keys and clients. Unit tests use 250 instead of 1000, so that they reach these
+/// limits sooner.
 const THOUSAND: usize = if cfg!(test) { 250 } else { 1000 };
 
 /// The longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1024;
-/// The longest key, in bytes, if each zero byte counts twice: the history stores a zero byte as two bytes. This matters
-/// only for keys with many zero bytes.
+/// An additional limit for keys with many zero bytes: the length of a key plus the number of its zero bytes must not
+/// exceed this. The reason is that the history stores each zero byte of a key as two bytes.
 pub const ESCAPED_KEY_BYTES_MAX: usize = 1900;
 /// The largest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
@@ -56,11 +57,12 @@ pub const DELETED_KEYS_MAX: u64 = 100 * THOUSAND as u64;
 pub const READ_KEYS_MAX: u64 = 1000 * THOUSAND as u64;
 /// No key may begin with this byte: the group uses such keys itself.
 pub const RESERVED_FIRST_BYTE: u8 = 0;
-/// The most clients for which the group deduplicates retried writes. Any further client sends each write only once,
-/// because a retried write could be applied twice.
+/// The most clients for which the group deduplicates retried writes. Further clients do not retry a write whose answer
+/// is lost, because the group could apply it twice.
 pub const CLIENTS_MAX: usize = 100 * THOUSAND;
 /// The most writes that one client may have in flight. Further writes wait in the client.
 pub const OUTSTANDING_MAX: usize = 4096;
-/// How long the group keeps the deduplication state of a client after the client's last write. The leader measures this
-/// time in ten equal intervals. A new leader restarts the current interval, so a change of leader extends the time.
+/// How long the group keeps the deduplication state of a client after the client's last write. A change of leader can
+/// extend this time by up to a tenth, because the leader counts it in ten intervals, and a new leader restarts the
+/// current interval.
 pub const CLIENT_IDLE: Duration = Duration::from_secs(3600);

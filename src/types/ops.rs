@@ -1,6 +1,6 @@
 //! The operations of a transaction, and their results.
 //!
-//! A request outside of a transaction is sent as a transaction with one operation.
+//! The client sends even a plain put, get, delete or range read as a transaction with one operation.
 
 use super::{Compare, KeyRange, KeyValue, LeaseId, Page, Revision, SortBy};
 use bytes::Bytes;
@@ -135,7 +135,8 @@ impl Op {
         Self(OpKind::Range(RangeOp::new(range.into())))
     }
 
-    /// Nests a transaction. Its comparisons see the state before the outermost transaction.
+    /// Nests a transaction. Its comparisons do not see the writes of earlier operations: they see the state from before
+    /// the outermost transaction.
     pub fn txn(
         when: impl IntoIterator<Item = Compare>,
         then: impl IntoIterator<Item = Op>,
@@ -270,7 +271,7 @@ pub enum OpResult {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TxnOutcome {
-    /// Whether all comparisons were true, so that the first branch was carried out.
+    /// Whether all comparisons were true, so that the `then` branch ran and not the `otherwise` branch.
     pub succeeded: bool,
     /// The revision of the transaction; the current revision if it changed nothing.
     pub revision: Revision,

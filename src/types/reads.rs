@@ -24,8 +24,10 @@ pub enum Consistency {
 /// The order of the entries of a range read.
 ///
 /// Entries that compare equal are in the order of their keys. [`descending`](crate::client::RangeRead::descending)
-/// reverses the whole order, that of equal entries included. Only an ascending read by key can stop at its limit; all
-/// others read the whole range for each page.
+/// reverses the whole order, that of equal entries included.
+///
+/// Only ascending order by key is cheap: the member can stop reading once it has `limit` entries. For any other order
+/// it reads the whole range for each page.
 ///
 /// ```
 /// # #[tokio::main]

@@ -47,7 +47,8 @@ pub struct Status {
     /// The id of the group. It is the same on all members.
     pub group: u128,
     /// The leader of the Raft group, as far as this node knows. It is `None` if a follower has not heard from the
-    /// leader for two election timeouts (ten heartbeats), or the leader has not heard from a majority for as long.
+    /// leader for two election timeouts (ten heartbeats), or if this node is the leader and has not heard from a
+    /// majority for that long.
     ///
     /// To choose a leader among the processes of your application, use an [election](crate::recipes::Election) instead
     /// of this field. An election gives its leader a fencing token.
@@ -73,9 +74,10 @@ pub struct Status {
     pub is_short_of_room: bool,
     /// The members of the group with their addresses.
     pub members: Vec<(NodeId, String)>,
-    /// The log index at which the members had different states, and no majority shared one state. quorate cannot tell
-    /// which state is right, so all members keep running. Do not trust the group until you have compared the members'
-    /// answers and rebuilt the members that are wrong.
+    /// Set if the members have compared their states, found them different, and no majority had the same state. The
+    /// value is the log index of that comparison. quorate cannot tell which state is right, so all members keep
+    /// running. Do not trust the group until you have compared the members' answers and rebuilt the members that are
+    /// wrong.
     pub states_differ_at: Option<u64>,
     /// The group's *format level*: the version of its log, storage and message formats, according to the log entries
     /// that this node has applied. The leader raises the level when all members are reachable, all support a higher
@@ -90,10 +92,10 @@ pub struct Status {
     /// The role of the node in Raft.
     #[serde(default)]
     pub role: Option<Role>,
-    /// The members that have a vote. While the voters change, these are the old and the new ones.
+    /// The members that have a vote. During a membership change, the list has both the old and the new voters.
     #[serde(default)]
     pub voters: Vec<NodeId>,
-    /// How many voters are a majority. While the voters change, this is the number for the new ones.
+    /// How many voters make a majority. During a membership change, this is the majority of the new voters.
     #[serde(default)]
     pub quorum: u32,
     /// The index of the last entry in this node's log.
@@ -108,16 +110,17 @@ pub struct Status {
     /// How many requests of clients this node has handled since its start, without watches and status requests.
     #[serde(default)]
     pub requests: u64,
-    /// The alarms of this node. It checks them with every heartbeat.
+    /// The alarms that are raised on this node. The node updates the list once per heartbeat interval.
     #[serde(default)]
     pub alarms: Vec<Alarm>,
-    /// Whether the node can serve requests, and why not.
+    /// Whether the node can serve requests, and if not, why.
     #[serde(default)]
     pub health: Option<Health>,
 }
 
 impl Status {
-    /// A status with the fields of version 0.1.0 set to 0, and the later fields as such a node leaves them.
+    /// An empty status of a node that runs quorate 0.1.0. The fields that this version does not send have their
+    /// defaults, and the other fields are 0 or empty.
     pub(crate) fn of_first_version() -> Self {
         Self {
             id: NodeId::from(0),

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Accepted texts. Each row has the typed text, the parsed addresses, and their canonical forms. The last list is empty
-/// if the parsed addresses are canonical already.
+/// Accepted inputs. Each row has the input, the parsed addresses, and their canonical forms. The last list is empty if
+/// the parsed addresses are canonical already.
 const TAKEN: &[(&str, &[&str], &[&str])] = &[
     ("127.0.0.1:7401", &["127.0.0.1:7401"], &[]),
     ("a.example.com:7401", &["a.example.com:7401"], &[]),
@@ -57,7 +57,7 @@ const TAKEN: &[(&str, &[&str], &[&str])] = &[
     ("１２７.0.0.1：7401，a:1", &["127.0.0.1:7401", "a:1"], &[]),
 ];
 
-/// Refused texts, with the beginning of the error.
+/// Refused inputs, each with the beginning of the expected error message.
 const REFUSED: &[(&str, &str)] = &[
     ("", r#""" has no address: write host:port, like 127.0.0.1:7401"#),
     (" ", r#"" " has no address"#),
@@ -116,7 +116,7 @@ fn every_spelling_with_one_meaning_is_accepted() {
         assert_eq!(parse_list(&found).unwrap(), found, "it is accepted again: {typed:?}");
         if let [only] = expected {
             assert_eq!(parse_one(typed).unwrap(), *only);
-            // `canonical` must also accept the unparsed text, because older versions store addresses as typed.
+            // `canonical` must also accept the unparsed input, because older versions store addresses as typed.
             assert_eq!(canonical(typed), meant[0], "{typed:?}");
         }
     }

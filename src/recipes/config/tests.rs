@@ -55,8 +55,8 @@ async fn an_invalid_value_that_is_already_stored_is_not_overwritten() {
     let config = fake.client().config("limits", DEFAULT).await.unwrap();
     assert_eq!((&*config.get(), config.revision().get()), (&DEFAULT, 0));
     assert!(config.last_error().is_some());
-    // `config` never reports the revision of an invalid value, so this `set_if` cannot succeed. It must return an
-    // error: with `false`, an application that retries until it succeeds would loop forever.
+    // `config.revision()` is 0 and not the revision of the invalid stored value, so this `set_if` can never succeed. It
+    // must return an error: with `false`, an application that retries until it succeeds would loop forever.
     let error = config.set_if(&DEFAULT, config.revision()).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Codec);
     assert_eq!(fake.world().revision, 2, "nothing was written");
@@ -163,13 +163,14 @@ async fn a_default_that_would_not_decode_again_is_used_but_not_stored() {
     assert!(config.set_if(&5.0, config.revision()).await.unwrap());
     assert_eq!(*config.changed().await.unwrap(), 5.0);
     assert!(config.last_error().is_none());
-    // A type that cannot be written as JSON at all is an error of the program.
+    // In contrast, `config` fails if the default cannot be written as JSON at all, like this map with tuples as keys.
     let keys = std::collections::BTreeMap::from([((1, 2), 3)]);
     let error = fake.client().config("keys", keys).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Codec);
 }
 
-/// PowerShell and editors on Windows write a byte order mark, and operators write comments.
+/// JSON that an operator has written may begin with a byte order mark (from PowerShell or a Windows editor), or with a
+/// comment.
 #[tokio::test(start_paused = true)]
 async fn a_byte_order_mark_is_accepted_and_a_comment_is_named_in_the_error() {
     let fake = Fake::new();

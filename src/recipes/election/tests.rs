@@ -47,7 +47,8 @@ async fn the_next_candidate_leads_after_the_first_resigns() {
     assert_eq!(leadership.run(async { 42 }).await.unwrap(), 42);
 }
 
-/// The oldest candidate leads, even if the last event was about another one.
+/// An observer reports the oldest candidate as the leader, even if the latest change was to the key of another
+/// candidate.
 #[tokio::test(start_paused = true)]
 async fn an_observer_sees_each_leader_once() {
     let fake = Fake::new();
@@ -163,9 +164,9 @@ async fn lead_continues_with_a_new_session_and_runs_its_work_once_at_a_time() {
     assert!(fake.keys().is_empty(), "and it has resigned");
 }
 
-/// The session is lost during an outage, but the group still has its lease. Dropping the session would revoke the
-/// lease, but the caller keeps the session. So `lead` must revoke the lease itself, or the candidate's new key would
-/// wait behind its old key until the lease expires.
+/// The session is lost during an outage, but the group still has its lease. Dropping the `Session` would revoke the
+/// lease, but the test keeps the `Session`, as an application may. So `lead` must revoke the lease itself, or the
+/// candidate's new key would wait behind its old key until the lease expires.
 #[tokio::test(start_paused = true)]
 async fn lead_does_not_wait_for_its_own_old_entry() {
     let fake = Fake::new();
@@ -197,8 +198,8 @@ async fn lead_waits_until_the_group_has_space_again() {
     session.election("e").lead("me", async |_| Ok(())).await.unwrap();
 }
 
-/// The answer that grants the lease of the new session takes a whole time to live to arrive, as it may after an outage.
-/// The session is then lost before it is used.
+/// After the first session is lost, `lead` opens a new one. The test delays the grant of its lease by a whole time to
+/// live, as an outage may, so the new session is lost before it is used.
 #[tokio::test(start_paused = true)]
 async fn lead_opens_another_session_if_the_new_one_is_lost_at_once() {
     let fake = Fake::new();
@@ -245,7 +246,7 @@ async fn a_leadership_counts_as_lost_after_lead_was_dropped_or_has_returned() {
     assert!(session.is_alive());
 }
 
-/// Closing the caller's session ends `lead`, even if the candidate leads with a newer session.
+/// Closing the original session ends `lead`, even after that session was lost and `lead` has opened a new one.
 #[tokio::test(start_paused = true)]
 async fn lead_with_a_new_session_returns_when_the_first_session_is_closed() {
     let fake = Fake::new();

@@ -66,8 +66,8 @@ async fn contenders_get_the_lock_in_order_and_are_woken_one_at_a_time() {
         assert_eq!(holder, index);
         assert!(guard.token() > token);
         assert_eq!(fake.count(Kind::Query), queries + 1, "only the next one looked");
-        // The woken contender's read of the queue must carry a minimum revision. Any member may answer the read, but
-        // only after it has applied the release.
+        // The woken contender reads the queue from any member. That read must carry a minimum revision, so that the
+        // member answers only after it has applied the release.
         let least = fake.world().revision_min.map(Revision::get);
         assert!(least > Some(guard.token().get()), "{least:?}");
         lock = guard;
@@ -171,9 +171,11 @@ async fn an_entry_whose_answer_was_not_kept_is_found() {
     assert_eq!(fake.count(Kind::Propose), calls, "the client does not search for it");
 }
 
-/// The first attempt to insert the entry times out, and is applied only after a retry has taken the lock and the lock
-/// was released. The client must delete the recreated key. The test makes the group refuse to give the client an id,
-/// because with an id the group would recognize the late attempt as a duplicate.
+/// The first attempt to insert the entry times out. A retry takes the lock, and the lock is released. Only then is the
+/// first attempt applied, which creates the key again. The client must delete that key.
+///
+/// A group normally ignores such a late duplicate, which it recognizes by the client's id. So the test makes the group
+/// refuse to give the client an id.
 #[tokio::test(start_paused = true)]
 async fn an_entry_that_is_inserted_too_late_is_deleted() {
     let fake = Fake::new();

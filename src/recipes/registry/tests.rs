@@ -160,7 +160,8 @@ async fn an_instance_is_registered_again_after_a_long_outage_with_few_calls() {
 
 #[tokio::test(start_paused = true)]
 async fn a_registration_that_ends_while_it_is_renewed_leaves_no_key() {
-    // With `answered` = 0 the test delays the grant of the new lease. With 1 it delays the write of the key.
+    // Registering again takes two calls: the grant of a new lease, and the write of the key. The test answers the first
+    // `answered` calls at once, and delays the next call.
     for answered in [0, 1] {
         for way in ["drop", "leave", "close"] {
             let fake = Fake::new();
@@ -260,7 +261,8 @@ fn a_registration_ends_with_the_runtime_of_its_client() {
     assert_eq!(registration.ended().expect("nothing registers it again").kind(), ErrorKind::Closed);
 }
 
-/// After the shared session is lost, each instance has a session of its own.
+/// All instances register on one session. After that session is lost, each registration opens a session of its own.
+/// Closing the original session must still remove them all.
 #[tokio::test(start_paused = true)]
 async fn a_thousand_instances_of_one_session_are_registered_again_and_removed_with_it() {
     const INSTANCES: usize = 1000;

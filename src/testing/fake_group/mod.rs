@@ -1,5 +1,5 @@
-//! A fake group for unit tests of the client and the recipes. It answers the requests of a real group from a map in
-//! memory.
+//! A fake group for unit tests of the client and the recipes. It answers the same requests as a real group, from a map
+//! in memory.
 //!
 //! It follows the rules that the client relies on: revisions, transactions, history, leases by tokio's clock, and watch
 //! streams. A *stream* carries several watches, each with a *cursor* that holds its position. A *step* is one numbered
@@ -61,7 +61,7 @@ pub(crate) enum Fault {
     Forget,
     /// `Watch` calls: the previous answer is repeated.
     Repeat,
-    /// For `Watch` calls: the group drops one step and answers with the following step, so the client sees a gap.
+    /// For `Watch` calls: the group skips one numbered answer and sends the next, so the client sees a gap.
     Skip,
 }
 
@@ -82,7 +82,8 @@ pub(crate) struct World {
     client_ids: u64,
     /// The stored answers for retried writes, by client id and sequence number.
     answers: HashMap<(u64, u64), Result<Applied, Reason>>,
-    /// Writes of clients with an id up to and including this value fail with `ClientForgotten`.
+    /// The group has forgotten all client ids up to and including this one. Writes with such an id fail with
+    /// `ClientForgotten`.
     pub(crate) forgotten: u64,
     pub(crate) streams: HashMap<u64, Stream>,
     faults: VecDeque<(Kind, Fault)>,
@@ -95,7 +96,7 @@ pub(crate) struct World {
     pub(crate) byte_takes: Duration,
     /// The size of the answer that the latest `Watch` call has requested.
     pub(crate) asked_bytes: u32,
-    /// Makes watches deliver duplicates: each read begins this many revisions before the position of its cursor.
+    /// Makes watches deliver duplicates: the group starts this many revisions before the position of each watch.
     pub(crate) stale: u64,
     /// The maximum number of entries in one page of a range.
     pub(crate) page: usize,
@@ -103,7 +104,8 @@ pub(crate) struct World {
     pub(crate) calls: Vec<(Kind, usize)>,
     last_step: Option<WatchResponse>,
     cut_off: Option<LeaseId>,
-    /// If set, the group answers `UnknownStream` to each call that continues a stream after its first answer.
+    /// If set, the group forgets each watch stream after its first answer, and answers `UnknownStream` to the next
+    /// call.
     pub(crate) forgetful: bool,
     /// The `revision_min` of the latest query: the oldest revision from which the client accepts an answer.
     pub(crate) revision_min: Option<Revision>,
@@ -115,7 +117,7 @@ pub(crate) struct Stream {
     number: u64,
     /// The number of the latest call.
     call: u64,
-    /// The cursors before and after the latest step.
+    /// The cursors before the latest answer, to repeat that answer if it was lost. `after` holds the cursors after it.
     before: BTreeMap<CursorId, Cursor>,
     after: BTreeMap<CursorId, Cursor>,
     used: HashSet<CursorId>,
@@ -167,7 +169,8 @@ impl Fake {
         Client::with_service(self.service(), runtime, timeout, Arc::default())
     }
 
-    /// A remote client. It retries after the failure of a member.
+    /// A client that behaves as if the group ran in another process. Unlike `client()`, it keeps retrying if a member
+    /// has failed.
     pub(crate) fn remote_client(&self) -> Client {
         Client::remote(
             self.service(),
@@ -333,8 +336,8 @@ impl Fake {
             Some(Fault::Repeat) => {
                 let last = self.world().last_step.clone();
                 match (&call.request, last) {
-                    // Repeat only a step that the client has acknowledged. The client would take a newer step for the
-                    // answer to this call, although it answered another call. A real network cannot cause that.
+                    // Repeat the last answer only if the client has already received it (`number <= after`). Otherwise
+                    // the client would mistake it for the answer to this call, which a real network cannot cause.
                     (
                         Request::Watch(WatchRequest { after, .. }),
                         Some(last @ WatchResponse::Step { number, .. }),

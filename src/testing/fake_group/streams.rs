@@ -14,7 +14,8 @@ impl World {
             return Some(WatchResponse::UnknownStream);
         }
         assert!(watch.call > 0, "calls are numbered from 1");
-        // A restarted stream keeps its id and its call numbers continue, so a lower number means an outdated call.
+        // Refuse an outdated call. Call numbers keep rising even when the client restarts a stream, so a lower number
+        // is always outdated.
         let newest = self.streams.get(&watch.stream).map_or(0, |stream| stream.call);
         if watch.call < newest {
             return Some(WatchResponse::UnknownStream);

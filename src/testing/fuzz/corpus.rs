@@ -28,7 +28,8 @@ const CORPUS_BYTES_MAX: u64 = 300 * 1024;
 type Seeds = Vec<(String, Vec<u8>)>;
 type MakeSeeds = fn() -> Seeds;
 
-/// A path in the repository. A published package has neither `tests` nor `fuzz`.
+/// Resolves a path relative to the root of the repository. A published package lacks the folders `tests` and `fuzz`, so
+/// the tests that need them return early there.
 fn path(path: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(path)
 }
@@ -412,7 +413,8 @@ fn responses() -> Seeds {
         ("unknown", Err(Error::from(Reason::ConnectionLost).unknown_outcome())),
     ];
     let mut seeds: Seeds = all.iter().map(|(name, it)| seed(name, it.to_bytes())).collect();
-    // One error response for each known `Reason`. The size of its fields is found by trying lengths until one decodes.
+    // One error response for each `Reason` with a number up to 64. The size of its fields is found by trying lengths
+    // until one decodes.
     for number in 1..=64 {
         let fields = [&[0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2][..], &[0; 24]].concat();
         for length in [0, 1, 4, 8, 12, 16, 40] {

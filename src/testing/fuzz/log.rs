@@ -136,7 +136,7 @@ fn files(input: &[u8]) -> Result<Vec<Vec<u8>>, Malformed> {
     Ok(files)
 }
 
-/// The seed inputs of these targets, with their names.
+/// Named inputs for the initial corpus of these targets.
 #[cfg(test)]
 pub(crate) mod seeds {
     use super::*;

@@ -44,17 +44,17 @@ const MIB: u64 = 1024 * KIB;
 /// The heap limit for decoders of flat records. It is a multiple of the input size, because a small item is larger in
 /// memory than in the input, and a growing list briefly holds both its old and its new buffer.
 const RECORDS: Heap = Heap { for_each_byte: 64, constant: 64 * KIB };
-/// The heap limit for decoders of responses, which can have any number of items. The item that grows most is the status
-/// of an unknown lease: it takes one byte in the response, and 64 bytes in memory.
+/// The heap limit for decoders of responses. It is higher than `RECORDS`, because a response can list any number of
+/// items that grow a lot: the status of an unknown lease takes one byte in the response, and 64 bytes in memory.
 const ANSWERS: Heap = Heap { for_each_byte: 256, constant: 64 * KIB };
-/// The heap limit for structs that serde decodes. A length in the input can make the decoder reserve up to 1 MiB for a
-/// list, and as much again for an item of the list.
+/// The heap limit for structs that serde decodes. It allows 2 MiB, because a false length in the input can make the
+/// decoder reserve 1 MiB for a list, and another 1 MiB for an item of that list.
 const COLD: Heap = Heap { for_each_byte: 64, constant: 2 * MIB + 64 * KIB };
 /// The heap limit for targets that load a state or a log. It can be small, because the rows of a state are in LMDB's
 /// pages and do not count. The heap holds only responses and a part of the snapshot or backup that is being loaded.
 const STATE: Heap = Heap { for_each_byte: 64, constant: 256 * KIB };
-/// The heap limit for targets that apply commands. One input byte can generate a put or a read of a value with
-/// thousands of bytes.
+/// The heap limit for targets that apply commands. It is high, because one input byte can generate a put or a read of a
+/// value with thousands of bytes.
 const COMMANDS: Heap = Heap { for_each_byte: 4 * KIB, constant: MIB };
 /// The heap limit for targets whose input is a list of patches to a much larger file.
 const FILE: Heap = Heap { for_each_byte: 64, constant: 4 * MIB };
@@ -147,8 +147,8 @@ fn response(input: &[u8]) {
     if let Err(error) = &answer {
         let _ = (error.to_string(), error.kind(), error.is_retryable());
     }
-    // Compare two successive encodings with each other, and not with the input. They may differ from the input, because
-    // decoding drops the message text of an error with a known `Reason`.
+    // Check that a further decoding and encoding gives the same bytes. A comparison with the input would fail, because
+    // decoding drops the message of an error with a known `Reason`.
     let written = answer.to_bytes();
     let again = Answer::from_bytes(written.clone()).expect("what was written can be read");
     assert_eq!(again.to_bytes(), written, "the encoded response differs: {answer:?}");

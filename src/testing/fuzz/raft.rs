@@ -7,7 +7,7 @@
 //! ```text
 //! entry       kind: u8 (0 entry, 1 vote, 2 membership, 3 stored membership, 4 log id) ++ bytes
 //! peer_call   method number: u8 (plus 128 for the response) ++ body
-//! founding    kind: u8 (0 request, 1 response, 2 record, 3 incarnation, 4 joined node) ++ bytes
+//! founding    kind: u8 (0 request, 1 response, 2 record, 3 incarnation, 4 joined node, 5 link to the log) ++ bytes
 //! ```
 
 use super::bootstrap::identity::{BootstrapRecord, Joined};
@@ -163,7 +163,7 @@ fn cold<T: serde::Serialize + serde::de::DeserializeOwned + Debug>(
     with(&record);
 }
 
-/// The initial inputs of these targets with their names.
+/// Named inputs for the initial corpus of these targets.
 #[cfg(test)]
 pub(crate) mod seeds {
     use super::super::bootstrap::identity::{Base, Founder};

@@ -1,4 +1,4 @@
-//! Fuzz targets for the bytes that a port reads from clients and members, used by [`mod@crate::fuzz`].
+//! Fuzz targets for the bytes that a node receives from clients and other members, used by [`mod@crate::fuzz`].
 //!
 //! The inputs of the targets:
 //!
@@ -140,7 +140,7 @@ fn repaired(stream: &[u8]) -> Vec<u8> {
     stream
 }
 
-/// The initial inputs of these targets with their names.
+/// Named inputs for the initial corpus of these targets.
 #[cfg(test)]
 pub(crate) mod seeds {
     use super::super::preamble::{ConnectionKind, PeerKind};

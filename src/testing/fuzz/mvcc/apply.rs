@@ -1,7 +1,7 @@
 //! Fuzzes committed commands, and queries of the resulting state.
 //!
-//! The state machine may reject a command, but must never return a `Fault` for it: an error that stops the member.
-//! Every member applies the same command, and can apply it again after a restart, so the whole group would stop.
+//! The state machine may reject a command, but must never return a `Fault` (an error that stops the member). Such a
+//! command would stop the whole group, because every member applies it, and applies it again after a restart.
 
 use super::super::{CommittedEntry, EntryBody, LogPosition, Store};
 use super::tape::{TERM, Tape};

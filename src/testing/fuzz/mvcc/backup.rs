@@ -14,7 +14,8 @@ use crate::error::{Fault, Reason};
 use crate::lmdb::Sync;
 use std::path::Path;
 
-/// Verifies and restores a backup that arrives in pieces.
+/// Verifies and restores a backup. The first input byte says whether to correct its checksums, and into how many pieces
+/// to split it.
 pub(crate) fn backup(folder: &Path, input: &[u8]) {
     let Some((how, bytes)) = input.split_first() else { return };
     let bytes = if how & 1 == 1 { repaired_backup(bytes) } else { bytes.to_vec() };

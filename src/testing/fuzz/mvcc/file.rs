@@ -14,12 +14,13 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// The size of the header of a patch: `how` and `offset` (see `patched`).
+/// The input is a list of patches to a valid file. This is the size of a patch's header: a kind byte and an offset of
+/// three bytes (see `patched`).
 const PATCH_HEAD_BYTES: usize = 4;
 /// The size of an LMDB page.
 const PAGE_BYTES: usize = 4096;
-/// Some patches aim at this many bytes at the start of a page. These bytes hold the page header and the offsets of the
-/// first entries, which LMDB uses without checking them.
+/// One kind of patch changes only this many bytes at the start of a page, because these bytes hold the page header and
+/// the offsets of the first entries, which LMDB uses without checking them.
 const PAGE_HEAD_BYTES: usize = 160;
 /// The maximum number of patches per file.
 const PATCHES_MAX: usize = 32;

@@ -61,7 +61,7 @@ fn close(store: Store) {
     assert!(store.close(Duration::from_secs(10)), "something keeps the state open");
 }
 
-/// The initial inputs of these targets with their names.
+/// Named inputs for the initial corpus of these targets.
 #[cfg(test)]
 pub(crate) mod seeds {
     pub(crate) use super::apply::seeds as apply;

@@ -1,8 +1,8 @@
 //! Fuzzes snapshot streams.
 //!
 //! If the loader refuses a stream, it must report the stream as malformed, and never a fault of the receiving member. A
-//! loaded state must pass all checks and accept further commands. Its own snapshot must load into a state that produces
-//! an identical snapshot.
+//! loaded state must pass all checks and accept further commands. It must also survive a round trip: writing a snapshot
+//! of it, loading that, and writing a snapshot again gives the same bytes.
 
 use super::super::dedup::ClientRow;
 use super::super::head::Head;
@@ -19,11 +19,12 @@ use bytes::Bytes;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Loads a stream that arrives in pieces.
+/// Loads a snapshot stream. The first input byte says whether to correct its checksums, and into how many pieces to
+/// split it.
 pub(crate) fn snapshot(folder: &Path, input: &[u8]) {
     let Some((how, stream)) = input.split_first() else { return };
     let stream = if how & 1 == 1 { repaired(stream) } else { stream.to_vec() };
-    // Use few pieces, because each one needs a transaction.
+    // Split the stream into only a few pieces, because loading each piece takes one LMDB transaction.
     let cut = (stream.len() / (1 + usize::from(how >> 1) % 8)).max(1);
     match load(folder, &stream, cut) {
         Ok(store) => {
@@ -104,7 +105,8 @@ pub(in crate::mvcc) fn rows(stream: &[u8]) -> Vec<(u8, Vec<u8>, Vec<u8>)> {
     rows
 }
 
-/// Corrects all checksums of a stream, and the hash and the key count in its `Head` row.
+/// Recomputes the checksums of a fuzzed stream, and the state hash and key count in its `Head` row, so that the stream
+/// gets past these checks of the loader.
 pub(in crate::mvcc) fn repaired(stream: &[u8]) -> Vec<u8> {
     let mut rows = rows(stream);
     let (mut keys, mut sum) = (0, 0u128);

@@ -95,8 +95,9 @@ impl<'bytes> Tape<'bytes> {
         self.once_in(4).then(|| self.revision())
     }
 
-    /// Generates the term in which a leader decided on a command. The state machine rejects the command if its log
-    /// entry has another term. So this is usually `TERM`, and sometimes the previous term, to test the rejection.
+    /// Generates the `deciding_term` of a command that only the leader proposes. The state machine rejects such a
+    /// command unless this term equals the term of its log entry, `TERM`. So this usually returns `TERM`, and sometimes
+    /// the previous term, to test the rejection.
     fn deciding_term(&mut self) -> u64 {
         if self.once_in(4) { TERM - 1 } else { TERM }
     }

@@ -1,7 +1,7 @@
 //! The pods of the manifests on this machine. Only addresses and the path of the volume differ from the manifests.
 //!
 //! ```text
-//! 0.0.0.0:7401, quorate-0.quorate:7401  ─▶  127.x.y.z:<free port>     each cluster has an IP address of its own
+//! 0.0.0.0:7401, quorate-0.quorate:7401  ─▶  127.0.0.1:<free port>
 //! /data                                 ─▶  <temporary folder>/quorate-0
 //! ```
 
@@ -9,11 +9,12 @@ use crate::manifest::{Workload, text};
 use crate::pod::Pod;
 use crate::{PATIENCE, eventually};
 use quorate::{Client, Member};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
 
 pub struct Cluster {
@@ -22,26 +23,29 @@ pub struct Cluster {
     pub client: Pod,
     /// A free address for another program.
     pub spare_address: SocketAddr,
+    _reserved: Vec<TcpSocket>,
     /// Declared last, so that it is removed after the processes have ended.
     pub folder: TempDir,
 }
 
-/// A loopback address that no other test uses. So a port stays free while its pod is down.
-fn own_ip() -> Ipv4Addr {
-    static CLUSTERS: AtomicU8 = AtomicU8::new(2);
-    let [_, _, high, low] = std::process::id().to_be_bytes();
-    Ipv4Addr::new(127, high, low, CLUSTERS.fetch_add(1, Ordering::Relaxed))
+/// Keeps a free port from other tests, also while its pod is down. The socket does not listen, so the port refuses
+/// connections then, and the pod can bind it again.
+fn reserve_port() -> TcpSocket {
+    let socket = TcpSocket::new_v4().expect("a socket is made");
+    socket.set_reuseaddr(true).expect("the option exists");
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).expect("a port is free");
+    socket
 }
 
 impl Cluster {
     /// Prepares the pods, and starts none.
     pub fn new() -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder is made");
-        let (ip, mut reserved) = (own_ip(), Vec::new());
+        let mut reserved = Vec::new();
         let mut free_address = || {
-            let listener = TcpListener::bind((ip, 0)).expect("a port is free");
-            let address = listener.local_addr().expect("it is bound");
-            reserved.push(listener);
+            let socket = reserve_port();
+            let address = socket.local_addr().expect("it is bound");
+            reserved.push(socket);
             address
         };
         let mut pod = |name: String, workload: &Workload| {
@@ -61,7 +65,7 @@ impl Cluster {
         for pod in members.iter_mut().chain([&mut client]) {
             set_variables(pod, &names);
         }
-        Self { members, client, spare_address: free_address(), folder }
+        Self { members, client, spare_address: free_address(), _reserved: reserved, folder }
     }
 
     /// Starts all members, and waits until they are ready.

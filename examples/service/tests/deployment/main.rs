@@ -1,6 +1,6 @@
 //! Runs the service as real processes, in the way that the manifests in `examples/kubernetes` describe.
 
-#![cfg(target_os = "linux")] // the tests use all of 127.0.0.0/8, and LD_PRELOAD
+#![cfg(target_os = "linux")] // for LD_PRELOAD, and for the way in which ports are reserved
 
 mod cluster;
 mod manifest;

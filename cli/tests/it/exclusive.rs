@@ -5,6 +5,9 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 
 /// Starts a daemon in a session of its own, prints the ids of the keeper, of itself and of the daemon, and waits.
 const WITH_DAEMON: &str = r#"daemon=$(setsid sleep 300 >/dev/null & echo $!); echo "pids $PPID $$ $daemon"; exec sleep 300"#;
@@ -167,4 +170,36 @@ fn next_candidate_leads_when_the_command_of_the_leader_ends() {
     assert!(token(&second) > first_token);
     second.signal(Signal::TERM);
     second.finish().exits(143, "");
+}
+
+/// The holder reaches the member only through a proxy, and its successor directly.
+#[tokio::test(flavor = "multi_thread")]
+async fn holder_that_is_cut_off_has_no_process_left_when_the_lock_passes_on() {
+    let group = Group::start(0);
+    let direct = group.free_address();
+    let node = quorate::Node::builder(group.path("data")).listen(&direct);
+    let proxy = Arc::new(TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let proxied = proxy.local_addr().unwrap().to_string();
+    let node = node.advertise(&proxied).form([&proxied]).await.unwrap();
+    node.ready().await.unwrap();
+    let mut forwarding = JoinSet::new();
+    forwarding.spawn(forward(Arc::clone(&proxy), direct.clone()));
+
+    // The time to live leaves a margin of a second. That of a closed connection, 150 ms, is too short for a busy machine.
+    let holder = Holder::start(&group, &["--endpoints", &proxied, "--no-detect-exits"]);
+    let successor = holder.successor(&group, &["--endpoints", &direct]);
+    forwarding.shutdown().await;
+    successor.finish().ok();
+    holder.front.finish().exits(123, "the session is lost");
+    node.shutdown().await.unwrap();
+}
+
+async fn forward(proxy: Arc<TcpListener>, target: String) {
+    let mut connections = JoinSet::new();
+    loop {
+        let (mut client, _) = proxy.accept().await.unwrap();
+        let mut member = TcpStream::connect(&target).await.unwrap();
+        connections
+            .spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut member).await });
+    }
 }

@@ -30,6 +30,7 @@ pub(crate) struct LoggedCondition {
     logged: Option<Instant>,
     /// The last `BURST` times at which a beginning of the condition was logged, the oldest first.
     begun: [Option<Instant>; BURST],
+    has_lasted: bool,
 }
 
 /// Which record is due. `LoggedCondition` writes no records itself: the code that calls `holds` writes them.
@@ -43,13 +44,14 @@ pub(crate) enum Due {
 
 impl LoggedCondition {
     pub(crate) fn new(patience: Duration) -> Self {
-        Self { patience, since: None, logged: None, begun: [None; BURST] }
+        Self { patience, since: None, logged: None, begun: [None; BURST], has_lasted: false }
     }
 
     /// Call this whenever the condition is seen to hold. Returns the record to write, if one is due.
     pub(crate) fn holds(&mut self) -> Option<Due> {
         let now = Instant::now();
         let lasted = now - *self.since.get_or_insert(now);
+        self.has_lasted = lasted >= self.patience;
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| now - at < REMIND_EVERY);
         if lasted < self.patience || is_recent(self.logged) {
             return None;
@@ -67,14 +69,15 @@ impl LoggedCondition {
         }
     }
 
-    /// Whether the condition holds, and began longer ago than the `patience` that was passed to `new`.
+    /// Whether the condition was seen to hold for the `patience` that was passed to `new`, and has not ended since.
     pub(crate) fn has_lasted(&self) -> bool {
-        self.since.is_some_and(|since| since.elapsed() >= self.patience)
+        self.has_lasted
     }
 
     /// Call this whenever the condition is seen not to hold. If the condition was logged and is now over, returns how
     /// long it lasted.
     pub(crate) fn ends(&mut self) -> Option<Duration> {
+        self.has_lasted = false;
         let since = self.since.take()?;
         self.logged.take().map(|_| since.elapsed())
     }

@@ -152,6 +152,7 @@ impl NodeBuilder {
             detects_exits: self.detects_exits,
             exits: handler.exits.clone(),
             traffic: handler.traffic.clone(),
+            log_dir: folders.log_dir().map(Path::to_owned),
             slow_request: self.slow_request,
         };
         let member = RaftMember::start(parts).await?;

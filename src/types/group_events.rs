@@ -97,7 +97,7 @@ pub enum LeaderLoss {
     ProcessEnded,
     /// The leader has sent no message for an election timeout.
     Silent,
-    /// This member was the leader itself, and has lost contact with a majority.
+    /// The leader still runs, but no majority of the voters answers it.
     NoMajority,
     /// The leader was removed from the group.
     Removed,

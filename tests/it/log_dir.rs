@@ -292,6 +292,7 @@ async fn a_move_that_could_lose_the_log_is_refused() {
     disk.copy("data/raft", "data/raft.move");
     disk.refuses("data", Some("log"), &["has both raft and raft.move"]).await;
     disk.remove("data/raft");
+    disk.refuses("data", Some("log/raft-log/new"), &["which the move deletes"]).await;
     disk.rename("log", "away");
     disk.refuses("data", None, &["rename it back to raft", "mount the volume"]).await;
     disk.rename("away", "log");

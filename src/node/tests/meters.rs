@@ -125,7 +125,8 @@ fn each_metric_moves_with_its_cause_and_is_on_the_page() {
     let described = values.described.lock().unwrap().clone();
     let names: BTreeSet<String> = described.keys().cloned().collect();
     assert_eq!(*values.checked.lock().unwrap(), names, "each metric needs a check above");
-    compare_with_the_page(&described, &values.series.lock().unwrap());
+    let keys: Vec<Key> = values.series.lock().unwrap().keys().cloned().collect();
+    compare_with_the_page(&described, &keys);
 }
 
 /// The sum of a metric over all members. Use it for metrics that only the leader records, because on a busy machine the
@@ -153,6 +154,7 @@ async fn requests_and_state(values: &Values, nodes: &[Node], remote: &Client) {
     remote.compact(last).await.unwrap();
     remote.get("0").at(Revision::from(2)).await.unwrap_err();
     remote.members().await.unwrap();
+    remote.lease_keep_alive(crate::types::LeaseId::from(77)).await.unwrap_err();
     assert_eq!(values.sum(asked, "requests_total kind=put outcome=ok"), 60);
     assert_eq!(total(values, nodes, "requests_total kind=put outcome=ok"), 60, "counted once");
     for (query, least) in [
@@ -161,7 +163,8 @@ async fn requests_and_state(values: &Values, nodes: &[Node], remote: &Client) {
         ("requests_total kind=range", 1),
         ("requests_total kind=compact", 1),
         ("requests_total kind=members", 1),
-        ("requests_total kind=lease_renew", 1),
+        ("requests_total kind=lease_renew outcome=ok", 1),
+        ("requests_total kind=lease_renew outcome=not_found", 1),
         ("request_seconds kind=put", 60),
         ("proposals_committed_total", 60),
         ("proposals_applied_total", 60),
@@ -252,16 +255,13 @@ async fn outages(values: &Values, mut nodes: Vec<Node>, folder: &Path) {
     values.becomes(last, "has_leader", 0).await;
 }
 
-fn compare_with_the_page(
-    described: &BTreeMap<String, (&str, String)>,
-    series: &BTreeMap<Key, Arc<AtomicU64>>,
-) {
+fn compare_with_the_page(described: &BTreeMap<String, (&str, String)>, keys: &[Key]) {
     let page = include_str!("../../../docs/metrics.md");
     let rows = page.lines().filter(|line| line.starts_with("| `quorate_"));
     let cells = |row: &'static str| row.split('|').map(str::trim).collect::<Vec<_>>();
     let on_page: BTreeSet<String> = rows.map(|row| cells(row)[1..5].join(" ")).collect();
     let row = |(name, (kind, meaning)): (&String, &(&str, String))| {
-        let key = series.keys().find(|key| key.name() == name).unwrap();
+        let key = keys.iter().find(|key| key.name() == name).unwrap();
         let labels: Vec<String> =
             key.labels().skip(2).map(|it| format!("`{}`", it.key())).collect();
         format!("`{name}` {kind} {} {meaning}", labels.join(", "))

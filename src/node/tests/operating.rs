@@ -145,6 +145,26 @@ async fn without_a_majority_a_member_is_alive_and_not_ready_and_its_watches_are_
     assert!(refused.is_err(), "the client must not ask the other member: {refused:?}");
 }
 
+/// A leader without a majority alternates between ten heartbeats of silence and ten in which it sends them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_still_hears_a_leader_without_a_majority_is_not_ready() {
+    let mut group = Group::start(4, HEARTBEAT * 2).await;
+    let leader = group.leader().await;
+    let [left, first, second] = [1, 2, 3].map(|offset| (leader + offset) % 4);
+    group.stop(first).await;
+    group.stop(second).await;
+    let (tracker, id) = (Arc::clone(&group.node(left).shared().leader), group.node(leader).id());
+    until("it is not ready", || !group.node(left).health().is_ready).await;
+    until("it hears the leader again", || !tracker.is_silent(id.get())).await;
+    until("the leader falls silent again", || {
+        assert!(!group.node(left).health().is_ready);
+        tracker.is_silent(id.get())
+    })
+    .await;
+    group.restart(first).await;
+    until("it is ready", || group.node(left).health().is_ready).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_hands_over_and_is_not_ready_until_the_disk_works() {
     let group = Group::start(3, HEARTBEAT * 2).await;

@@ -36,8 +36,8 @@ impl ConnectionLog {
         Self { own, tolerance: timing.election_max(), members: Arc::default(), meters }
     }
 
-    /// The members that count as unreachable: a call failed more than an election timeout ago, and none has succeeded
-    /// since.
+    /// The members that count as unreachable: two calls have failed that were an election timeout apart, and no call has
+    /// succeeded since the first of them.
     pub(crate) fn unreachable(&self) -> Vec<u64> {
         let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
         members.iter().filter(|(_, link)| link.down.has_lasted()).map(|(id, _)| *id).collect()

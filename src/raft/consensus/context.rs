@@ -27,6 +27,7 @@ use crate::types::{Health, NodeId, Problem, Revision, Role, Status};
 use crate::wire::Security;
 use futures::future::{Either, select};
 use openraft::async_runtime::WatchReceiver;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -71,6 +72,8 @@ pub(crate) struct MemberContext {
     pub(crate) panic: Panic,
     /// Whether another member has reported a different quota.
     pub(crate) quotas_differ: AtomicBool,
+    /// The folder of the log, if it is not in the data folder.
+    pub(crate) log_dir: Option<PathBuf>,
     pub(crate) vitals: Vitals,
     pub(crate) events: EventLog,
     pub(crate) slow_requests: SlowRequests,
@@ -99,7 +102,7 @@ impl MemberContext {
         let membership = self.membership();
         let members = membership.nodes().map(|(id, peer)| ((*id).into(), peer.address.clone()));
         let (progress, state_hash) = self.state.summary();
-        let (own, leader) = (self.identity.node, self.known_leader());
+        let (own, leader) = (self.identity.node, self.known_leader().map(|(leader, _)| leader));
         let role = match leader {
             Some(leader) if leader == own => Role::Leader,
             _ if !membership.voter_ids().any(|voter| voter == own) => Role::Learner,
@@ -139,9 +142,14 @@ impl MemberContext {
         }
     }
 
-    /// The id of the leader. Always `None` after this member has failed, because it then receives no more messages.
-    fn known_leader(&self) -> Option<u64> {
-        self.leader.current().leader.filter(|_| self.failed.borrow().is_none())
+    /// The id and the term of the leader, as this member reports them. `None` after this member has failed, because it
+    /// then receives no more messages. Also `None` if the leader has been [in doubt](Vitals::doubt) for six heartbeats.
+    pub(crate) fn known_leader(&self) -> Option<(u64, u64)> {
+        let leadership = self.leader.current();
+        let doubted = self.vitals.doubted_for(leadership.term);
+        let is_lost = doubted.is_some_and(|time| time >= self.timing.heartbeat * 6);
+        let leader = leadership.leader.filter(|_| !is_lost && self.failed.borrow().is_none());
+        leader.map(|leader| (leader, leadership.term))
     }
 
     /// The error that has stopped this member, once it was published to the application.
@@ -165,8 +173,12 @@ impl MemberContext {
     /// Whether this member can serve requests. Returns at once, even while the disk or the member's runtime hangs: this
     /// function makes no system call except to read the clock, and its locks are never held during I/O.
     pub(crate) fn health(&self) -> Health {
-        let (has_leader, timing) = (self.known_leader().is_some(), self.timing);
-        let applied = self.progress().applied;
+        let (term, timing) = (self.known_leader().map(|(_, term)| term), self.timing);
+        let position = self.state.version().ok().and_then(|version| version.applied());
+        let (has_leader, applied) = (term.is_some(), position.map(|position| position.index));
+        // A new leader knows the commit index only after it has committed an entry of its own term. Until this member
+        // has applied such an entry, the index below may be too low.
+        let knows_committed = position.map(|position| position.term) >= term;
         let committed = self.committed_index().max(applied).unwrap_or(0);
         let entries = applied.map_or(committed.saturating_add(1), |index| committed - index);
         let (failure, blocked) = (self.failure(), self.vitals.unmonitored_for());
@@ -176,7 +188,7 @@ impl MemberContext {
             problems.push(Problem::Failed { cause: error.to_string() });
         } else if !has_leader {
             problems.push(Problem::NoLeader);
-        } else if !self.vitals.is_current(applied, committed, timing) {
+        } else if !self.vitals.is_current(applied, knows_committed.then_some(committed), timing) {
             // Report `ReceivingSnapshot` only here, where the member is behind. `is_receiving` alone is not enough,
             // because it stays true for minutes after the sender has abandoned a transfer.
             problems.push(match self.state.is_receiving() {

@@ -48,7 +48,9 @@ impl EventLog {
         match &event {
             GroupEvent::LeaderFound { .. } => events.leader = Some(event.clone()),
             GroupEvent::LeaderLost { .. } => events.leader = None,
-            GroupEvent::Failed { .. } => events.failure = Some(event.clone()),
+            GroupEvent::Failed { .. } => {
+                (events.leader, events.failure) = (None, Some(event.clone()))
+            }
             GroupEvent::AlarmRaised { alarm } => drop(events.alarms.insert(*alarm)),
             GroupEvent::AlarmCleared { alarm } => drop(events.alarms.remove(alarm)),
             _ => {}

@@ -21,6 +21,8 @@ pub(crate) struct Vitals {
     /// member's runtime is blocked.
     monitored: Mutex<Instant>,
     progress: Mutex<CatchUp>,
+    /// The term whose leader has fallen silent and was not confirmed by a quorum since, and when that was noticed.
+    doubt: Mutex<Option<(u64, Instant)>>,
 }
 
 /// Measures how far this member's state lags behind, in time. The number of unapplied entries is a poor measure,
@@ -46,6 +48,7 @@ impl Vitals {
             requests: AtomicU64::new(0),
             monitored: Mutex::new(Instant::now()),
             progress: Mutex::default(),
+            doubt: Mutex::default(),
         }
     }
 
@@ -90,24 +93,61 @@ impl Vitals {
     /// Records that the state is current now. Call this after this member has applied the log up to a new read index.
     pub(crate) fn note_caught_up(&self) {
         lock(&self.progress).current_at = Some(Instant::now());
+        self.end_doubt();
     }
 
-    /// Whether this member has applied all entries that were committed ten heartbeats ago. Call this only while a
-    /// leader is known, because `committed` may be outdated otherwise.
-    pub(crate) fn is_current(&self, applied: Option<u64>, committed: u64, timing: Timing) -> bool {
+    /// Whether the state has been current at least once since the start.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        lock(&self.progress).current_at.is_some()
+    }
+
+    /// Records that the leader of `term` has fallen silent. Its later messages do not end this doubt, because a leader
+    /// that has lost its majority alternates between silence and heartbeats. Only `end_doubt` does.
+    pub(crate) fn doubt(&self, term: u64) {
+        if self.doubted_for(term).is_none() {
+            *lock(&self.doubt) = Some((term, Instant::now()));
+        }
+    }
+
+    /// For how long the leader of `term` has been in doubt, if it is.
+    pub(crate) fn doubted_for(&self, term: u64) -> Option<Duration> {
+        lock(&self.doubt).filter(|(doubted, _)| *doubted == term).map(|(_, since)| since.elapsed())
+    }
+
+    /// Records that a quorum has confirmed the leader.
+    pub(crate) fn end_doubt(&self) {
+        *lock(&self.doubt) = None;
+    }
+
+    /// Whether this member has applied all entries that were committed ten heartbeats ago. `committed` is the present
+    /// commit index of the group, or `None` if this member cannot know it yet.
+    pub(crate) fn is_current(
+        &self,
+        applied: Option<u64>,
+        committed: Option<u64>,
+        timing: Timing,
+    ) -> bool {
         let (mut progress, now) = (lock(&self.progress), Instant::now());
-        match progress.target {
-            _ if applied >= Some(committed) => {
-                *progress = CatchUp { current_at: Some(now), target: None };
-            }
-            Some((target, noted)) if applied >= Some(target) => {
-                let current_at = progress.current_at.max(Some(noted));
-                *progress = CatchUp { current_at, target: Some((committed, now)) };
-            }
-            Some(_) => {}
-            None => progress.target = Some((committed, now)),
+        if let Some(committed) = committed {
+            progress.update(applied, committed, now);
         }
         progress.current_at.is_some_and(|at| now - at < timing.patience())
+    }
+}
+
+impl CatchUp {
+    fn update(&mut self, applied: Option<u64>, committed: u64, now: Instant) {
+        match self.target {
+            _ if applied >= Some(committed) => {
+                *self = Self { current_at: Some(now), target: None };
+            }
+            Some((target, noted)) if applied >= Some(target) => {
+                let current_at = self.current_at.max(Some(noted));
+                *self = Self { current_at, target: Some((committed, now)) };
+            }
+            Some(_) => {}
+            None => self.target = Some((committed, now)),
+        }
     }
 }
 
@@ -119,18 +159,22 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_member_under_load_is_current_and_one_that_stops_applying_is_not() {
         let (vitals, timing) = (Vitals::new(), Timing::default());
-        assert!(!vitals.is_current(None, 100, timing), "it has just started");
-        assert!(!vitals.is_current(Some(99), 100, timing));
+        assert!(!vitals.is_current(None, Some(100), timing), "it has just started");
+        assert!(
+            !vitals.is_current(Some(100), None, timing),
+            "the leader has committed nothing yet"
+        );
+        assert!(!vitals.is_current(Some(99), Some(100), timing));
         for applied in (100..5000).step_by(100) {
             advance(timing.heartbeat).await;
-            assert!(vitals.is_current(Some(applied), applied + 100, timing));
+            assert!(vitals.is_current(Some(applied), Some(applied + 100), timing));
         }
         advance(timing.patience()).await;
-        assert!(!vitals.is_current(Some(4900), 9000, timing));
+        assert!(!vitals.is_current(Some(4900), Some(9000), timing));
         assert!(
-            !vitals.is_current(Some(8000), 9000, timing),
+            !vitals.is_current(Some(8000), Some(9000), timing),
             "index 5000 was committed too long ago"
         );
-        assert!(vitals.is_current(Some(9000), 9000, timing));
+        assert!(vitals.is_current(Some(9000), Some(9000), timing));
     }
 }

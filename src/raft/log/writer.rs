@@ -199,9 +199,12 @@ fn write(disk: &mut Disk, shared: &Mutex<SharedLog>, jobs: &[LogJob]) -> Result<
                 continue;
             }
             let values = writing.values().clone();
-            let steps = timed(shared, || disk.write(mem::take(&mut writing)))?;
-            let released = lock(shared).written(steps, values, last_append(&jobs[begin..end]))?;
-            disk.remove(released)?;
+            timed(shared, || {
+                let steps = disk.write(mem::take(&mut writing))?;
+                let released =
+                    lock(shared).written(steps, values, last_append(&jobs[begin..end]))?;
+                disk.remove(released)
+            })?;
             begin = end;
         }
         Ok(())

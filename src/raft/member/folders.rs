@@ -238,6 +238,8 @@ impl MemberFolders {
         };
         let why = if old_dir == self.log_dir.as_ref() {
             "the options name the place where it is: change log_dir".to_owned()
+        } else if self.log_dir.as_ref().is_some_and(|new| new.starts_with(&files)) {
+            format!("log_dir is inside {}, which the move deletes: change log_dir", files.display())
         } else if !log_files::has_log(&files)? {
             format!("{} has no log: put its files back", files.display())
         } else {

@@ -50,10 +50,12 @@ fn answering(
 
 /// Tells openraft to hand the leadership over. Returns `false` if openraft has ended.
 async fn begin(context: &MemberContext, successor: u64) -> bool {
-    context.vitals.note_hand_over(context.leader.current().term);
+    let term = context.leader.current().term;
     point(Point::HandOverBegins);
     let trigger = context.raft.trigger();
-    quietly(Library::Openraft, trigger.transfer_leader(successor)).await.is_ok()
+    let has_begun = quietly(Library::Openraft, trigger.transfer_leader(successor)).await.is_ok();
+    context.vitals.note_hand_over(term);
+    has_begun
 }
 
 /// Hands the leadership over before a shutdown. Does nothing if this member does not lead, or if no other voter

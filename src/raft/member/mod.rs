@@ -64,6 +64,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -106,6 +107,8 @@ pub(crate) struct MemberParts {
     pub(crate) detects_exits: bool,
     pub(crate) exits: ProcessExits,
     pub(crate) traffic: Traffic,
+    /// The folder of the log, if it is not in the data folder.
+    pub(crate) log_dir: Option<PathBuf>,
     /// A request that takes at least this long is logged as slow.
     pub(crate) slow_request: Duration,
 }
@@ -121,7 +124,7 @@ impl RaftMember {
         let MemberParts { identity, timing, quota, history, retention, snapshot_rate, .. } = parts;
         let MemberParts { log, state, bootstrap, security, level, detects_exits, exits, .. } =
             parts;
-        let MemberParts { traffic, slow_request, .. } = parts;
+        let MemberParts { traffic, slow_request, log_dir, .. } = parts;
         let name = Some(bootstrap.name()).filter(|name| !name.is_empty());
         let name = name.unwrap_or_else(|| format!("{:032x}", identity.group));
         state.meters.register(&name, identity.node);
@@ -174,6 +177,7 @@ impl RaftMember {
             client_exits: ClientExits::new(random_u64()),
             panic,
             quotas_differ: AtomicBool::new(false),
+            log_dir,
             vitals: Vitals::new(),
             events: EventLog::new(),
             slow_requests: SlowRequests::new(slow_request),

@@ -8,7 +8,7 @@
 //! status ──────────────────────────────▶ gauges
 //! ```
 //!
-//! The task never waits for the disk or for another member, so it also reports while these hang. It compares each
+//! The task never waits for a write to the disk or for another member, so it also reports while these hang. It compares each
 //! inspection with the previous one, and so misses a change that is undone in between.
 
 use super::hand_over::StallGuard;
@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 /// An alarm is raised when the state uses one of these percentages of the quota. The alarm is cleared only
@@ -46,6 +47,8 @@ pub(super) struct Monitor {
     members: BTreeMap<u64, bool>,
     has_failed: bool,
     was_ready: bool,
+    /// The running check of a leader that is in doubt.
+    confirmation: JoinSet<()>,
     disk_speed: DiskSpeed,
     nearly_full: LoggedCondition,
 }
@@ -61,6 +64,7 @@ impl Monitor {
             members: BTreeMap::new(),
             has_failed: false,
             was_ready: false,
+            confirmation: JoinSet::new(),
             disk_speed: DiskSpeed::new(),
             nearly_full: LoggedCondition::new(Duration::ZERO),
         }
@@ -81,6 +85,7 @@ impl Monitor {
 
     fn look(&mut self) {
         self.context.vitals.note_monitored();
+        self.check_leader();
         self.report_members();
         self.report_leader();
         self.report_alarms();
@@ -102,11 +107,29 @@ impl Monitor {
         }
     }
 
+    /// Doubts a leader that has fallen silent, and asks for a read index until a quorum has confirmed that leader. Without
+    /// this, a member that still hears a leader without a majority would count as ready.
+    fn check_leader(&mut self) {
+        let leadership = self.context.leader.current();
+        let Some(leader) = leadership.leader.filter(|_| !leadership.is_me) else { return };
+        if self.context.leader.is_silent(leader) {
+            self.context.vitals.doubt(leadership.term);
+        }
+        while self.confirmation.try_join_next().is_some() {}
+        if self.confirmation.is_empty()
+            && self.context.vitals.doubted_for(leadership.term).is_some()
+        {
+            let context = Arc::clone(&self.context);
+            self.confirmation.spawn(async move {
+                if context.read_index.confirm().await.is_ok() {
+                    context.vitals.end_doubt();
+                }
+            });
+        }
+    }
+
     fn report_leader(&mut self) {
-        let context = &self.context;
-        let leadership = context.leader.current();
-        let leader = leadership.leader.filter(|_| context.failure().is_none());
-        let now = leader.map(|leader| (leader, leadership.term));
+        let (context, now) = (&self.context, self.context.known_leader());
         let before = std::mem::replace(&mut self.leader, now);
         if before == now {
             return;
@@ -135,7 +158,8 @@ impl Monitor {
         };
         let now = membership.nodes().map(|(id, _)| (*id, is_voter(id))).collect();
         let before = std::mem::replace(&mut self.members, now);
-        if before.is_empty() {
+        // A member that catches up after its start goes through old changes, which are no news.
+        if before.is_empty() || !self.context.vitals.has_caught_up() {
             return;
         }
         let push = |event| self.context.events.push(event);
@@ -270,12 +294,12 @@ fn cause_of_loss(context: &MemberContext, leader: u64, term: u64) -> LeaderLoss 
         LeaderLoss::HandedOver
     } else if context.membership().get_node(&leader).is_none() {
         LeaderLoss::Removed
-    } else if is_own && own_term == term {
-        LeaderLoss::NoMajority
     } else if context.exits.ended().borrow().contains_key(&leader) {
         LeaderLoss::ProcessEnded
     } else if !is_own && context.leader.is_silent(leader) {
         LeaderLoss::Silent
+    } else if own_term == term {
+        LeaderLoss::NoMajority
     } else {
         LeaderLoss::LaterTerm
     }

@@ -64,6 +64,9 @@ impl Shortage {
             }
             None => (false, false),
         };
+        // A log in a folder of its own can be on another disk.
+        let log_disk = context.log_dir.as_deref().and_then(lmdb::disk_space);
+        let log = log || log_disk.is_some_and(|disk| disk_shortage(disk, 0, was_short).1);
         Self { rows, tables, log }
     }
 

@@ -2,7 +2,7 @@
 
 use super::gateway::Gateway;
 use crate::api::Response;
-use crate::error::Error;
+use crate::error::{Error, Reason};
 use crate::raft::member::backup::Piece;
 use crate::raft::run_blocking;
 use std::sync::Arc;
@@ -17,6 +17,10 @@ impl Gateway {
     pub(super) async fn backup(&self, transfer: u64, offset: u64) -> Result<Response, Error> {
         let backups = &self.context.client_backups;
         let reading = if offset == 0 {
+            // A node that has just joined has no state yet, and its backup would be valid but empty.
+            if self.context.progress().applied.is_none() {
+                return Err(Reason::Starting.into());
+            }
             backups.check_room()?;
             self.context.backup().await?
         } else {

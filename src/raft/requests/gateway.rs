@@ -145,13 +145,13 @@ impl Gateway {
                 let mut record =
                     RequestRecord::begin(&self.context, (kind_of_txn(&query.txn), 1), times);
                 let outcome = self.query(query, &mut record).await;
-                record.end(outcome).map(Response::Query)
+                record.end(outcome.map(Response::Query))
             }),
             Request::Queries(queries) => Box::pin(async move {
                 let mut record =
                     RequestRecord::begin(&self.context, (RequestKind::Get, queries.len()), times);
                 let outcomes = self.queries(queries, &mut record).await;
-                record.end(outcomes).map(Response::Queries)
+                record.end(outcomes.map(Response::Queries))
             }),
             Request::Watch(watch) => Box::pin(async move { self.watch(watch).await }),
             Request::KeepAlive { leases, forwarded } => {

@@ -9,7 +9,7 @@
 //!
 //! Invariant: a request is counted once, by the member that the client has sent it to, also if its future is dropped.
 
-use crate::api::{Applied, Command, Proposal, Request};
+use crate::api::{Applied, Command, Proposal, Request, Response};
 use crate::error::Error;
 use crate::raft::Payload;
 use crate::raft::consensus::context::MemberContext;
@@ -56,7 +56,7 @@ struct Phases {
 fn log_if_slow(
     context: &MemberContext,
     (kind, outcome): (RequestKind, RequestOutcome),
-    took: Duration,
+    (took, count): (Duration, usize),
     phases: impl FnOnce() -> Phases,
 ) {
     // Requests of the kind `Members` never count as slow. They include changes of the members or of the leader, which
@@ -64,7 +64,7 @@ fn log_if_slow(
     if took < context.slow_requests.from || kind == RequestKind::Members {
         return;
     }
-    context.state.meters.count(Count::SlowRequests, 1);
+    context.state.meters.count(Count::SlowRequests, count as u64);
     let Some(skipped) = context.slow_requests.may_log() else { return };
     let Phases { wait, forward, sync, commit, quorum, apply, read } = phases();
     tracing::warn!(
@@ -143,9 +143,29 @@ impl<'a> RequestRecord<'a> {
         Self { context, kind, count, times, confirmed: None, applied: None, outcome: None, _span }
     }
 
-    pub(super) fn end<T>(mut self, result: Result<T, Error>) -> Result<T, Error> {
+    /// Records the response, and returns it. A successful response can still have errors for some of its requests.
+    pub(super) fn end(mut self, result: Result<Response, Error>) -> Result<Response, Error> {
         self.outcome = Some(RequestOutcome::of(&result));
+        match &result {
+            Ok(Response::Queries(outcomes)) => {
+                let failed = outcomes.iter().filter(|outcome| outcome.is_err());
+                failed.for_each(|outcome| self.record_apart(RequestOutcome::of(outcome)));
+            }
+            Ok(Response::KeepAlive(renewed) | Response::RenewSessions { renewed, .. }) => {
+                for reason in renewed.iter().filter_map(|renewal| renewal.clone().err()) {
+                    self.record_apart(RequestOutcome::of::<()>(&Err(reason.into())));
+                }
+            }
+            _ => {}
+        }
         result
+    }
+
+    /// Records one of the requests of the call with an outcome of its own.
+    fn record_apart(&mut self, outcome: RequestOutcome) {
+        self.count = self.count.saturating_sub(1);
+        self.context.vitals.count_requests(1);
+        self.context.state.meters.requests(self.kind, outcome, self.times.arrived.elapsed(), 1);
     }
 
     fn phases(&self, now: Instant) -> Phases {
@@ -168,7 +188,7 @@ impl Drop for RequestRecord<'_> {
         let took = now - self.times.arrived;
         context.vitals.count_requests(self.count);
         context.state.meters.requests(self.kind, outcome, took, self.count);
-        log_if_slow(context, (self.kind, outcome), took, || self.phases(now));
+        log_if_slow(context, (self.kind, outcome), (took, self.count), || self.phases(now));
     }
 }
 
@@ -254,7 +274,8 @@ impl WriteRecord {
         }
         // All writes of a call are answered together, so report a slow call only once, as its last write.
         if let Some(last) = writes.next_back() {
-            log_if_slow(context, last, took, || self.phases(now));
+            let count = if self.forwarded { 0 } else { self.payloads.len() };
+            log_if_slow(context, last, (took, count), || self.phases(now));
         }
     }
 

@@ -3,8 +3,8 @@
 //! Invariants
 //! - A chunk is handed out once, and only if it begins where the last one ended. A late or repeated request gets an
 //!   error, so a client never writes a backup with a gap or an overlap.
-//! - A backup keeps LMDB from reusing pages, which makes the file grow. So at most [`BACKUPS_MAX`] backups run at a
-//!   time, and a backup is dropped if its client has sent no request for [`IDLE_MAX`].
+//! - A backup keeps LMDB from reusing pages, which makes the file grow. So no backup begins while [`BACKUPS_MAX`]
+//!   others wait for a request, and a backup is dropped if its client has sent no request for [`IDLE_MAX`].
 
 use super::exports::Reading;
 use crate::error::{Error, Reason};

@@ -601,8 +601,10 @@ pub(super) fn flush(jobs: Vec<FlushJob>) {
     for job in jobs {
         match job {
             FlushJob::Flush(state, mut flush, generation) => unless_it_panics(&state, || {
-                let written = state.check().and_then(|()| timed(&state, || flush.write()));
-                match written.and_then(|()| state.measure()) {
+                let written = state
+                    .check()
+                    .and_then(|()| timed(&state, || flush.write().and_then(|()| state.measure())));
+                match written {
                     Ok(()) => {
                         let recent = flush.take_recent();
                         state.flush_recorder.note(flush);

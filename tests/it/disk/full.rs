@@ -216,3 +216,26 @@ async fn a_start_is_refused_if_the_file_size_limit_is_below_the_log_size() {
     assert!(error.to_string().contains("and 1000000 allowed"), "{error}");
     assert!(!data.exists(), "the data folder was created");
 }
+
+#[tokio::test]
+async fn a_nearly_full_disk_of_the_log_stops_writes_before_the_member_fails() {
+    let test = "disk::full::a_nearly_full_disk_of_the_log_stops_writes_before_the_member_fails";
+    let Some(disk) = enter(test, "64m") else { return };
+    let data = tempfile::tempdir().unwrap();
+    let node = builder(data.path()).snapshot_every(1000).log_dir(disk.folder("log"));
+    let node = node.solo().await.unwrap();
+    node.client().put("k", "v").await.unwrap();
+    let is_short = async |expected: bool| {
+        while node.status().alarms.contains(&quorate::Alarm::DiskNearlyFull) != expected
+            || node.status().is_short_of_room != expected
+        {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    fs::write(disk.folder("other"), vec![1; 56 << 20]).unwrap();
+    timeout(PATIENCE, is_short(true)).await.unwrap();
+    assert_eq!(node.client().put("k", "v").await.unwrap_err().kind(), ErrorKind::NoSpace);
+    fs::remove_file(disk.folder("other")).unwrap();
+    timeout(PATIENCE, is_short(false)).await.unwrap();
+    node.client().put("k", "v").await.unwrap();
+}

@@ -48,6 +48,7 @@ async fn member_at(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
     let security = Security::Plaintext;
     let parts = MemberParts {
         traffic: Default::default(),
+        log_dir: None,
         slow_request: Duration::MAX,
         identity,
         timing,

@@ -78,6 +78,7 @@ impl Monitor {
             stall_guard.check(&self.context).await;
             let next = Instant::now() + self.context.timing.heartbeat;
             while let Ok(Ok(())) = timeout_at(next, leadership.changed()).await {
+                self.report_members();
                 self.report_leader();
             }
         }
@@ -149,8 +150,11 @@ impl Monitor {
 
     /// Reports changes of the membership. Only committed ones count, because a later leader could undo the others.
     fn report_members(&mut self) {
-        let committed = self.context.committed();
-        let membership = committed.membership();
+        let (committed, newest) = (self.context.committed(), self.context.membership());
+        // In a new group nothing is committed yet. Begin with its founders, or a node that joins within the first
+        // heartbeat would be taken for one of them.
+        let membership =
+            if committed.log_id().is_some() { committed.membership() } else { &newest };
         // During joint consensus use the old set of voters, so that a promotion is reported only when it is complete.
         let is_voter = |id: &u64| match &membership.get_joint_config()[..] {
             [old, ..] => old.contains(id),

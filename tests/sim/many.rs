@@ -202,6 +202,7 @@ fn mix_for(bug: Bug) -> Option<&'static str> {
             Some("Resets")
         }
         Bug::ClientOutlivesConnection | Bug::BoundWithoutPromise => Some("ClientsOut"),
+        Bug::LateRenewalBinds => Some("LateRenewal"),
         Bug::ShrinkNotSynced => Some("PowerLoss,PowerLossOfAll"),
         Bug::ReportsAnotherHash => Some("Kill"),
         Bug::UntrustedIsOpened | Bug::TrustedTooEarly => Some("Distrust,PowerLoss,Point"),

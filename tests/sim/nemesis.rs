@@ -56,6 +56,9 @@ enum Fault {
     ClientPause,
     /// An operator asks for another leader. The member that is to lead may be killed or paused during the hand-over.
     MoveLeader,
+    /// The messages of a member to the other members are held back, and meanwhile its clients lose their connections. So
+    /// a renewal that this member has forwarded reaches the leader after a newer one.
+    LateRenewal,
 }
 
 /// The faults of normal runs. `Suspend` is only used by runs that search for a certain bug, because sessions give no
@@ -90,7 +93,8 @@ const ALL: [Fault; 26] = [
 ];
 
 /// The faults of the scenario `takeover`.
-const TAKEOVER: [Fault; 11] = [
+const TAKEOVER: [Fault; 12] = [
+    Fault::LateRenewal,
     Fault::MoveLeader,
     Fault::Resets,
     Fault::ClientsOut,
@@ -140,6 +144,8 @@ enum End {
     Power(usize),
     Refusals,
     ClientPause,
+    /// The connections of clients to this member are reset.
+    Clients(usize),
 }
 
 impl Nemesis {
@@ -154,7 +160,7 @@ impl Nemesis {
         let named =
             |list: &str, it: &dyn Debug| list.split(',').any(|name| name == format!("{it:?}"));
         if let Ok(only) = std::env::var("MIX") {
-            let all = ALL.into_iter().chain([Fault::Suspend]);
+            let all = ALL.into_iter().chain([Fault::Suspend, Fault::LateRenewal]);
             mix = all.filter(|fault| named(&only, fault)).collect();
         }
         if let Ok(only) = std::env::var("POINTS") {
@@ -312,10 +318,15 @@ impl Nemesis {
                     let (one, other) = (self.dice.within(1, hosts), self.dice.within(1, hosts));
                     group.net.reset_one(one as HostId, other as HostId);
                 }
-                if group.can_clients_notice() {
-                    group.net.reset_clients(victim as HostId + 1);
-                    self.clients_notice = group.now + CLIENTS_NOTICE;
+                self.end(group, End::Clients(victim));
+            }
+            Fault::LateRenewal => {
+                for other in (0..group.members.len()).filter(|other| *other != victim) {
+                    group.net.cut(victim as HostId + 1, other as HostId + 1);
                 }
+                let reset = group.now + beats(&mut self.dice, 1, 10);
+                let mended = reset + beats(&mut self.dice, 1, 4);
+                self.ends.extend([(reset, End::Clients(victim)), (mended, End::Links)]);
             }
             Fault::ClientsOut => {
                 if group.can_clients_notice() {
@@ -464,6 +475,12 @@ impl Nemesis {
             End::Restart(index) => group.restart(index),
             End::Resume(index) => group.pause(index, false),
             End::Refusals => group.net.accept_all(),
+            End::Clients(index) => {
+                if group.can_clients_notice() {
+                    group.net.reset_clients(index as HostId + 1);
+                    self.clients_notice = group.now + CLIENTS_NOTICE;
+                }
+            }
             End::ClientPause => group.pause_clients(false),
             End::Power(index) => {
                 group.lose_power(index);

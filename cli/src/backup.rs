@@ -9,7 +9,7 @@ use crate::output::{Output, Table, hex};
 use crate::survey::{Survey, confirm_majority};
 use crate::{progress, typed};
 use indicatif::HumanBytes;
-use quorate::{Backup, BackupInfo, Client, Restored, Revision};
+use quorate::{Backup, BackupInfo, Client, Reason, Restored, Revision};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -69,13 +69,19 @@ pub(crate) async fn save(args: Save, connection: &Connection, out: Output) -> Re
     check_target(&args.file, args.force, "choose another name, or add --force to replace it")?;
     let draft = Draft::create_in(folder_of(&args.file))?;
     let (client, confirmed) = choose_source(connection, out).await?;
-    let info = draft.fill(async |file| client.backup(file).await).await?;
+    let info = draft.fill(async |file| Ok(client.backup(file).await?)).await?;
     // The client may have changed to a member that lags, after the read.
     let is_current = confirmed.is_some_and(|revision| info.revision >= revision);
     if confirmed.is_some() && !is_current {
         out.note("warning: the backup is from a member that lags, and lacks the latest writes");
     }
+    let name = args.file.display();
+    if !is_current && args.file.exists() {
+        let text = format!("{name} is kept, because it may be newer than this backup");
+        return Err(Failure::new(Exit::Unavailable, text).hint("try again, or name another file"));
+    }
     draft.persist(&args.file, args.force)?;
+    out.note(format!("the backup is verified, and written to {name}"));
     let mut value = info_json(&info);
     value["is_current"] = is_current.into();
     if out.is_json() { out.json(&value) } else { info_table(&info).print(out) }
@@ -89,31 +95,34 @@ async fn choose_source(
 ) -> Result<(Client, Option<Revision>), Failure> {
     let spinner = progress::spinner("asking for a majority");
     let client = connection.connect().await?;
-    let error = match confirm_majority(&client).await {
+    match confirm_majority(&client).await {
         Ok(revision) => return Ok((client, Some(revision))),
-        Err(error) if error.is_retryable() => error,
+        Err(error) if error.is_retryable() => {}
         Err(error) => return Err(error.into()),
-    };
+    }
     let survey = Survey::take(connection).await?;
     drop(spinner);
-    out.note(format!(
-        "warning: no majority answers ({error}), so the backup may lack the latest writes"
-    ));
+    out.note("warning: no majority answers, so the backup may lack the latest writes");
     let newest = survey.answers().max_by_key(|answer| answer.status.applied_index);
     Ok((newest.map_or(client, |answer| answer.client.clone()), None))
 }
 
 pub(crate) async fn inspect(args: Inspect, out: Output) -> Result<(), Failure> {
     let spinner = progress::spinner("verifying");
-    let info = Backup::inspect(&args.file).await?;
+    let name = args.file.display();
+    let info = Backup::inspect(&args.file).await;
+    let info =
+        info.map_err(|error| Failure::from(error).context(format!("cannot verify {name}")))?;
     drop(spinner);
+    out.note(format!("the backup {name} is intact"));
     if out.is_json() { out.json(&info_json(&info)) } else { info_table(&info).print(out) }
 }
 
 pub(crate) async fn restore(args: Restore, out: Output) -> Result<(), Failure> {
     let restored = restore_into(&args.file, &args.dir, &args.bump).await?;
     let steps = [
-        "Restore the same file on each other founder, and compare the new state hash.".to_owned(),
+        "Restore the same file on the founders that lack it. All show the same new state hash."
+            .to_owned(),
         "Stop the old group, if it still runs.".to_owned(),
         format!(
             "Start the service on the new folders, here {}, with `form` and the addresses of all \
@@ -126,13 +135,11 @@ pub(crate) async fn restore(args: Restore, out: Output) -> Result<(), Failure> {
 
 pub(crate) async fn recover(args: Recover, out: Output) -> Result<(), Failure> {
     let Recover { data_dir, log_dir, into, backup, bump } = &args;
-    let is_old = |old: &PathBuf| {
-        fs::canonicalize(into).is_ok_and(|new| fs::canonicalize(old).is_ok_and(|old| old == new))
-    };
-    if is_old(data_dir) || log_dir.as_ref().is_some_and(is_old) {
+    // The operator deletes the old folders later, and would delete a new one inside them too.
+    if is_within(into, data_dir) || log_dir.as_ref().is_some_and(|old| is_within(into, old)) {
         return Err(Failure::usage(
-            "--into names a folder of the old member: name a new one, and keep the old one until \
-             the new group works",
+            "--into is within a folder of the old member: name a new one beside it, and keep the \
+             old one until the new group works",
         ));
     }
     if let Some(file) = backup {
@@ -141,7 +148,11 @@ pub(crate) async fn recover(args: Recover, out: Output) -> Result<(), Failure> {
     // The parent of the new folder may be read-only, as that of a volume is. So the temporary file is inside it.
     let _folder = NewFolder::create(into)?;
     let draft = Draft::create_in(backup.as_deref().map_or(into, folder_of))?;
-    draft.fill(async |file| Backup::from_folder(data_dir, log_dir.as_deref(), file).await).await?;
+    let written = draft.fill(async |file| {
+        let written = Backup::from_folder(data_dir, log_dir.as_deref(), file).await;
+        written.map_err(hint_if_open("stop that member first"))
+    });
+    written.await?;
     let restored = restore_into(draft.path(), into, bump).await?;
     if let Some(file) = backup {
         let kept = draft.persist(file, false);
@@ -190,7 +201,23 @@ fn steps_after_recovery(args: &Recover, revision: Revision) -> Vec<String> {
 
 async fn restore_into(file: &Path, folder: &Path, bump: &Bump) -> Result<Restored, Failure> {
     let _spinner = progress::spinner("restoring");
-    Ok(Backup::restore_with(file, folder, bump.revisions).await?)
+    let restored = Backup::restore_with(file, folder, bump.revisions).await;
+    restored.map_err(hint_if_open("name a new folder"))
+}
+
+/// Adds `hint` to the error for a folder that a running member uses.
+fn hint_if_open(hint: &str) -> impl Fn(quorate::Error) -> Failure {
+    move |error| match error.reason() {
+        Reason::AlreadyOpen { .. } => Failure::from(error).hint(hint),
+        _ => error.into(),
+    }
+}
+
+/// Whether `path`, which need not exist, is `folder` or lies in it.
+fn is_within(path: &Path, folder: &Path) -> bool {
+    let mut ancestors = path.ancestors().chain([Path::new(".")]);
+    let existing = ancestors.find_map(|it| fs::canonicalize(it).ok());
+    existing.zip(fs::canonicalize(folder).ok()).is_some_and(|(path, old)| path.starts_with(old))
 }
 
 fn print_restored(restored: &Restored, steps: &[String], out: Output) -> Result<(), Failure> {
@@ -270,8 +297,10 @@ impl<'a> NewFolder<'a> {
         if path.is_dir() {
             return Ok(Self(None));
         }
+        let is_new = |it: &&Path| !it.as_os_str().is_empty() && !it.is_dir();
+        let new: Vec<&Path> = path.ancestors().take_while(is_new).collect();
         fs::create_dir_all(path).map_err(cannot("create", path))?;
-        sync_folder(folder_of(path))?;
+        new.into_iter().map(folder_of).try_for_each(sync_folder)?;
         Ok(Self(Some(path)))
     }
 }
@@ -299,7 +328,7 @@ impl Draft {
     /// Lets `write` fill the file, syncs it, and reads it back.
     async fn fill(
         &self,
-        write: impl AsyncFnOnce(&mut tokio::fs::File) -> quorate::Result<BackupInfo>,
+        write: impl AsyncFnOnce(&mut tokio::fs::File) -> Result<BackupInfo, Failure>,
     ) -> Result<BackupInfo, Failure> {
         let mut file = tokio::fs::File::from_std(self.0.as_file().try_clone()?);
         let bar = progress::bytes("writing the backup");

@@ -241,6 +241,10 @@ fn read_value(out: Output) -> Result<Vec<u8>, Failure> {
     if read.map_err(|error| Failure::from(error).context("cannot read the value"))? > most {
         return Err(Failure::usage(format!("the value has more than the {most} bytes allowed")));
     }
+    // A shell variable that is not set, or a failed command in front of the pipe, must not erase the value.
+    if value.is_empty() {
+        return Err(Failure::usage("the standard input is empty: give '' for an empty value"));
+    }
     Ok(value)
 }
 

@@ -6,6 +6,7 @@ mod connection;
 mod escape;
 mod exclusive;
 mod failure;
+mod interrupt;
 mod keys;
 mod leases;
 mod members;
@@ -18,7 +19,8 @@ mod ui;
 
 use clap::{Parser, Subcommand};
 use connection::Connection;
-use failure::Failure;
+use failure::{Exit, Failure};
+use interrupt::until_interrupted;
 use output::Output;
 use std::process::ExitCode;
 
@@ -95,9 +97,9 @@ impl Command {
             Self::Replace(args) => members::replace(args, connection, out).await,
             Self::Remove(args) => members::remove(args, connection, out).await,
             Self::MoveLeader(args) => members::move_leader(args, connection, out).await,
-            Self::Get(args) => keys::get(args, connection, out).await,
-            Self::Put(args) => keys::put(args, connection, out).await,
-            Self::Delete(args) => keys::delete(args, connection, out).await,
+            Self::Get(args) => keys::get(args, connection, out).await.map_err(hint_status),
+            Self::Put(args) => keys::put(args, connection, out).await.map_err(hint_status),
+            Self::Delete(args) => keys::delete(args, connection, out).await.map_err(hint_status),
             Self::Watch(args) => keys::watch(args, connection, out).await,
             Self::Leases(args) => leases::run(args, connection, out).await,
             Self::Lock(args) => exclusive::lock(args, connection, out).await,
@@ -112,22 +114,13 @@ impl Command {
     }
 }
 
-/// Drops `work` on SIGINT or SIGTERM, so that its destructors delete its temporary files.
-#[cfg(unix)]
-async fn until_interrupted(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let (interrupt, terminate) = (SignalKind::interrupt(), SignalKind::terminate());
-    let (mut interrupts, mut terminations) = (signal(interrupt)?, signal(terminate)?);
-    tokio::select! {
-        result = work => result,
-        _ = interrupts.recv() => Err(Failure::of_signal(interrupt.as_raw_value())),
-        _ = terminations.recv() => Err(Failure::of_signal(terminate.as_raw_value())),
+/// Adds the next step to the failure of a request that has found no majority.
+fn hint_status(failure: Failure) -> Failure {
+    if failure.is(Exit::Unavailable) {
+        return failure
+            .hint("nothing was changed, and `quorate status` shows which members answer");
     }
-}
-
-#[cfg(not(unix))]
-async fn until_interrupted(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    work.await
+    failure
 }
 
 fn main() -> ExitCode {

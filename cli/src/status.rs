@@ -142,6 +142,11 @@ pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), F
     if !out.is_json() {
         problems.iter().try_for_each(|problem| out.line(problem))?;
     }
+    if !has_majority {
+        out.note(
+            "start the stopped members; `quorate recover --help` is for a majority that is lost",
+        );
+    }
     exit.map_or(Ok(()), |exit| Err(Failure::silent(exit as u8)))
 }
 

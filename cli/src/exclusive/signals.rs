@@ -1,10 +1,11 @@
 //! Receives the signals that are passed on to the command, and SIGCHLD.
 
+use crate::interrupt::is_ignored;
 use rustix::process::Signal;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
-use std::{fs, io, thread};
+use std::{io, thread};
 use tokio::sync::mpsc;
 
 const PASSED_ON: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
@@ -26,11 +27,12 @@ pub(super) struct Signals(mpsc::Receiver<Received>);
 impl Signals {
     /// A signal that this process ignores, as under `nohup`, gets no handler. The command then ignores it too.
     pub(super) fn listen() -> io::Result<Self> {
-        let status = fs::read_to_string("/proc/self/status")?;
-        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        let ignored = ignored.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
-        let is_heeded = |signal: &i32| ignored.unwrap_or(0) & (1 << (signal - 1)) == 0;
-        let heeded = PASSED_ON.into_iter().filter(is_heeded).chain([SIGCHLD]);
+        let mut heeded = vec![SIGCHLD];
+        for signal in PASSED_ON {
+            if !is_ignored(signal)? {
+                heeded.push(signal);
+            }
+        }
         let mut signals = SignalsInfo::<WithRawSiginfo>::new(heeded)?;
         let (sender, receiver) = mpsc::channel(16);
         thread::Builder::new().spawn(move || {

@@ -4,6 +4,7 @@ use crate::kit::{Group, Running, quorate, run, wait_for};
 use rustix::process::Signal;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 fn names_in(folder: &str) -> Vec<String> {
     let entries = fs::read_dir(folder).unwrap();
@@ -32,16 +33,17 @@ fn backup_is_verified_never_overwritten_silently_and_restored() {
     group.run(&["backup", &file, "--force"]).ok();
     assert_eq!(inspect().ok().json()["keys"], 2);
 
-    let waiting = Running::start(&mut group.command(&[
-        "backup",
-        &format!("{file}2"),
-        "--endpoints",
-        &unused,
-    ]));
-    wait_for("the temporary file", || (names_in(&folder).len() == 2).then_some(()));
-    waiting.signal(Signal::TERM);
-    waiting.finish().exits(143, "");
-    assert_eq!(names_in(&folder), ["state"]);
+    // `env` undoes a `nohup` above the test.
+    for (signal, code) in [(Signal::TERM, 143), (Signal::HUP, 129)] {
+        let backup = group.command(&["backup", &format!("{file}2"), "--endpoints", &unused]);
+        let mut command = Command::new("env");
+        command.arg("--default-signal=HUP").arg(backup.get_program()).args(backup.get_args());
+        let waiting = Running::start(&mut command);
+        wait_for("the temporary file", || (names_in(&folder).len() == 2).then_some(()));
+        waiting.signal(signal);
+        waiting.finish().exits(code, "");
+        assert_eq!(names_in(&folder), ["state"]);
+    }
 
     let restore = |folder: &Path| run(quorate(&["restore", &file, "--bump", "1000"]).arg(folder));
     let new = Group::start_with(1, false, |folder| {
@@ -70,15 +72,19 @@ fn group_without_a_majority_is_backed_up_with_a_warning_and_recovered() {
     let online = group.run(&["backup", &group.path("online"), "--json", "--timeout", "3s"]);
     let online = online.exits(0, "no majority answers").json();
     assert!(online["keys"] == 1 && online["is_current"] == false, "{online}");
+    fs::write(group.path("newer"), "kept").unwrap();
+    group.run(&["backup", &group.path("newer"), "--force", "--timeout", "1s"]).exits(4, "is kept");
+    assert_eq!(fs::read(group.path("newer")).unwrap(), b"kept");
 
     let (old, file) = (group.path("member-0"), group.path("recovered"));
     let recover = |old: &str, new: &Path, flags: &[&str]| {
         run(quorate(&["recover", old, "--into"]).arg(new).args(flags))
     };
     let unused = group.path("unused");
-    recover(&old, Path::new(&unused), &[]).exits(1, &old);
+    recover(&old, Path::new(&unused), &[]).exits(1, "stop that member");
     group.kill(0);
     recover(&old, Path::new(&old), &[]).exits(2, "name a new one");
+    recover(&old, &Path::new(&old).join("a/new"), &[]).exits(2, "name a new one");
     recover(&old, Path::new(&unused), &["--backup", &group.path("online")]).exits(2, "exists");
     let mistyped = recover(&group.path("mistyped"), Path::new(&unused), &[]);
     assert!(mistyped.code != Some(0) && mistyped.stderr.contains("mistyped"), "{mistyped:?}");
@@ -104,7 +110,7 @@ fn group_without_a_majority_is_backed_up_with_a_warning_and_recovered() {
 #[tokio::test(flavor = "multi_thread")]
 async fn member_with_a_log_folder_of_its_own_is_recovered() {
     let folder = tempfile::tempdir().unwrap();
-    let [data, log, new] = ["data", "log", "new"].map(|it| folder.path().join(it));
+    let [data, log, new] = ["data", "log", "a/b/new"].map(|it| folder.path().join(it));
     let node = quorate::Node::builder(&data).log_dir(&log).solo().await.unwrap();
     node.client().put("a", "1").await.unwrap();
     node.shutdown().await.unwrap();

@@ -31,6 +31,7 @@ pub async fn run(phase: &watch::Sender<Phase>, stop: impl Future<Output = ()>) -
     phase.send_replace(Phase::Stopping);
     let node = Arc::into_inner(node).expect("only the replaced phase has shared the node");
     let closed = node.shutdown().await.context("the member has not shut down cleanly");
+    logger.join_next().await; // the events end with the node, and the last ones are not logged yet
     outcome.and(closed)
 }
 

@@ -23,7 +23,7 @@ use crate::raft::state::hash_checkpoints::Verdict;
 use crate::raft::state::rate_limit::RateLimiter;
 use crate::raft::state::{State, StateProgress};
 use crate::raft::{Membership, ended};
-use crate::types::{Health, NodeId, Problem, Revision, Role, Status};
+use crate::types::{Alarm, Health, NodeId, Problem, Revision, Role, Status};
 use crate::wire::Security;
 use futures::future::{Either, select};
 use openraft::async_runtime::WatchReceiver;
@@ -114,6 +114,13 @@ impl MemberContext {
         // Read the indexes in this order, so that `applied_index <= committed_index` holds in the status.
         let committed_index = self.committed_index().max(progress.applied);
         let last_index = self.raft.metrics().borrow_watched().last_log_index;
+        // The monitor task clears an alarm about a removed member only at its next heartbeat.
+        let is_current = |alarm: &Alarm| match alarm {
+            Alarm::Unreachable { member } | Alarm::Diverged { member } => {
+                membership.get_node(&member.get()).is_some()
+            }
+            _ => true,
+        };
         Status {
             id: NodeId::from(own),
             group: self.identity.group,
@@ -137,7 +144,7 @@ impl MemberContext {
             committed_index,
             compact_revision: compacted.unwrap_or(Revision::from(0)),
             requests: self.vitals.requests(),
-            alarms: self.events.alarms().into_iter().collect(),
+            alarms: self.events.alarms().into_iter().filter(is_current).collect(),
             health: Some(self.health()),
         }
     }

@@ -93,7 +93,7 @@ impl Vitals {
     /// Records that the state is current now. Call this after this member has applied the log up to a new read index.
     pub(crate) fn note_caught_up(&self) {
         lock(&self.progress).current_at = Some(Instant::now());
-        self.end_doubt();
+        *lock(&self.doubt) = None;
     }
 
     /// Whether the state has been current at least once since the start.
@@ -114,9 +114,9 @@ impl Vitals {
         lock(&self.doubt).filter(|(doubted, _)| *doubted == term).map(|(_, since)| since.elapsed())
     }
 
-    /// Records that a quorum has confirmed the leader.
-    pub(crate) fn end_doubt(&self) {
-        *lock(&self.doubt) = None;
+    /// Records that a quorum has confirmed the leader of `term`. A doubt about a later leader remains.
+    pub(crate) fn end_doubt(&self, term: u64) {
+        lock(&self.doubt).take_if(|(doubted, _)| *doubted <= term);
     }
 
     /// Whether this member has applied all entries that were committed ten heartbeats ago. `committed` is the present
@@ -155,6 +155,16 @@ impl CatchUp {
 mod tests {
     use super::*;
     use tokio::time::advance;
+
+    #[test]
+    fn a_late_confirmation_of_an_earlier_leader_does_not_end_the_doubt() {
+        let vitals = Vitals::new();
+        vitals.doubt(5);
+        vitals.end_doubt(4);
+        assert!(vitals.doubted_for(5).is_some());
+        vitals.end_doubt(5);
+        assert_eq!(vitals.doubted_for(5), None);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_member_under_load_is_current_and_one_that_stops_applying_is_not() {

@@ -123,7 +123,7 @@ impl Monitor {
             let context = Arc::clone(&self.context);
             self.confirmation.spawn(async move {
                 if context.read_index.confirm().await.is_ok() {
-                    context.vitals.end_doubt();
+                    context.vitals.end_doubt(leadership.term);
                 }
             });
         }
@@ -273,6 +273,8 @@ impl Monitor {
 /// go on exporting the ended member as ready, or as the leader.
 impl Drop for Monitor {
     fn drop(&mut self) {
+        // A change since the last look would never be reported otherwise.
+        self.report_members();
         let meters = &self.context.state.meters;
         for gauge in [Gauged::HasLeader, Gauged::IsLeader, Gauged::IsReady] {
             meters.set(gauge, 0);

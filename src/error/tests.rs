@@ -6,6 +6,8 @@ use super::*;
 fn the_text_has_the_reason_and_whether_the_write_may_have_applied() {
     let error = Error::new(Reason::DeadlinePassed { waited: Duration::from_secs(2) });
     assert_eq!(error.clone().to_string(), "no answer within 2s");
+    let rest = Reason::DeadlinePassed { waited: Duration::from_nanos(4_999_997_206) };
+    assert_eq!(rest.to_string(), "no answer within 5s");
     let unknown = error.unknown_outcome();
     assert_eq!(unknown.to_string(), "no answer within 2s; the write may have been applied");
     assert!(unknown.is_retryable() && unknown.may_have_applied());

@@ -2,6 +2,7 @@
 
 use super::Reason;
 use std::fmt;
+use std::time::Duration;
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -91,7 +92,7 @@ impl fmt::Display for Reason {
             Self::Unreachable { detail } => write!(f, "unreachable: {detail}"),
             Self::Untrusted { detail } => write!(f, "not trusted: {detail}"),
             Self::Starting => f.write_str("the node is starting and does not serve yet"),
-            Self::DeadlinePassed { waited } => write!(f, "no answer within {waited:?}"),
+            Self::DeadlinePassed { waited } => write!(f, "no answer within {:?}", rounded(*waited)),
             Self::ConnectionLost => f.write_str("the connection broke before the answer came"),
             Self::GroupMismatch => {
                 f.write_str("the peer, or the data folder, belongs to another group")
@@ -158,5 +159,13 @@ impl fmt::Display for Reason {
             Self::Closed => f.write_str("shut down"),
             Self::Unrecognized { text } => f.write_str(text),
         }
+    }
+}
+
+/// Rounds a time of a millisecond or more to milliseconds: the rest of a deadline of 5 s is 4.999997 s.
+fn rounded(time: Duration) -> Duration {
+    match u64::try_from(time.as_micros()) {
+        Ok(micros @ 1000..) => Duration::from_millis(micros.saturating_add(500) / 1000),
+        _ => time,
     }
 }

@@ -126,10 +126,13 @@ pub mod _docs {
     pub mod metrics {}
     #[doc = include_str!("../docs/options.md")]
     pub mod options {}
+    #[doc = "[docs/guarantees.md]: guarantees\n[docs/recovery.md]: recovery\n[docs/ui.md]: ui\n\n"]
     #[doc = include_str!("../docs/cli.md")]
     pub mod cli {}
     #[doc = include_str!("../docs/ui.md")]
     pub mod ui {}
+    #[doc = "[docs/guarantees.md]: guarantees\n[docs/health.md]: health\n[docs/options.md]: options\n"]
+    #[doc = "[docs/recovery.md]: recovery\n[docs/tls.md]: tls\n\n"]
     #[doc = include_str!("../docs/kubernetes.md")]
     pub mod kubernetes {}
     #[doc = "[docs/operations.md]: operations#replacing-a-member\n[docs/recovery.md]: recovery\n\n"]

@@ -197,7 +197,7 @@ pub(crate) struct WatchRequest {
     pub(crate) bytes_max: u32,
 }
 
-/// A watch: the range, and the position up to which its events were delivered.
+/// A watch: the range, and the position of the next event to deliver.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Cursor {
     pub(crate) range: KeyRange,

@@ -277,7 +277,7 @@ fn ipv4(host: &str) -> Result<Ipv4Addr, String> {
     let mut numbers = Vec::new();
     for part in host.split('.') {
         let number: u32 = part.parse().map_err(|_| none.to_owned())?;
-        // Refuse a number like `010`: some programs read it as octal, others as decimal.
+        // Refuse a number like `010`: some programs read it as octal, others as decimal. Up to 7, both agree.
         if part.len() > 1 && part.starts_with('0') && number > 7 {
             return Err(format!("has a zero in front of a number: write {number} for {part}"));
         }

@@ -126,8 +126,9 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     ///
     /// # Errors
     ///
-    /// [`WrongType`](crate::Reason::WrongType) if decoding the encoded value would fail or lose a part of it. In that
-    /// case nothing is written. Every method that writes a value makes this check.
+    /// [`WrongType`](crate::Reason::WrongType) if the value could not be read back: the client encodes it, decodes it
+    /// again, and refuses it if that fails or a part of the value is missing. Nothing is written then. Every method
+    /// that writes a value makes this check.
     ///
     /// # Cancel safety
     ///

@@ -326,8 +326,8 @@ fn remove_file(folder: &Path, name: &str) -> Result<(), Fault> {
 }
 
 /// Whether a file or folder of this name is part of a member's data. A new member and a restore treat a data folder
-/// without such names as empty. All other names belong to the user or the file system (`lost+found`, `.snapshot`), and
-/// this module never reads, changes or deletes them.
+/// without such names as empty. Apart from `RESTORING` and drafts, all other names belong to the user or the file system
+/// (`lost+found`, `.snapshot`), and this module never reads, changes or deletes them.
 fn is_of_member(text: &str) -> bool {
     [CURRENT, UNTRUSTED, LOG].contains(&text) || OTHER_LOGS.contains(&text) || parse(text).is_some()
 }

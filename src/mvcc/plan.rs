@@ -242,8 +242,8 @@ impl<'a> Budget<'a> {
         self.scan_limit.check()?;
         let most = if range.limit == 0 { usize::MAX } else { range.limit as usize };
         if more && each.len() as u64 != u64::from(limit) && moved > 0 {
-            // The byte limit of a page ended the read before all entries that can move into the page were seen. Their
-            // sizes are unknown, so assume the maximum size for each entry.
+            // Earlier writes of this transaction can shift later entries into the page. The read has reached its byte
+            // limit before it saw all of those, so their sizes are unknown. Assume the maximum size for each entry.
             return Ok(most.saturating_mul(ENTRY_BYTES_MAX).min(limits::PAGE_BYTES_MAX));
         }
         each.sort_unstable_by(|one, other| other.cmp(one));

@@ -285,7 +285,7 @@ impl<'a> Reader<'a> {
                 }
                 _ => None,
             };
-            // Whether the last change of the key is a delete at or before revision `at`.
+            // Whether the tables alone show that the last change of the key is a delete at or before revision `at`.
             let was_deleted = match tombstone_row {
                 Some(row) if !is_in_memtable => Tombstone::decode(&key, row)?.at.revision <= at,
                 _ => false,

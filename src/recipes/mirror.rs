@@ -33,7 +33,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// The task that updates the copy applies pending changes in batches. A batch ends when it has this many changes.
+/// The task that updates the copy applies pending changes in batches. A batch ends once it has at least this many.
 const EDITS_MAX: usize = 10_000;
 /// A batch also ends when its values have this many bytes.
 const BYTES_MAX: usize = 4 << 20;

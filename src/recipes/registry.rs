@@ -110,13 +110,13 @@ impl Session {
     /// Registers an instance of a service, with a description of your choice, such as its address, version or weight.
     ///
     /// The instance stays registered as long as the [`Registration`] exists and this session is not
-    /// [closed](Self::close). If the session is lost, the instance is registered again, under a new lease with the same
-    /// time to live.
+    /// [closed](Self::close). If the session is lost later, the instance is registered again, under a new lease with
+    /// the same time to live.
     ///
     /// # Errors
     ///
-    /// [`LeaseNotFound`](Reason::LeaseNotFound) if the session is lost; the error of the group if it does not answer in
-    /// time, or refuses the request. No key stays behind.
+    /// [`LeaseNotFound`](Reason::LeaseNotFound) if the session is already lost; the error of the group if it does not
+    /// answer in time, or refuses the request. No key stays behind.
     ///
     /// # Cancel safety
     ///

@@ -219,7 +219,8 @@ impl Tls {
         self.with(|settings| settings.requires_member = true)
     }
 
-    /// Changes a setting. The result gets a new `state`, because existing clones still use the old settings.
+    /// Changes a setting. Clones share the loaded files in `state` and keep the old settings, so the result gets an
+    /// empty `state` of its own.
     fn with(mut self, change: impl FnOnce(&mut TlsSettings)) -> Self {
         change(&mut self.settings);
         Self { state: Arc::default(), ..self }

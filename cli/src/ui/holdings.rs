@@ -1,4 +1,4 @@
-//! Reads the locks, elections and sessions of a group, at a cost that is limited however many there are.
+//! Reads the locks, elections and sessions of a group. The more there are, the less often it reads them.
 //!
 //! A lock or an election is a queue of keys, `quorate/<kind>/<escaped name>/<contender>`. The key with the smallest
 //! create revision is the holder, and that revision is its fencing token.

@@ -31,7 +31,7 @@ const PATIENCE: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The monitor sleeps when no page has asked for this long.
 const AWAKE_FOR: Duration = Duration::from_secs(5);
-/// An older view is not served. A page waits as long for a newer one.
+/// The maximum age of a view that is served, and also how long a request waits for a fresh one.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// The side of the monitor that the HTTP handlers use.

@@ -145,7 +145,8 @@ impl Survey {
         known.max_by_key(|(_, term)| *term)
     }
 
-    /// The member to read from, and its address: the leader, or else the most advanced member.
+    /// The member to read from, and its address: the leader, or else the most advanced member. Members that know a
+    /// leader come before those that do not.
     pub(super) fn source(&self) -> Option<(&str, &Status)> {
         let leader = self.leader().map(|(id, _)| id);
         let rank = |it: &Status| (Some(it.id) == leader, it.leader.is_some(), it.applied_index);

@@ -183,6 +183,7 @@ async fn dropping_the_last_clone_revokes_the_lease_after_an_outage() {
 }
 
 /// The lease does not expire during the outage: afterwards the group gives each lease its full time to live again.
+/// So only the revocation can delete the key.
 #[tokio::test(start_paused = true)]
 async fn a_dropped_session_is_revoked_after_an_outage_longer_than_its_ttl() {
     let fake = Fake::new();

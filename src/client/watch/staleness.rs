@@ -33,7 +33,7 @@ struct Calls {
     was_asked: bool,
     is_member_stale: bool,
     has_failed: bool,
-    /// When the answer to the current call is overdue. `None` between two calls.
+    /// When the answer to the current call is overdue. `None` once it has come.
     overdue: Option<Instant>,
 }
 

@@ -97,8 +97,9 @@ const SLOWEST: f64 = 128.0 * 1024.0;
 const TIMEOUT_FACTOR_MAX: u32 = 64;
 /// The pause after a receiver has refused a snapshot, and after a transfer was aborted.
 const PAUSE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
-/// The time limit for a call that carries one chunk. `INSTALL_TIMEOUT` is the limit for one `SNAPSHOT_END` call.
+/// The time limit for a call that carries one chunk.
 pub(crate) const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time limit for one `SNAPSHOT_END` call. The sender repeats the call until `INSTALL_LIMIT` has passed.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit for the validation and installation of a snapshot. Without it, a receiver that hangs would block the
 /// sender for ever.

@@ -43,8 +43,8 @@ impl ReadIndexQueue {
         (Self { waiting }, requests)
     }
 
-    /// Returns the log position that a read which begins now has to wait for. If this member leads, the term of the
-    /// position is one in which a quorum has confirmed its leadership.
+    /// Returns the log position that must be applied before a read that begins now is served. A follower gets it from
+    /// its leader. On the leader, a quorum has confirmed this member as the leader of the position's term.
     ///
     /// # Cancel safety
     /// If the future is dropped, the round continues for the other reads.

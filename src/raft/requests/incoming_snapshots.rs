@@ -139,8 +139,8 @@ impl IncomingSnapshots {
     }
 }
 
-/// Drops a slot on the current task. This must not drop the draft in it, which can be slow. So pass only `None`, or a
-/// slot whose draft is also held by a `SnapshotGuard`.
+/// Drops a slot on the current task. Dropping a draft can be slow, so the slot must not hold the last reference to one:
+/// pass `None`, or a slot whose draft a `SnapshotGuard` keeps alive.
 fn drops(_: Option<SenderSlot>) {}
 
 /// Validates a complete draft, unless that is already done. After an error the draft is gone.

@@ -35,7 +35,7 @@ pub(crate) struct HashCheckpoints {
 }
 
 impl HashCheckpoints {
-    /// Adds checkpoints, in the order of their indexes.
+    /// Appends checkpoints, which must be in ascending order of their indexes.
     pub(crate) fn note(&mut self, checkpoints: &[HashCheckpoint]) {
         for mark in checkpoints {
             keep(&mut self.fine, *mark);

@@ -114,7 +114,7 @@ pub(crate) struct TransferLimit {
     begun: Instant,
     /// The largest number of transfers that have shared the rate at the same time.
     shared_by: usize,
-    /// The size of the sender's file at which the transfer is cancelled.
+    /// The sender's LMDB file grows during a transfer. Above this size in bytes, the transfer is cancelled.
     file_max: u64,
 }
 

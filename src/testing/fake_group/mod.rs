@@ -42,7 +42,7 @@ pub(crate) enum Kind {
     Status,
 }
 
-/// A failure of one call.
+/// A fault to inject into one call.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
     /// The call fails, and nothing is carried out.

@@ -615,7 +615,8 @@ mod tests {
         [0, 1, 2].map(|at| is_shared(&answers[at]))
     }
 
-    /// A caller that keeps a small value must not keep the megabytes of another caller in memory.
+    /// The values of a batched response are slices of one buffer. Small values are copied out of a large buffer, so
+    /// that holding one of them does not keep the whole buffer in memory.
     #[test]
     fn small_values_of_a_large_common_response_are_copied() {
         assert_eq!(are_shared([32, 1 << 20, 1 << 10]), [false, true, false]);

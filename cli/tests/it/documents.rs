@@ -16,6 +16,8 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 fn page_names_every_command_flag_and_variable() {
     let mut all = help(&[]);
     let listed = all.lines().skip_while(|it| *it != "Commands:").skip(1);
+    // If another crate of the build turns on clap's `wrap_help`, long descriptions continue in further indented lines.
+    let listed = listed.filter(|it| !it.starts_with("   "));
     let names = listed.map_while(|it| it.split_whitespace().next()).filter(|it| *it != "help");
     let commands: Vec<_> = names.map(str::to_owned).collect();
     assert!(commands.len() >= 21, "{commands:?}");

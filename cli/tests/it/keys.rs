@@ -59,8 +59,9 @@ fn binary_keys_and_values_survive_and_do_not_reach_a_terminal() {
     let too_large = [&largest[..], b"y"].concat();
     run_with_input(&mut group.command(&["put", "large"]), &too_large).exits(2, "more than");
     group.run(&["put", "large"]).exits(2, "standard input is empty");
-    group.run(&["put", "large", ""]).ok();
     assert!(group.run(&["get", "large", "--value-only"]).ok().stdout_bytes == largest);
+    group.run(&["put", "large", ""]).ok();
+    assert_eq!(group.run(&["get", "large", "--value-only"]).ok().stdout, "");
 }
 
 #[tokio::test]

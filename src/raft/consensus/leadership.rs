@@ -163,7 +163,11 @@ impl LeaderTracker {
 
     /// Records a message of the leader of a term.
     pub(crate) fn note_message(&self, leader: u64, term: u64) {
-        self.signs.note(term);
+        // A member that has voted in a later term rejects the message, so it confirms no renewal. Such messages arrive
+        // when the host of an earlier leader is connected again.
+        if term >= self.published.borrow().term {
+            self.signs.note(term);
+        }
         self.heard().insert(leader, Instant::now());
         if self.published.borrow().leader.is_none() {
             self.heard_from_leader.notify_one();
@@ -364,6 +368,20 @@ mod tests {
         }
         let refused = Error::from(Reason::NoSpace);
         assert_eq!(*convert_leader_error(1, refused).reason(), Reason::NoSpace);
+    }
+
+    /// Otherwise the next leader would let the sessions of a host that is cut off last longer than their time to live.
+    #[tokio::test(start_paused = true)]
+    async fn a_message_of_a_replaced_leader_is_no_sign() {
+        let identity = Identity { group: 1, node: 1, incarnation: 1 };
+        let tracker = LeaderTracker::new(identity, Timing::default(), Security::Loopback);
+        tracker.publish_for_test(LeadershipTerm { term: 4, ..LeadershipTerm::default() });
+        let second = Duration::from_secs(1);
+        sleep(second).await;
+        tracker.note_message(2, 4);
+        sleep(second).await;
+        tracker.note_message(3, 3);
+        assert_eq!(tracker.earlier_silent_for(5), second);
     }
 
     #[test]

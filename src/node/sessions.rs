@@ -60,9 +60,13 @@ async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle)
         let has_leader_left = one_has_left && now.leader == Some(*left.borrow_and_update());
         // Also give a sign of life if the leader is silent. The connection may have been reset on the leader's side
         // only: the leader then suspects an exit, while this member sees no closed connection.
-        let left_to_wait = limit.checked_sub(context.leader.silent_for());
-        let left_to_wait = left_to_wait.filter(|left| !left.is_zero() && !now.is_me);
-        let is_silent = now.leader.is_none() || (left_to_wait.is_none() && !now.is_me);
+        // If this member leads, the same holds for silent followers: they may have elected its successor.
+        let silent_for = match now.is_me {
+            true => context.leader.unanswered_for(&context.raft),
+            false => context.leader.silent_for(),
+        };
+        let left_to_wait = limit.checked_sub(silent_for).filter(|left| !left.is_zero());
+        let is_silent = now.leader.is_none() || left_to_wait.is_none();
         let is_in_doubt = is_silent || has_leader_left || now != last;
         if runtime.has_sessions() && is_in_doubt && !bug(Bug::NoSignOfLife) {
             while connections.try_join_next().is_some() {}

@@ -156,6 +156,13 @@ impl LeaderTracker {
         self.heard().values().max().unwrap_or(&self.started).elapsed()
     }
 
+    /// For a member that leads: the time since it sent the last message that a majority has answered.
+    pub(crate) fn unanswered_for(&self, raft: &Raft) -> Duration {
+        let led_since = *self.changed.lock().unwrap_or_else(PoisonError::into_inner);
+        let sign = self.last_sign(raft, &self.current(), Some(led_since));
+        sign.map_or(Duration::ZERO, |at| at.elapsed())
+    }
+
     /// Whether `leader` has sent no message for the shortest election timeout.
     pub(crate) fn is_silent(&self, leader: u64) -> bool {
         self.heard().get(&leader).is_none_or(|at| at.elapsed() >= self.timing.election_min())

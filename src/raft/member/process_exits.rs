@@ -10,7 +10,7 @@
 //!
 //! Sessions of a running process must not end early, so the leader first waits two heartbeats for a sign of life. Even
 //! if a firewall or a proxy refuses connections to its port, a running process gives such a sign: it connects to all
-//! members when the leader is silent or changes.
+//! members when the leader is silent or changes, and as the leader when no majority answers it.
 //!
 //! Invariant: a new leader waits the full two heartbeats after its election, even if it noticed the exit earlier.
 

@@ -262,10 +262,9 @@ impl NodeBuilder {
     /// - The log, free pages in the file, and the copy that a defragmentation makes do not count.
     /// - Writes that were accepted before the quota was reached are still applied. That can be about 64 MiB.
     ///
-    /// The group also refuses writes that need space while the leader's disk is nearly full, which means that its free
-    /// space is below a reserve of 256 MiB. On a disk below 4 GiB the reserve is a sixteenth of the disk or 96 MiB,
-    /// whichever is more, but at most a quarter of the disk. Free pages in the state's file count as free space, for up
-    /// to half of the reserve.
+    /// The group also refuses writes that need space while the free space on the leader's disk is below a reserve. The
+    /// reserve is a sixteenth of the disk, between 96 and 256 MiB. On a disk below 384 MiB it is a quarter of the disk.
+    /// Free pages in the state's file can make up half of the reserve.
     ///
     /// The leader checks its disk four times a second. If the disk fills up between two checks, the leader fails,
     /// without losing acknowledged writes. Any member whose disk is nearly full also compacts its log earlier. A member

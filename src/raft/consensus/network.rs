@@ -317,9 +317,9 @@ impl PeerConnection {
         answer.and_then(read_answer).map_err(|error| rpc_error(&error))
     }
 
-    /// Fails if the message contains entries that this member wants to purge because its log is too large. openraft
-    /// would otherwise keep these entries for as long as the calls to the follower succeed. After the purge the
-    /// follower gets a snapshot.
+    /// Fails on purpose if the message contains entries that the leader wants to purge because its own log is too
+    /// large. openraft does not purge entries while it is sending them to a follower, so the failure lets the purge
+    /// proceed. The follower then gets a snapshot.
     fn check_not_purged(&self, rpc: &AppendEntriesRequest<Types>) -> Result<(), RPCError<Types>> {
         let before = rpc.prev_log_id.as_ref().map_or(0, |id| id.index);
         let cut = self.source.state.log_cut.load(Ordering::Relaxed);

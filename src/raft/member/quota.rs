@@ -10,9 +10,9 @@
 //! `tables` or `log` on any member ─▶ that member purges its log earlier
 //! ```
 //!
-//! The *reserve* is the disk space that should stay free. The tables of the state can reuse the free pages of their
-//! file, but the log needs space on the disk. A member whose disk is full fails, without losing data. The alarm
-//! prevents that failure, and the group recovers by itself when there is space again.
+//! The *reserve* is the disk space that should stay free. There are two thresholds because the tables can reuse the
+//! free pages of their file, while the log needs free space on the disk. A member whose disk is full fails, without
+//! losing data. The alarm prevents that on the leader, and clears by itself when there is space again.
 //!
 //! Invariants
 //! - Only the space of the leader counts, and the alarm is an entry in the log. If each member decided for itself, they

@@ -147,6 +147,10 @@ async fn a_member_that_receives_a_snapshot_is_alive_and_not_ready() {
         revision = group.put("small", "").await.unwrap();
     }
 
+    // The leader purges its log in the background, after a flush, and no status shows that. A follower that returns
+    // before the purge gets the entries instead of a snapshot.
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+
     let pod = &mut cluster.members[follower];
     pod.start().await;
     eventually("the snapshot is received", async || {

@@ -150,11 +150,11 @@ impl MemberContext {
     }
 
     /// The id and the term of the leader, as this member reports them. `None` after this member has failed, because it
-    /// then receives no more messages. Also `None` if the leader has been [in doubt](Vitals::doubt) for six heartbeats.
+    /// then receives no more messages. Also `None` if the leader is [in doubt](Vitals::doubt) and counts as lost.
     pub(crate) fn known_leader(&self) -> Option<(u64, u64)> {
         let leadership = self.leader.current();
-        let doubted = self.vitals.doubted_for(leadership.term);
-        let is_lost = doubted.is_some_and(|time| time >= self.timing.heartbeat * 6);
+        let is_lost =
+            self.vitals.is_leader_lost(leadership.term, self.leader.changed_at(), self.timing);
         let leader = leadership.leader.filter(|_| !is_lost && self.failed.borrow().is_none());
         leader.map(|leader| (leader, leadership.term))
     }

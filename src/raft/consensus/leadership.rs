@@ -104,9 +104,9 @@ impl LeaderTracker {
         self.published.subscribe()
     }
 
-    /// The time since the leader or the term has last changed.
-    pub(crate) fn unchanged_for(&self) -> Duration {
-        self.changed.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
+    /// When the leader or the term has last changed.
+    pub(crate) fn changed_at(&self) -> Instant {
+        *self.changed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     #[cfg(test)]
@@ -158,8 +158,7 @@ impl LeaderTracker {
 
     /// For a member that leads: the time since it sent the last message that a majority has answered.
     pub(crate) fn unanswered_for(&self, raft: &Raft) -> Duration {
-        let led_since = *self.changed.lock().unwrap_or_else(PoisonError::into_inner);
-        let sign = self.last_sign(raft, &self.current(), Some(led_since));
+        let sign = self.last_sign(raft, &self.current(), Some(self.changed_at()));
         sign.map_or(Duration::ZERO, |at| at.elapsed())
     }
 

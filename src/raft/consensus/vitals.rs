@@ -104,14 +104,24 @@ impl Vitals {
     /// Records that the leader of `term` has fallen silent. Its later messages do not end this doubt, because a leader
     /// that has lost its majority alternates between silence and heartbeats. Only `end_doubt` does.
     pub(crate) fn doubt(&self, term: u64) {
-        if self.doubted_for(term).is_none() {
+        if self.doubted_since(term).is_none() {
             *lock(&self.doubt) = Some((term, Instant::now()));
         }
     }
 
-    /// For how long the leader of `term` has been in doubt, if it is.
-    pub(crate) fn doubted_for(&self, term: u64) -> Option<Duration> {
-        lock(&self.doubt).filter(|(doubted, _)| *doubted == term).map(|(_, since)| since.elapsed())
+    /// Since when the leader of `term` has been in doubt, if it is.
+    pub(crate) fn doubted_since(&self, term: u64) -> Option<Instant> {
+        lock(&self.doubt).filter(|(doubted, _)| *doubted == term).map(|(_, since)| since)
+    }
+
+    /// Whether the leader of `term` counts as lost: it has been in doubt for six heartbeats, or this member has reported
+    /// "no leader" during the doubt. Without the second rule, a heartbeat that arrives just after that report would make
+    /// this member ready until the six heartbeats are over.
+    ///
+    /// `changed_at` is when the reported leader last changed. Within a term it changes only to "no leader" and back.
+    pub(crate) fn is_leader_lost(&self, term: u64, changed_at: Instant, timing: Timing) -> bool {
+        self.doubted_since(term)
+            .is_some_and(|since| since.elapsed() >= timing.heartbeat * 6 || changed_at > since)
     }
 
     /// Records that a quorum has confirmed the leader of `term`. A doubt about a later leader remains.
@@ -161,9 +171,25 @@ mod tests {
         let vitals = Vitals::new();
         vitals.doubt(5);
         vitals.end_doubt(4);
-        assert!(vitals.doubted_for(5).is_some());
+        assert!(vitals.doubted_since(5).is_some());
         vitals.end_doubt(5);
-        assert_eq!(vitals.doubted_for(5), None);
+        assert_eq!(vitals.doubted_since(5), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_that_was_given_up_stays_lost_until_a_quorum_confirms_it() {
+        let (vitals, timing, elected) = (Vitals::new(), Timing::default(), Instant::now());
+        advance(timing.election_max()).await;
+        vitals.doubt(5);
+        advance(timing.heartbeat * 5).await;
+        assert!(!vitals.is_leader_lost(5, elected, timing));
+        let heard_again = Instant::now();
+        assert!(vitals.is_leader_lost(5, heard_again, timing));
+        assert!(!vitals.is_leader_lost(6, heard_again, timing));
+        advance(timing.heartbeat).await;
+        assert!(vitals.is_leader_lost(5, elected, timing));
+        vitals.end_doubt(5);
+        assert!(!vitals.is_leader_lost(5, heard_again, timing));
     }
 
     #[tokio::test(start_paused = true)]

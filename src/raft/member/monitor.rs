@@ -118,7 +118,7 @@ impl Monitor {
         }
         while self.confirmation.try_join_next().is_some() {}
         if self.confirmation.is_empty()
-            && self.context.vitals.doubted_for(leadership.term).is_some()
+            && self.context.vitals.doubted_since(leadership.term).is_some()
         {
             let context = Arc::clone(&self.context);
             self.confirmation.spawn(async move {

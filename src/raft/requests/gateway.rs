@@ -420,7 +420,7 @@ impl Gateway {
         let mut changes = self.context.leader.changes();
         // Retry soon if the leader has just changed, because a new leader is ready after one round trip to a quorum.
         // The pause grows with the time since the change, so that a long outage does not cause constant retries.
-        let pause = self.context.leader.unchanged_for().clamp(RETRY_MIN, RETRY_MAX);
+        let pause = self.context.leader.changed_at().elapsed().clamp(RETRY_MIN, RETRY_MAX);
         let retry_at = (Instant::now() + pause).min(deadline);
         let changed = changes.wait_for(|now| now != before && now.leader.is_some());
         let _ = timeout_at(retry_at, changed).await;

@@ -26,8 +26,8 @@ pub(crate) use rules::{check, check_command, check_key, check_range, check_txn};
 
 use crate::error::{Error, Reason};
 use crate::types::{
-    BackupInfo, Changes, Consistency, GetOp, KeyRange, LeaseId, LeaseStatus, Member, NodeId, Op,
-    OpKind, Operand, RecentEvent, Revision, Status, TxnOp, TxnOutcome,
+    BackupInfo, Changes, Consistency, GetOp, KeyRange, LeaseId, LeaseStatus, Member, MemberProfile,
+    NodeId, Op, OpKind, Operand, RecentEvent, Revision, Status, TxnOp, TxnOutcome,
 };
 use bytes::Bytes;
 use level::Level;
@@ -97,6 +97,8 @@ pub(crate) enum Request {
     /// Read one chunk of a backup of the asked node, from byte `offset` on. A request with `offset` 0 starts a new
     /// backup. All requests for one backup carry the same random number in `transfer`.
     Backup { transfer: u64, offset: u64 },
+    /// A member tells another one its profile. The answer is `Profiles`.
+    Introduce(Box<MemberProfile>),
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -132,6 +134,8 @@ pub(crate) enum Response {
     BackupChunk(Bytes),
     /// The answer to the `Backup` request after the last chunk.
     BackupEnd(Box<BackupInfo>),
+    /// The profiles that the asked member knows, its own included.
+    Profiles(Vec<MemberProfile>),
     EndSessions,
     RenewSessions {
         renewed: Vec<Result<Duration, Reason>>,
@@ -322,6 +326,7 @@ impl Request {
             Self::MoveLeader { .. } => "move leader",
             Self::Events => "events",
             Self::Backup { .. } => "backup",
+            Self::Introduce(_) => "introduce",
         }
     }
 
@@ -342,6 +347,7 @@ impl Request {
                 | Self::ReadIndex
                 | Self::RenewSessions(SessionRenewal { connection: Some(_), .. })
                 | Self::EndSessions { .. }
+                | Self::Introduce(_)
         )
     }
 }
@@ -367,6 +373,16 @@ impl TxnOp {
             OpKind::Get(_) | OpKind::Range(_) => true,
             OpKind::Txn(txn) => txn.is_read_only(),
         })
+    }
+
+    /// The bytes of the largest value that the transaction can put.
+    pub(crate) fn largest_value(&self) -> usize {
+        let each = self.operations().map(|op| match &op.0 {
+            OpKind::Put(put) => put.value.len(),
+            OpKind::Txn(nested) => nested.largest_value(),
+            OpKind::Get(_) | OpKind::Delete(_) | OpKind::Range(_) => 0,
+        });
+        each.max().unwrap_or(0)
     }
 
     /// The operations of both branches, without those of nested transactions.

@@ -89,8 +89,9 @@ pub use raft::peek::Peek;
 pub use types::Restored;
 pub use types::{
     Alarm, BackupInfo, Changes, Comparand, Compare, Consistency, Event, FencingToken, GroupEvent,
-    Health, KeyRange, KeyValue, LeaderLoss, LeaseId, LeaseStatus, Member, NodeId, Op, OpResult,
-    Page, Problem, RecentEvent, Revision, Role, SessionOwner, SortBy, Status, TxnOutcome, limits,
+    Health, KeyRange, KeyValue, LeaderLoss, LeaseId, LeaseStatus, Member, MemberProfile, NodeId,
+    Op, OpResult, Page, Problem, RecentEvent, Revision, Role, SessionOwner, SortBy, Status,
+    TxnOutcome, limits,
 };
 #[cfg(feature = "tls")]
 pub use wire::Tls;

@@ -236,7 +236,7 @@ fn read_value(out: Output) -> Result<Vec<u8>, Failure> {
     if io::stdin().is_terminal() {
         out.note("type the value, and end it with Ctrl-D");
     }
-    let (mut value, most) = (Vec::new(), limits::VALUE_BYTES_MAX);
+    let (mut value, most) = (Vec::new(), limits::REQUEST_BYTES_MAX);
     let read = io::stdin().take(most as u64 + 1).read_to_end(&mut value);
     if read.map_err(|error| Failure::from(error).context("cannot read the value"))? > most {
         return Err(Failure::usage(format!("the value has more than the {most} bytes allowed")));

@@ -79,7 +79,6 @@ layout!(enum OpKind {
     1 => Put(put), 2 => Get(get), 3 => Delete(delete), 4 => Range(range), 5 => Txn(txn),
 });
 layout!(struct Op(kind));
-layout!(struct Page { entries, more, count, revision });
 layout!(enum OpResult {
     1 => Put { prev }, 2 => Get(kv), 3 => Deleted { count, prev }, 4 => Range(page), 5 => Txn(outcome),
 });
@@ -152,6 +151,20 @@ impl Layout for Proposal {
     }
 }
 
+impl Layout for Page {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.entries.write(out);
+        self.more.write(out);
+        self.count.write(out);
+        self.revision.write(out);
+    }
+
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        let (entries, more) = (Layout::read(input)?, bool::read(input)?);
+        Ok(Self::new(entries, more, u64::read(input)?, Layout::read(input)?))
+    }
+}
+
 impl Request {
     /// The method number of the request on the wire.
     pub(crate) fn method(&self) -> u16 {
@@ -173,6 +186,7 @@ impl Request {
             Self::MoveLeader { .. } => 15,
             Self::Events => 16,
             Self::Backup { .. } => 17,
+            Self::Introduce(_) => 18,
         }
     }
 
@@ -208,6 +222,7 @@ impl Request {
             Self::ReadIndex | Self::Status | Self::Events => {}
             Self::MoveLeader { to, forwarded } => (*to, *forwarded).write(out),
             Self::Backup { transfer, offset } => (*transfer, *offset).write(out),
+            Self::Introduce(profile) => profile.write(out),
             Self::Bootstrap(message) => message.write(out),
             Self::Join { join, forwarded } => {
                 join.write(out);
@@ -263,6 +278,7 @@ impl Request {
             15 => Self::MoveLeader { to: NodeId::read(input)?, forwarded: bool::read(input)? },
             16 => Self::Events,
             17 => Self::Backup { transfer: u64::read(input)?, offset: u64::read(input)? },
+            18 => Self::Introduce(Layout::read(input)?),
             _ => return Err(Malformed),
         };
         if input.remaining() == 0 { Ok(request) } else { Err(Malformed) }
@@ -275,7 +291,7 @@ layout!(enum Response {
     9 => Join { node, bootstrap }, 10 => Members(members), 11 => ChangeMembers,
     12 => Queries(outcomes), 13 => EndSessions, 14 => RenewSessions { renewed, term },
     15 => StaleWatch(response), 16 => MoveLeader, 17 => Events(events), 18 => BackupChunk(chunk),
-    19 => BackupEnd(info),
+    19 => BackupEnd(info), 20 => Profiles(profiles),
 });
 
 /// An error is encoded as the flag `may_have_applied`, followed by the reason.

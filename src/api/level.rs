@@ -17,7 +17,7 @@
 //! | level | first version | adds |
 //! |---|---|---|
 //! | 1 | 0.1.0 | |
-//! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, the second part of the status, `RenewSessions`, `EndSessions`, `LAST_LEADER`, `MoveLeader`, `Events`, `Backup`, `StaleWatch` |
+//! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, the second part of the status, `RenewSessions`, `EndSessions`, `LAST_LEADER`, `MoveLeader`, `Events`, `Backup`, `StaleWatch`, `Introduce`, values above 1 MiB |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
@@ -26,6 +26,7 @@
 //!   in the handshake.
 
 use crate::codec::layout::{Input, Layout, Malformed};
+use crate::types::limits;
 use std::fmt;
 
 /// The number of a level.
@@ -44,6 +45,11 @@ impl Level {
 
     pub(crate) const fn get(self) -> u16 {
         self.0
+    }
+
+    /// The largest value that a group at this level accepts.
+    pub(crate) const fn value_bytes_max(self) -> usize {
+        if self.0 > Self::FIRST.0 { limits::REQUEST_BYTES_MAX } else { limits::VALUE_BYTES_MAX }
     }
 }
 

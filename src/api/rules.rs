@@ -1,5 +1,6 @@
 //! Validates requests. A member refuses an invalid request before it reaches the log.
 
+use super::level::Level;
 use super::{Command, Join, Proposal, QUERIES_MAX, Request, address};
 use crate::error::Reason;
 use crate::types::{KeyRange, Op, OpKind, Operand, PutOp, RangeOp, TxnOp, limits};
@@ -44,6 +45,9 @@ pub(crate) fn check(request: &Request, ttl_floor: Duration) -> Result<(), Reason
         Request::EndSessions { connections, .. } => check_batch(connections.len()),
         Request::Leases { only, .. } => check_batch(only.as_ref().map_or(0, Vec::len)),
         Request::Join { join, .. } => check_join(join),
+        Request::Introduce(profile) => {
+            profile.check().map_err(|detail| Reason::BadOption { detail })
+        }
         Request::ReadIndex
         | Request::Status
         | Request::Events
@@ -164,9 +168,8 @@ fn check_put(put: &PutOp) -> Result<usize, Reason> {
     if put.ignore_lease && put.lease.is_some() {
         return Err(Reason::LeaseProvided);
     }
-    within(put.value.len(), limits::VALUE_BYTES_MAX, |actual, limit| Reason::ValueTooLarge {
-        actual,
-        limit,
+    within(put.value.len(), Level::NEWEST.value_bytes_max(), |actual, limit| {
+        Reason::ValueTooLarge { actual, limit }
     })?;
     Ok(put.key.len() + put.value.len())
 }

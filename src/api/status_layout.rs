@@ -5,7 +5,8 @@
 use super::level::{Level, write_last_level};
 use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::types::{
-    Alarm, BackupInfo, GroupEvent, Health, LeaderLoss, Problem, RecentEvent, Role, Status,
+    Alarm, BackupInfo, GroupEvent, Health, LeaderLoss, MemberProfile, Problem, RecentEvent, Role,
+    Status,
 };
 
 layout!(enum Role { 1 => Leader, 2 => Follower, 3 => Candidate, 4 => Learner });
@@ -26,6 +27,7 @@ layout!(enum GroupEvent {
     4 => MemberPromoted { member }, 5 => MemberRemoved { member }, 6 => AlarmRaised { alarm },
     7 => AlarmCleared { alarm }, 8 => Failed { cause }, 9 => Missed { events },
 });
+layout!(struct MemberProfile { id, name, client_addresses });
 layout!(struct RecentEvent { number, age, event });
 layout!(struct BackupInfo { group_name, group, revision, compact_revision, keys, leases, bytes, state_hash });
 
@@ -60,6 +62,7 @@ impl Layout for Status {
         self.requests.write(out);
         self.alarms.write(out);
         health.write(out);
+        self.profiles.write(out);
     }
 
     fn read(input: &mut Input) -> Result<Self, Malformed> {
@@ -96,6 +99,7 @@ impl Layout for Status {
             requests: Layout::read(input)?,
             alarms: Layout::read(input)?,
             health: Some(Layout::read(input)?),
+            profiles: Layout::read(input)?,
             ..status
         })
     }
@@ -128,7 +132,7 @@ mod tests {
             health: Some(health),
             ..Status::of_first_version()
         };
-        let later: [&[u8]; 9] = [
+        let later: [&[u8]; 10] = [
             &[0, 1, 0, 0, 0, 1, b'9', 1, 3], // level, version, role
             &[0, 0, 0, 1],                   // one voter
             &number(1),
@@ -138,6 +142,7 @@ mod tests {
             &number(6),
             &number(7),
             &[0, 0, 0, 1, 2, 80, 1, 0, 0, 0, 0, 0, 0, 1, 3], // one alarm, health with one problem
+            &[0, 0, 0, 0],                                   // no profiles
         ];
         let first = Status::of_first_version().to_bytes();
         assert_eq!(status.to_bytes(), [&first[..], &later.concat()].concat());
@@ -163,6 +168,15 @@ mod tests {
         assert_eq!(body(Request::Events), (16, Vec::new()));
         let backup = Request::Backup { transfer: 4, offset: 5 };
         assert_eq!(body(backup), (17, [number(4), number(5)].concat()));
+
+        let profile =
+            MemberProfile { id: 3.into(), name: "n".into(), client_addresses: vec!["a".into()] };
+        let golden = [&number(3)[..], &[0, 0, 0, 1, b'n', 0, 0, 0, 1, 0, 0, 0, 1, b'a']].concat();
+        assert_eq!(body(Request::Introduce(Box::new(profile.clone()))), (18, golden.clone()));
+        assert_eq!(
+            Response::Profiles(vec![profile]).to_bytes(),
+            [vec![20, 0, 0, 0, 1], golden].concat()
+        );
 
         let event = GroupEvent::LeaderLost { leader: 3.into(), cause: LeaderLoss::Silent };
         let recent = RecentEvent { number: 1, age: Duration::from_millis(2), event };

@@ -81,7 +81,7 @@ use std::fmt;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use watch::multiplexer::WatchMultiplexer;
+use watch::handle::WatchMultiplexer;
 
 /// A handle to a group. It is cheap to clone.
 ///

@@ -290,9 +290,12 @@ impl RangeRead<'_> {
     }
 
     async fn send(self) -> Result<Page> {
-        let txn = TxnOp::single(OpKind::Range(self.op));
+        let (limit, txn) = (self.op.limit, TxnOp::single(OpKind::Range(self.op)));
         match single_result(self.client.sender().query(txn, self.fresh, self.timeout).await?)?.1 {
-            OpResult::Range(page) => Ok(page),
+            OpResult::Range(mut page) => {
+                page.mark_cut_off(limit);
+                Ok(page)
+            }
             _ => Err(malformed("outcome of a range read")),
         }
     }

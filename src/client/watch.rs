@@ -19,21 +19,23 @@
 //! neither that task nor other watches.
 
 mod buffer;
+pub(super) mod handle;
 mod messages;
-pub(super) mod multiplexer;
+mod multiplexer;
+mod prompts;
 pub(super) mod staleness;
 
 use super::Client;
 use crate::api;
-use crate::error::{Error, Result};
+use crate::error::{Error, Reason, Result};
 use crate::types::{Changes, Event, KeyRange, KeyValue, Revision};
 use buffer::WatchBuffer;
 use futures::Stream;
-use futures::future::{BoxFuture, poll_fn};
+use futures::future::{BoxFuture, Either, poll_fn, select};
 use messages::{WatchId, WatchPlan};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::IntoFuture;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -279,6 +281,50 @@ impl Watch {
     #[must_use]
     pub fn position(&self) -> Revision {
         self.client.multiplexer().position(&self.buffer)
+    }
+
+    /// Asks the member how far this watch has come, and returns the revision up to which all its changes have arrived.
+    /// [`recv`](Self::recv) yields those without waiting, and [`position`](Self::position) is then past that revision.
+    ///
+    /// Without this call, the position of a watch on a quiet range can lag for many seconds. The call takes one round
+    /// trip, and advances all watches of the client. The result is the member's present revision, unless a watch is
+    /// still catching up with history, or the buffer of this one is full. In that case receive the changes, and ask
+    /// again. A watch that begins at a future revision returns the revision before that one.
+    ///
+    /// The future does not borrow the watch, so that the application can receive changes meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// [`Timeout`](crate::ErrorKind::Timeout) if the member does not answer within the timeout of the client. The watch
+    /// goes on. If the watch has ended, its error.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// let watch = client.watch("quiet").await?;
+    /// let written = client.put("another key", "v").await?;
+    /// assert!(watch.progress().await? >= written);
+    /// assert!(watch.position() > written);
+    /// # Ok(()) }
+    /// ```
+    pub fn progress(&self) -> impl Future<Output = Result<Revision>> + Send + use<> {
+        let (client, buffer) = (self.client.clone(), Arc::clone(&self.buffer));
+        async move {
+            let (sender, waited) = (client.sender(), client.sender().timeout());
+            if sender.has_ended() {
+                return Err(sender.closed());
+            }
+            match select(pin!(client.multiplexer().prompt(&buffer)), pin!(sender.sleep(waited)))
+                .await
+            {
+                Either::Left((arrived, _)) => arrived,
+                Either::Right(_) if sender.has_ended() => Err(sender.closed()),
+                Either::Right(_) => Err(Reason::DeadlinePassed { waited }.into()),
+            }
+        }
     }
 
     /// Whether the group may have committed changes that cannot reach this watch at the moment. During an outage

@@ -463,7 +463,31 @@ impl Txn<'_> {
     }
 
     async fn send(self) -> Result<TxnOutcome> {
-        self.client.sender().txn(self.op, self.fresh, self.timeout).await
+        let asked = has_range(&self.op).then(|| self.op.clone());
+        let mut outcome = self.client.sender().txn(self.op, self.fresh, self.timeout).await?;
+        if let Some(asked) = asked {
+            mark_cut_off(&asked, &mut outcome);
+        }
+        Ok(outcome)
+    }
+}
+
+fn has_range(txn: &TxnOp) -> bool {
+    txn.operations().any(|op| match &op.0 {
+        OpKind::Txn(nested) => has_range(nested),
+        op => matches!(op, OpKind::Range(_)),
+    })
+}
+
+/// Sets `is_cut_off` in each page of the outcome of `txn`.
+fn mark_cut_off(txn: &TxnOp, outcome: &mut TxnOutcome) {
+    let ops = if outcome.succeeded { &txn.then } else { &txn.otherwise };
+    for (op, result) in ops.iter().zip(&mut outcome.results) {
+        match (&op.0, result) {
+            (OpKind::Range(range), OpResult::Range(page)) => page.mark_cut_off(range.limit),
+            (OpKind::Txn(nested), OpResult::Txn(outcome)) => mark_cut_off(nested, outcome),
+            _ => {}
+        }
     }
 }
 

@@ -396,7 +396,7 @@ impl<'core> Writer<'core> {
         let scan_limit = ScanLimit::for_write();
         let plan = Plan::resolve(txn, &state, &scan_limit)?;
         plan.check(&state)?;
-        check_budget(&plan, &state, &scan_limit)?;
+        check_budget(&plan, &state, &scan_limit, self.head.level)?;
         self.lease_keys.check(&plan, &state)?;
         let outcome = self.run(&plan)?;
         self.end_revision();

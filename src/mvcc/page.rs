@@ -28,7 +28,7 @@ impl Reader<'_> {
     pub(super) fn page(&self, op: &RangeOp) -> Result<Page, Fault> {
         let (listing, count) = self.list(op, &ScanLimit::for_read())?;
         let (entries, more) = listing.finish()?;
-        Ok(Page { entries, more, count, revision: self.revision })
+        Ok(Page::new(entries, more, count, self.revision))
     }
 
     /// The size of each entry of a page, and whether more entries follow the page. The result is incomplete if the scan

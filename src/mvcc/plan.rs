@@ -27,6 +27,7 @@
 
 use super::read::{OpError, Reader, ScanLimit, Scanned};
 use super::records::Image;
+use crate::api::level::Level;
 use crate::error::{Fault, Reason};
 use crate::types::{
     Compare, DeleteOp, GetOp, KeyRange, LeaseId, Op, OpKind, Operand, PutOp, RangeOp, Relation,
@@ -162,12 +163,13 @@ fn relates<T: Ord>(relation: Relation, stored: &T, wanted: &T) -> bool {
 /// The fixed overhead that each returned key-value pair counts towards the size of an answer, on top of the bytes of
 /// its key and value.
 const ENTRY_BYTES: usize = 64;
-const ENTRY_BYTES_MAX: usize = ENTRY_BYTES + limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX;
 
 /// Running totals over the operations of a plan that were checked so far: answer size, put keys and deleted keys.
 struct Budget<'a> {
     state: &'a Reader<'a>,
     scan_limit: &'a ScanLimit,
+    /// The largest value that the state can have.
+    value_bytes_max: usize,
     /// The size of the answer.
     bytes: usize,
     /// The keys that the transaction has put, with the size of each entry.
@@ -180,12 +182,16 @@ pub(super) fn check_budget<'a>(
     plan: &'a Plan<'_>,
     state: &'a Reader<'a>,
     scan_limit: &'a ScanLimit,
+    level: Level,
 ) -> Result<(), OpError> {
     match &plan.steps[..] {
         // A single key or a single page is always within the limits.
         [PlanStep::Get(_) | PlanStep::Put(_)] => Ok(()),
         [PlanStep::Range(_)] if scan_limit.is_unlimited() => Ok(()),
-        _ => Budget { state, scan_limit, bytes: 0, put: BTreeMap::new(), deleted: 0 }.take(plan),
+        _ => {
+            let (value_bytes_max, put) = (level.value_bytes_max(), BTreeMap::new());
+            Budget { state, scan_limit, value_bytes_max, bytes: 0, put, deleted: 0 }.take(plan)
+        }
     }
 }
 
@@ -244,7 +250,8 @@ impl<'a> Budget<'a> {
         if more && each.len() as u64 != u64::from(limit) && moved > 0 {
             // Earlier writes of this transaction can shift later entries into the page. The read has reached its byte
             // limit before it saw all of those, so their sizes are unknown. Assume the maximum size for each entry.
-            return Ok(most.saturating_mul(ENTRY_BYTES_MAX).min(limits::PAGE_BYTES_MAX));
+            let largest = ENTRY_BYTES + limits::KEY_BYTES_MAX + self.value_bytes_max;
+            return Ok(most.saturating_mul(largest).min(limits::PAGE_BYTES_MAX));
         }
         each.sort_unstable_by(|one, other| other.cmp(one));
         let there: usize = each.into_iter().take(most).sum();

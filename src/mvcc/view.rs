@@ -123,7 +123,7 @@ impl View {
         let scan_limit = ScanLimit::for_read();
         let plan = Plan::resolve(txn, &state, &scan_limit)?;
         plan.check(&state)?;
-        check_budget(&plan, &state, &scan_limit)?;
+        check_budget(&plan, &state, &scan_limit, Level::NEWEST)?;
         Ok(state.run(&plan)?)
     }
 

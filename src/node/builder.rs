@@ -10,6 +10,7 @@ use crate::raft::bootstrap::Founders;
 use crate::raft::consensus::config::{History, Quota, Retention, Timing};
 use crate::raft::consensus::group_level::LevelOption;
 use crate::raft::consensus::network::SNAPSHOT_RATE;
+use crate::types::MemberProfile;
 use crate::wire::Security;
 use futures::future::BoxFuture;
 use std::path::{Path, PathBuf};
@@ -70,6 +71,7 @@ pub struct NodeBuilder {
     pub(super) level: LevelOption,
     pub(super) detects_exits: bool,
     pub(super) slow_request: Duration,
+    pub(super) profile: MemberProfile,
 }
 
 impl Node {
@@ -105,6 +107,7 @@ impl NodeBuilder {
             level: LevelOption::default(),
             detects_exits: true,
             slow_request: SLOW_REQUEST,
+            profile: MemberProfile::empty(),
         }
     }
 
@@ -331,6 +334,23 @@ impl NodeBuilder {
     /// ```
     pub fn detect_exits(mut self, detects: bool) -> Self {
         self.detects_exits = detects;
+        self
+    }
+
+    /// Sets a name for people to recognize this member by: see [`MemberProfile`]. It may change at each start, and has at
+    /// most 300 bytes.
+    pub fn display_name(mut self, name: impl Into<String>) -> Self {
+        self.profile.name = name.into();
+        self
+    }
+
+    /// Sets the addresses at which this process serves clients of its own: see [`MemberProfile`]. They may change at each
+    /// start. There are at most 16, with at most 300 bytes each.
+    pub fn client_addresses<A: Into<String>>(
+        mut self,
+        addresses: impl IntoIterator<Item = A>,
+    ) -> Self {
+        self.profile.client_addresses = addresses.into_iter().map(Into::into).collect();
         self
     }
 

@@ -69,6 +69,10 @@ pub struct NodeOptions {
     pub join: Vec<String>,
     /// The name of the group: [`NodeBuilder::group_name`].
     pub group_name: Option<String>,
+    /// The name of this member, for people: [`NodeBuilder::display_name`].
+    pub display_name: Option<String>,
+    /// The addresses at which this process serves clients of its own: [`NodeBuilder::client_addresses`].
+    pub client_addresses: Vec<String>,
     /// Allows unencrypted connections on addresses that are not loopback: [`NodeBuilder::plaintext`].
     pub plaintext: bool,
     /// The PEM file of the certificate authority. TLS needs `cacert`, `cert`, `key`, and the feature `tls`.

@@ -25,6 +25,7 @@ use crate::wire::{Endpoint, show_life};
 use futures::future::{Either, join_all, select};
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -62,6 +63,7 @@ async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle)
         // only: the leader then suspects an exit, while this member sees no closed connection.
         // If this member leads, the same holds for silent followers: they may have elected its successor.
         let silent_for = match now.is_me {
+            true if bug(Bug::LeaderGivesNoSignOfLife) => Duration::ZERO,
             true => context.leader.unanswered_for(&context.raft),
             false => context.leader.silent_for(),
         };

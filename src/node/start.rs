@@ -38,6 +38,7 @@ impl NodeBuilder {
         self.security.check()?;
         self.timing.check()?;
         self.history.check()?;
+        self.profile.check().map_err(|detail| Reason::BadOption { detail })?;
         self.quota.within(self.map_bytes)?;
         if self.map_bytes < map_size::MIN || self.retention.snapshot_every == 0 {
             let detail = "a map has at least 16 MiB, and snapshot_every is at least 1";
@@ -154,6 +155,7 @@ impl NodeBuilder {
             traffic: handler.traffic.clone(),
             log_dir: folders.log_dir().map(Path::to_owned),
             slow_request: self.slow_request,
+            profile: self.profile.clone(),
         };
         let member = RaftMember::start(parts).await?;
         handler.begin_serving(Arc::clone(&member.context));

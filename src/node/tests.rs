@@ -2,10 +2,12 @@
 
 mod free_space;
 mod integrity;
+mod large_values;
 mod levels;
 #[cfg(feature = "metrics")]
 mod meters;
 mod operating;
+mod profiles;
 mod reports;
 #[cfg(feature = "tls")]
 mod secure;

@@ -131,6 +131,9 @@ impl Op {
     }
 
     /// Reads a range. The read sees the writes of earlier operations in the transaction.
+    ///
+    /// The result is one [`Page`]. If the entries do not fit into it, the transaction still succeeds, and the page
+    /// [says so](Page::is_cut_off).
     pub fn range(range: impl Into<KeyRange>) -> Self {
         Self(OpKind::Range(RangeOp::new(range.into())))
     }
@@ -197,6 +200,41 @@ impl Op {
     /// For a range: returns only the number of keys.
     pub fn count_only(self) -> Self {
         self.edit_range(|range| range.shows = Shows::Count)
+    }
+
+    /// For a range: sets the order of the entries. The default is the order of keys.
+    ///
+    /// ```
+    /// use quorate::{KeyRange, Op, SortBy};
+    /// let oldest = Op::range(KeyRange::prefix("queue/")).sort(SortBy::CreateRevision).limit(1);
+    /// ```
+    pub fn sort(self, by: SortBy) -> Self {
+        self.edit_range(|range| range.sort = by)
+    }
+
+    /// For a range: returns the entries in descending order.
+    pub fn descending(self) -> Self {
+        self.edit_range(|range| range.descending = true)
+    }
+
+    /// For a range: returns only entries whose last write was at `revision` or later.
+    pub fn min_mod_revision(self, revision: Revision) -> Self {
+        self.edit_range(|range| range.mod_revision_min = Some(revision))
+    }
+
+    /// For a range: returns only entries whose last write was at `revision` or earlier.
+    pub fn max_mod_revision(self, revision: Revision) -> Self {
+        self.edit_range(|range| range.mod_revision_max = Some(revision))
+    }
+
+    /// For a range: returns only entries whose key was created at `revision` or later.
+    pub fn min_create_revision(self, revision: Revision) -> Self {
+        self.edit_range(|range| range.create_revision_min = Some(revision))
+    }
+
+    /// For a range: returns only entries whose key was created at `revision` or earlier.
+    pub fn max_create_revision(self, revision: Revision) -> Self {
+        self.edit_range(|range| range.create_revision_max = Some(revision))
     }
 
     fn edit_put(mut self, edit: impl FnOnce(&mut PutOp)) -> Self {

@@ -81,9 +81,25 @@ pub struct Page {
     /// Whether there are more entries, which did not fit the limit or the size of a page
     /// ([`limits::PAGE_BYTES_MAX`](super::limits::PAGE_BYTES_MAX)).
     pub more: bool,
+    /// Whether the page lacks entries that the read has asked for, because it has reached its size before the limit.
+    /// `more` is then set too. [`stream`](crate::client::RangeRead::stream) reads a range of any size.
+    #[serde(default)]
+    pub is_cut_off: bool,
     /// The number of keys in the range. The limit and the revision filters do not change it.
     pub count: u64,
     /// The revision of the group at the time of the read. To get all later changes, watch from the next revision. If
     /// the read asked for a past revision `r`, watch from `r.next()` instead.
     pub revision: Revision,
+}
+
+impl Page {
+    /// Creates a page as a member sends it. The client sets `is_cut_off`, which is not part of the encoding.
+    pub(crate) fn new(entries: Vec<KeyValue>, more: bool, count: u64, revision: Revision) -> Self {
+        Self { entries, more, is_cut_off: false, count, revision }
+    }
+
+    /// Sets `is_cut_off` for a read with this limit, where 0 stands for no limit.
+    pub(crate) fn mark_cut_off(&mut self, limit: u32) {
+        self.is_cut_off = self.more && self.entries.len() != limit as usize;
+    }
 }

@@ -1,6 +1,6 @@
 //! The status of leases, members and nodes.
 
-use super::{Alarm, Health, LeaseId, NodeId, Revision};
+use super::{Alarm, Health, LeaseId, MemberProfile, NodeId, Revision};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -116,6 +116,11 @@ pub struct Status {
     /// Whether the node can serve requests, and if not, why.
     #[serde(default)]
     pub health: Option<Health>,
+    /// The names and client addresses of the members that have set any, in the order of their ids. The members tell each
+    /// other when they start, and do not store them. So a member is missing here if it has been down since all other
+    /// members were started.
+    #[serde(default)]
+    pub profiles: Vec<MemberProfile>,
 }
 
 impl Status {
@@ -147,6 +152,7 @@ impl Status {
             requests: 0,
             alarms: Vec::new(),
             health: None,
+            profiles: Vec::new(),
         }
     }
 }

@@ -45,6 +45,7 @@ fn every_option() -> [Value; 3] {
             "key": "a.key", "member_names": ["a", "b"], "anonymous_clients": true, "heartbeat": "150ms",
             "patience": "2m", "slow_request": "never", "detect_exits": false, "quota": "3GiB", "map_size": "64GB",
             "snapshot_every": 500, "snapshot_rate": "20MiB", "keep_history": "7d", "hold_format_level": true,
+            "display_name": "North", "client_addresses": ["https://a:2379", "http://[::1]:2379"],
         }),
         json!({ "data_dir": "data", "join": ["a:7401"], "plaintext": true, "keep_revisions": 9 }),
         json!({ "data_dir": "data", "solo": true, "keep_all_history": true }),
@@ -74,6 +75,8 @@ fn every_option_reaches_the_builder() {
             .listen("0.0.0.0:7401")
             .advertise("a:7401")
             .group_name("Jobs")
+            .display_name("North")
+            .client_addresses(["https://a:2379", "http://[::1]:2379"])
             .tls(tls.anonymous_clients())
             .heartbeat(Duration::from_millis(150))
             .patience(Duration::from_secs(120))
@@ -136,6 +139,7 @@ fn values_as_people_write_them_mean_the_same_as_clean_ones() {
             "a:1,b:1",
             &["a:1, b:1,", "\"a:1\",\"b:1\"", "[\"a:1\", \"b:1\"]", "http://a:1 b:1\r"],
         ),
+        ("CLIENT_ADDRESSES", "[::1]:1,b:1", &["[::1]:1 b:1\r", " [\"[::1]:1\", \"b:1\"] "]),
         ("MEMBER_NAMES", "a,b", &[" a , b ", "'a' 'b'", "[a, b]"]),
     ];
     for (name, clean, typed) in same {

@@ -178,6 +178,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         Bug::ExitWithoutProof
         | Bug::ExitWithoutGrace
         | Bug::NoSignOfLife
+        | Bug::LeaderGivesNoSignOfLife
         | Bug::StartEndsOtherSessions
         | Bug::EarlierRenewalsIgnored
         | Bug::ClientWithoutGrace
@@ -198,6 +199,7 @@ fn mix_for(bug: Bug) -> Option<&'static str> {
         Bug::LeaseReadWithoutConditions => Some("Suspend"),
         Bug::LateFollowIsAnswered => Some("Twice"),
         Bug::ExitWithoutGrace | Bug::NoSignOfLife => Some("Refuse"),
+        Bug::LeaderGivesNoSignOfLife => Some("RefuseLeader"),
         Bug::ClientWithoutGrace | Bug::OldConnectionCounts | Bug::ClientDoesNotPing => {
             Some("Resets")
         }

@@ -50,6 +50,8 @@ enum Fault {
     Version,
     /// Something on the network closes connections of a member that lives, and refuses new ones.
     Refuse,
+    /// The same for the leader, which does not notice that its connections have closed.
+    RefuseLeader,
     /// The connections of all remote clients are reset, and they get no new ones for a while.
     ClientsOut,
     /// The process of the remote clients is paused.
@@ -93,7 +95,8 @@ const ALL: [Fault; 26] = [
 ];
 
 /// The faults of the scenario `takeover`.
-const TAKEOVER: [Fault; 12] = [
+const TAKEOVER: [Fault; 13] = [
+    Fault::RefuseLeader,
     Fault::LateRenewal,
     Fault::MoveLeader,
     Fault::Resets,
@@ -160,7 +163,8 @@ impl Nemesis {
         let named =
             |list: &str, it: &dyn Debug| list.split(',').any(|name| name == format!("{it:?}"));
         if let Ok(only) = std::env::var("MIX") {
-            let all = ALL.into_iter().chain([Fault::Suspend, Fault::LateRenewal]);
+            let all =
+                ALL.into_iter().chain([Fault::Suspend, Fault::LateRenewal, Fault::RefuseLeader]);
             mix = all.filter(|fault| named(&only, fault)).collect();
         }
         if let Ok(only) = std::env::var("POINTS") {
@@ -287,14 +291,15 @@ impl Nemesis {
         // A process for which the network refuses connections must be able to tell the leader that it lives.
         group.net.accept_all();
         match fault {
-            Fault::Refuse => {
+            Fault::Refuse | Fault::RefuseLeader => {
+                let leader = leader_of(group).filter(|_| fault == Fault::RefuseLeader);
                 let is_slow = |it: &Member| it.is_paused() || it.is_in_trouble || !it.is_running();
                 let is_calm = self.ends.is_empty() && group.now >= self.clients_notice;
                 if is_calm && !group.members.iter().any(is_slow) {
                     // The grace of two heartbeats is enough only if a round trip is much shorter.
                     let (latency, calm) = (heartbeat / 50, self.calm);
                     group.net.set_weather(Weather { latency: (latency, latency * 2), ..calm });
-                    group.net.refuse(victim as HostId + 1);
+                    group.net.refuse(leader.unwrap_or(victim) as HostId + 1, leader.is_some());
                     self.ends.extend([(until, End::Refusals), (until, End::Weather)]);
                 }
             }
@@ -526,8 +531,7 @@ impl Nemesis {
 
     /// Cuts the connections between the leader and all other members, if there is a leader.
     fn cut_off_leader(&self, group: &Group) -> Option<usize> {
-        let leads = |peek: quorate::Peek| peek.is_leader;
-        let leader = group.members.iter().position(|it| it.peek().is_some_and(leads))?;
+        let leader = leader_of(group)?;
         for other in (0..group.members.len()).filter(|other| *other != leader) {
             group.net.cut(leader as HostId + 1, other as HostId + 1);
             group.net.cut(other as HostId + 1, leader as HostId + 1);
@@ -602,4 +606,8 @@ fn can_spare_one(group: &Group) -> bool {
     let is_without = |it: &&Member| it.is_wiped || it.differs || it.is_distrusted();
     let without = group.members.iter().filter(is_without).count();
     (without + 1) * 2 < group.members.len()
+}
+
+fn leader_of(group: &Group) -> Option<usize> {
+    group.members.iter().position(|it| it.peek().is_some_and(|peek| peek.is_leader))
 }

@@ -86,6 +86,8 @@ struct Inner {
     off: BTreeSet<HostId>,
     /// Hosts for which something on the network refuses new connections.
     refused: BTreeSet<HostId>,
+    /// Connections that were reset on one side, and on which that side sends no reset in return for data.
+    muted: BTreeSet<u64>,
     /// Until then, the connection requests of clients are lost.
     clients_connect: Moment,
     counts: Counts,
@@ -239,6 +241,7 @@ impl Inner {
             held: BTreeMap::new(),
             off: BTreeSet::new(),
             refused: BTreeSet::new(),
+            muted: BTreeSet::new(),
             clients_connect: Moment::ZERO,
             counts: Counts::default(),
             trace: 0,
@@ -325,7 +328,10 @@ impl Inner {
                 wake(&mut pipe.reader);
                 wake(&mut pipe.writer);
                 // The system of a host answers data for a connection that it does not know with a reset.
-                if pipe.is_reset && !connection.pipes[1 - side].is_reset {
+                if pipe.is_reset
+                    && !connection.pipes[1 - side].is_reset
+                    && !self.muted.contains(&id)
+                {
                     self.soon(Event::Reset(id, 1 - side));
                 }
             }

@@ -54,7 +54,7 @@ fn binary_keys_and_values_survive_and_do_not_reach_a_terminal() {
         assert!(table.chars().all(|it| it == '\n' || !it.is_control()), "{table:?}");
     }
 
-    let largest = vec![b'x'; quorate::limits::VALUE_BYTES_MAX];
+    let largest = vec![b'x'; quorate::limits::REQUEST_BYTES_MAX - "large".len()];
     run_with_input(&mut group.command(&["put", "large"]), &largest).ok();
     let too_large = [&largest[..], b"y"].concat();
     run_with_input(&mut group.command(&["put", "large"]), &too_large).exits(2, "more than");

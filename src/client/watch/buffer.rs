@@ -144,6 +144,13 @@ impl WatchBuffer {
         }
     }
 
+    /// The revision up to which all changes have arrived, or the error that has ended the watch.
+    pub(super) fn arrived(&self, progress: Progress) -> Result<Revision> {
+        let state = self.lock();
+        let next = state.cursor_position(progress).revision.get();
+        state.end.clone().map_or(Ok(Revision::from(next.saturating_sub(1))), Err)
+    }
+
     /// The position from which a cursor would continue to fill this buffer.
     pub(super) fn cursor_position(&self, progress: Progress) -> Position {
         self.lock().cursor_position(progress)

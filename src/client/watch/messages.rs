@@ -25,4 +25,6 @@ pub(super) enum Message {
     /// again.
     Resume(WatchId),
     Close(WatchId),
+    /// The application has asked for the progress of a watch.
+    Prompt,
 }

@@ -23,7 +23,7 @@
 //! task interrupts that call, and sends an *updating call*, which adds and removes cursors. This is safe, because a
 //! waiting call changes nothing at the member: if its answer is lost, the next call asks for the same step again. An
 //! updating call is never interrupted. Otherwise a program that opens watches fast enough would interrupt every call,
-//! and never get an answer.
+//! and never get an answer. A [prompt](super::prompts) causes an updating call too, which may change no cursor.
 //!
 //! Invariants
 //! - A watch receives each revision once, complete and in order, and misses none. The task drops changes before the
@@ -33,18 +33,18 @@
 //!   buffer is empty.
 //! - Positions advance with the stream even if nothing matches. One shared `Progress` records that for all watches.
 //! - The channel to the task is unbounded, so that destructors can send without waiting. Its length is still limited:
-//!   the number of watches has a maximum, and each watch has at most three messages in the channel.
+//!   the number of watches has a maximum, and each watch has at most three messages in the channel. All prompts
+//!   together have one.
 //! - When the task ends, for whatever reason, every watch ends with [`Reason::Closed`].
 
 use super::buffer::{Progress, QueuedChanges, WatchBuffer, lock};
 use super::messages::{Message, WatchId, WatchPlan};
+use super::prompts::Prompts;
 use super::staleness::Staleness;
 use crate::api::{
-    Cursor, CursorId, CursorUpdate, Position, RANGE_BYTES_MAX, Request, Response, WatchRequest,
-    WatchResponse,
+    Cursor, CursorId, CursorUpdate, Position, Request, Response, WatchRequest, WatchResponse,
 };
 use crate::client::backoff::{Backoff, jitter, random};
-use crate::client::runtime::RuntimeHandle;
 use crate::client::sender::{RequestSender, TIMEOUT_DEFAULT, unexpected};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
@@ -52,19 +52,12 @@ use crate::types::{Changes, Revision, limits};
 use futures::future::{Either, select};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-/// The maximum number of watches of a client. A member has the same limit for each client.
-const WATCHES_MAX: usize = 1 << 20;
-/// The maximum total size of the range bounds of a client's watches. It is half of the member's limit, because the
-/// member may still count watches that the client has closed.
-const RANGES_BYTES_MAX: usize = RANGE_BYTES_MAX / 2;
 /// In each call the task tells the member how many bytes of events the answer may have. These are the upper and lower
 /// limit of that size. The task halves the requested size after a timeout, and doubles it after a fast answer.
 const ANSWER_BYTES_MAX: u32 = 1024 * 1024;
@@ -77,95 +70,8 @@ const ADDED_BYTES_MAX: usize = 256 * 1024;
 /// The longest pause before the next call if a waiting call has returned no changes.
 const EMPTY_ANSWER_PAUSE: Duration = Duration::from_millis(20);
 
-/// The handle of the task that receives changes for all watches.
-#[derive(Debug)]
-pub(crate) struct WatchMultiplexer {
-    messages: mpsc::UnboundedSender<Message>,
-    /// How many watches are open. The task decrements this when it handles a `Close`.
-    open: Arc<AtomicUsize>,
-    /// The bytes of the ranges of all open watches.
-    range_bytes: AtomicUsize,
-    ids: AtomicU64,
-    progress: Arc<Mutex<Progress>>,
-    pub(crate) staleness: Arc<Staleness>,
-    runtime: RuntimeHandle,
-    /// Owns the task, which ends when this is dropped.
-    _task: JoinSet<()>,
-}
-
-impl WatchMultiplexer {
-    pub(crate) fn start(sender: RequestSender) -> Self {
-        let (messages, received) = mpsc::unbounded_channel();
-        let progress = Arc::new(Mutex::new(Progress { step: 0, revision: Revision::from(0) }));
-        let open = Arc::<AtomicUsize>::default();
-        let mut task = JoinSet::new();
-        let (tokio, runtime) = (sender.tokio().clone(), sender.runtime().clone());
-        let state = MultiplexerLoop::new(sender, received, open.clone(), progress.clone());
-        let staleness = Arc::clone(&state.staleness);
-        task.spawn_on(state.run(), &tokio);
-        let (range_bytes, ids) = (AtomicUsize::new(0), AtomicU64::new(0));
-        Self { messages, open, range_bytes, ids, progress, staleness, runtime, _task: task }
-    }
-
-    /// Opens a watch that fills `buffer` from its position on.
-    pub(super) fn open(&self, buffer: Arc<WatchBuffer>, plan: WatchPlan) -> Result<WatchId> {
-        let bytes = plan.range.bytes();
-        let are_many = self.open.fetch_add(1, Ordering::Relaxed) >= WATCHES_MAX;
-        let are_long =
-            self.range_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > RANGES_BYTES_MAX;
-        if are_many || are_long {
-            self.open.fetch_sub(1, Ordering::Relaxed);
-            self.range_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            return Err(Error::new(Reason::TooManyRequests));
-        }
-        let id = WatchId(self.ids.fetch_add(1, Ordering::Relaxed));
-        let message = Message::Open(id, buffer, plan);
-        self.messages.send(message).map_err(|_| self.runtime.closed())?;
-        Ok(id)
-    }
-
-    /// Takes the changes of the next revision from a buffer. If that empties a paused buffer, the task fills it again.
-    pub(super) fn poll_take(
-        &self,
-        id: WatchId,
-        buffer: &WatchBuffer,
-        context: &Context<'_>,
-    ) -> Poll<Result<Changes>> {
-        // A watch must fail in a forked child process. But the check for a fork can cost a system call, so make it only
-        // if `try_take` returns nothing. A child may therefore still receive changes that were buffered before the
-        // fork, and gets the error after them.
-        if let Some(changes) = buffer.try_take() {
-            return Poll::Ready(Ok(changes));
-        }
-        if self.runtime.is_forked() {
-            return Poll::Ready(Err(self.runtime.closed()));
-        }
-        let Poll::Ready(taken) = buffer.poll_take(context) else { return Poll::Pending };
-        let (changes, resume) = taken?;
-        if resume {
-            // If this fails, the task has ended, and has put an error into the buffer.
-            let _ = self.messages.send(Message::Resume(id));
-        }
-        Poll::Ready(Ok(changes))
-    }
-
-    /// The first revision that the application has not received yet.
-    pub(super) fn position(&self, buffer: &WatchBuffer) -> Revision {
-        buffer.position(*lock(&self.progress))
-    }
-
-    /// Closes a watch whose range has `range_bytes` bytes.
-    pub(super) fn close(&self, id: WatchId, range_bytes: usize) {
-        if self.runtime.is_forked() {
-            return;
-        }
-        self.range_bytes.fetch_sub(range_bytes, Ordering::Relaxed);
-        let _ = self.messages.send(Message::Close(id));
-    }
-}
-
-/// The state of the task behind a [`WatchMultiplexer`].
-struct MultiplexerLoop {
+/// The state of the task.
+pub(super) struct MultiplexerLoop {
     sender: RequestSender,
     messages: mpsc::UnboundedReceiver<Message>,
     open: Arc<AtomicUsize>,
@@ -188,7 +94,10 @@ struct MultiplexerLoop {
     bytes_max: u32,
     /// How far the stream has come. Only this task writes it; watches read it to compute their positions.
     progress: Arc<Mutex<Progress>>,
-    staleness: Arc<Staleness>,
+    pub(super) prompts: Arc<Prompts>,
+    /// The number of the latest prompt that the task has answered.
+    pub(super) answered_prompt: watch::Sender<u64>,
+    pub(super) staleness: Arc<Staleness>,
     backoff: Backoff,
 }
 
@@ -231,10 +140,12 @@ struct WatchCall {
     joining: Vec<CursorId>,
     /// Whether this is a waiting call: it adds and removes no cursors, waits for changes, and can be interrupted.
     is_waiting: bool,
+    /// The number of the latest prompt that this call answers.
+    prompt: u64,
 }
 
 impl MultiplexerLoop {
-    fn new(
+    pub(super) fn new(
         sender: RequestSender,
         messages: mpsc::UnboundedReceiver<Message>,
         open: Arc<AtomicUsize>,
@@ -255,17 +166,20 @@ impl MultiplexerLoop {
             cursor_ids: 0,
             bytes_max: ANSWER_BYTES_MAX,
             progress,
+            prompts: Arc::default(),
+            answered_prompt: watch::Sender::new(0),
             staleness: Arc::default(),
             backoff: Backoff::outage(),
         }
     }
 
-    async fn run(mut self) {
+    pub(super) async fn run(mut self) {
         while !self.messages.is_closed() {
             while let Ok(message) = self.messages.try_recv() {
                 self.handle(message);
             }
             if self.is_idle() {
+                self.answer_prompts(self.prompts.latest());
                 let Some(message) = self.messages.recv().await else { return };
                 self.handle(message);
                 continue;
@@ -280,6 +194,10 @@ impl MultiplexerLoop {
 
     fn is_idle(&self) -> bool {
         self.cursors.is_empty() && self.joining.is_empty() && self.removed.is_empty()
+    }
+
+    fn answer_prompts(&self, latest: u64) {
+        self.answered_prompt.send_if_modified(|it| std::mem::replace(it, latest) != latest);
     }
 
     /// Handles a message. Returns whether the waiting call must be interrupted for it.
@@ -306,6 +224,10 @@ impl MultiplexerLoop {
                 self.open.fetch_sub(1, Ordering::Relaxed);
                 let cursor = self.watches.remove(&id).and_then(|entry| entry.cursor);
                 cursor.is_some_and(|cursor| self.leave_cursor(id, cursor))
+            }
+            Message::Prompt => {
+                self.prompts.note_woken();
+                true
             }
         }
     }
@@ -394,13 +316,15 @@ impl MultiplexerLoop {
             self.removed.drain(..self.removed.len().min(limits::BATCH_MAX)).collect();
         self.call += 1;
         let Self { stream, call, after, .. } = *self;
-        let is_waiting = after > 0 && added.is_empty() && removed.is_empty();
+        let prompt = self.prompts.latest();
+        let is_prompted = prompt > *self.answered_prompt.borrow();
+        let is_waiting = after > 0 && added.is_empty() && removed.is_empty() && !is_prompted;
         // The wait is random, so that the clients of a group do not all send their next call at the same time.
         let wait = if is_waiting { jitter(self.staleness.wait()) } else { Duration::ZERO };
         self.staleness.sent(wait);
         let bytes_max = self.bytes_max;
         let request = WatchRequest { stream, call, after, added, removed, wait, bytes_max };
-        WatchCall { sent: Instant::now(), request, joining, is_waiting }
+        WatchCall { sent: Instant::now(), request, joining, is_waiting, prompt }
     }
 
     /// How long an answer may take in addition to the time that the member waits for changes. This is at least the
@@ -462,6 +386,7 @@ impl MultiplexerLoop {
                     self.bytes_max = (self.bytes_max * 2).min(ANSWER_BYTES_MAX);
                 }
                 self.apply_step(call, number, progress, updates);
+                self.answer_prompts(call.prompt);
                 // Pause after a waiting call that has returned no changes. Otherwise the task would spin if the member
                 // answers such calls at once instead of waiting.
                 if is_empty && call.is_waiting { Err(jitter(EMPTY_ANSWER_PAUSE)) } else { Ok(()) }

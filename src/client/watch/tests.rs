@@ -642,3 +642,27 @@ async fn a_watch_keeps_its_position_when_it_ends() {
     assert!(matches!(quiet.recv().await.unwrap_err().reason(), Reason::MemberRemoved { .. }));
     assert_eq!(quiet.position(), last.next());
 }
+
+#[tokio::test(start_paused = true)]
+async fn progress_comes_at_once_and_covers_all_watches_of_the_client() {
+    let fake = Fake::new();
+    let client = fake.client();
+    let (quiet, mut busy) =
+        (client.watch("quiet").await.unwrap(), client.watch("k").await.unwrap());
+    for _ in 0..100 {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let (asked, written) = (Instant::now(), fake.put("other", "v"));
+        let answers = join_all([quiet.progress(), quiet.progress()]).await;
+        assert!(answers.into_iter().all(|answer| answer.unwrap() == written));
+        assert!(asked.elapsed() < Duration::from_millis(5), "{:?}", asked.elapsed());
+        assert_eq!([quiet.position(), busy.position()], [written.next(); 2]);
+    }
+    let changed = fake.put("k", "v");
+    assert_eq!(busy.progress().await.unwrap(), changed);
+    assert_eq!(busy.position(), changed, "the change has arrived, and was not received");
+    assert_eq!(busy.recv().await.unwrap().revision, changed);
+
+    client.compact(changed).await.unwrap();
+    let late = client.watch("k").from(Revision::from(2)).await.unwrap();
+    assert_eq!(late.progress().await.unwrap_err().kind(), ErrorKind::Compacted);
+}

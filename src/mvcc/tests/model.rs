@@ -403,7 +403,7 @@ fn page(keys: &Keys, op: &RangeOp, revision: Revision) -> Page {
     let inside: Vec<_> = keys.values().filter(|kv| op.range.contains(&kv.key)).collect();
     let count = if op.shows == Shows::Entries { 0 } else { inside.len() as u64 };
     if op.shows == Shows::Count {
-        return Page { entries: Vec::new(), more: false, count, revision };
+        return Page::new(Vec::new(), false, count, revision);
     }
     let keep = |kv: &&KeyValue| {
         op.mod_revision_min.is_none_or(|min| kv.mod_revision >= min)
@@ -429,7 +429,7 @@ fn page(keys: &Keys, op: &RangeOp, revision: Revision) -> Page {
     if op.keys_only {
         entries.iter_mut().for_each(|kv| kv.value = Bytes::new());
     }
-    Page { entries, more, count, revision }
+    Page::new(entries, more, count, revision)
 }
 
 /// The model and two real states: `lab` flushes after each batch, and `lazy` only from time to time.

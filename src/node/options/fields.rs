@@ -44,6 +44,8 @@ fields! {
     form: addresses, write_list;
     join: addresses, write_list;
     group_name: text, write_text;
+    display_name: text, write_text;
+    client_addresses: urls, write_list;
     plaintext: switch, write_flag;
     cacert: path, write_path;
     cert: path, write_path;

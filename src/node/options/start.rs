@@ -34,6 +34,8 @@ impl NodeOptions {
             .with(self.listen.as_ref(), NodeBuilder::listen)
             .with(self.advertise.as_ref(), NodeBuilder::advertise)
             .with(self.group_name.as_ref(), NodeBuilder::group_name)
+            .with(self.display_name.as_ref(), NodeBuilder::display_name)
+            .client_addresses(&self.client_addresses)
             .with_if(self.plaintext, NodeBuilder::plaintext)
             .with(self.heartbeat, NodeBuilder::heartbeat)
             .with(self.patience, NodeBuilder::patience)

@@ -158,6 +158,20 @@ pub(super) fn names(value: &OptionValue) -> Result<Vec<String>, String> {
     Ok(names)
 }
 
+/// Reads a list of addresses or URLs, and keeps them as they are written.
+pub(super) fn urls(value: &OptionValue) -> Result<Vec<String>, String> {
+    let is_between = |char: char| char.is_whitespace() || is_quote(char) || ",;".contains(char);
+    let text = value.text();
+    // Brackets around the whole text mark a list. An IPv6 address has its port after the closing bracket.
+    let list = text.strip_prefix('[').and_then(|list| list.strip_suffix(']')).unwrap_or(&text);
+    let urls: Vec<String> =
+        list.split(is_between).filter(|url| !url.is_empty()).map(str::to_owned).collect();
+    if urls.is_empty() || matches!(value, OptionValue::Switch(_) | OptionValue::Count(_)) {
+        return Err(value.is_not("a list of addresses", "them like https://a.example.com:2379"));
+    }
+    Ok(urls)
+}
+
 pub(super) fn switch(value: &OptionValue) -> Result<bool, String> {
     match value.text().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),

@@ -9,6 +9,7 @@ use super::group_level::GroupLevel;
 use super::leadership::LeaderTracker;
 use super::network::Refusals;
 use super::process_exits::ProcessExits;
+use super::profiles::Profiles;
 use super::read_index::ReadIndexQueue;
 use super::runtime::Panic;
 use super::slow_requests::SlowRequests;
@@ -78,6 +79,7 @@ pub(crate) struct MemberContext {
     pub(crate) events: EventLog,
     pub(crate) slow_requests: SlowRequests,
     pub(crate) client_backups: ClientBackups,
+    pub(crate) profiles: Profiles,
 }
 
 impl MemberContext {
@@ -146,6 +148,12 @@ impl MemberContext {
             requests: self.vitals.requests(),
             alarms: self.events.alarms().into_iter().filter(is_current).collect(),
             health: Some(self.health()),
+            profiles: self
+                .profiles
+                .of(&membership)
+                .into_iter()
+                .filter(|it| !it.is_empty())
+                .collect(),
         }
     }
 

@@ -17,6 +17,7 @@ mod leader_restore;
 pub(crate) mod leadership;
 pub(crate) mod network;
 pub(crate) mod process_exits;
+pub(crate) mod profiles;
 pub(crate) mod read_index;
 pub(crate) mod runtime;
 pub(crate) mod slow_requests;

@@ -23,7 +23,7 @@ use crate::raft::state::exports::Reading;
 use crate::types::{BackupInfo, Restored};
 use bytes::Bytes;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom, Take};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -33,6 +33,7 @@ use std::time::Duration;
 const READ_BYTES: usize = 4 << 20;
 /// The time limit for closing the restored state. Closing waits only for open readers, and there should be none.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
+const PADDING_MARK: [u8; 8] = *b"QRTEPADS";
 
 impl MemberContext {
     /// Begins a backup of all entries that are applied now.
@@ -141,13 +142,42 @@ fn unreadable(path: &Path, error: io::Error) -> Fault {
     Fault::disk(format!("cannot read {}", path.display()), error)
 }
 
-fn open(path: &Path) -> Result<File, Fault> {
-    File::open(path).map_err(|error| unreadable(path, error))
+/// Opens a backup file. The result ends before the file's padding, if it has any.
+fn open(path: &Path) -> Result<Take<File>, Fault> {
+    let opened = File::open(path).and_then(|mut file| {
+        let bytes = bytes_before_padding(&mut file)?;
+        Ok(file.take(bytes.unwrap_or(u64::MAX)))
+    });
+    opened.map_err(|error| unreadable(path, error))
+}
+
+/// The length of the backup in a file that ends with *padding*. `etcdctl snapshot save` accepts only whole blocks of 512 bytes
+/// that are followed by their SHA-256, so `quorate-etcd` sends it this:
+///
+/// ```text
+/// backup │ less than a block of zeros │ PADDING_MARK │ length of the backup, 8 bytes │ SHA-256, 32 bytes
+/// ```
+///
+/// The SHA-256 is not checked here, because the backup has checksums of its own.
+fn bytes_before_padding(file: &mut File) -> io::Result<Option<u64>> {
+    let metadata = file.metadata()?;
+    let length = metadata.len();
+    if !metadata.is_file() || length < 512 || length % 512 != 32 {
+        return Ok(None);
+    }
+    let (mut mark, mut bytes) = ([0; 8], [0; 8]);
+    let mark_at = file.seek(SeekFrom::Start(length - 48))?;
+    file.read_exact(&mut mark)?;
+    file.read_exact(&mut bytes)?;
+    file.rewind()?;
+    let bytes = u64::from_be_bytes(bytes);
+    let fits = mark_at.checked_sub(bytes).is_some_and(|zeros| zeros < 512);
+    Ok((mark == PADDING_MARK && fits).then_some(bytes))
 }
 
 /// Passes the content of a file to `take`, in pieces.
 fn read(
-    mut file: File,
+    mut file: Take<File>,
     path: &Path,
     go_on: &dyn Fn() -> bool,
     mut take: impl FnMut(&[u8]) -> Result<(), Fault>,

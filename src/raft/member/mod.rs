@@ -16,6 +16,7 @@ mod flushes;
 pub(crate) mod folder_backup;
 pub(crate) mod folders;
 pub(crate) mod hand_over;
+pub(crate) mod introductions;
 mod leader_tasks;
 mod log_files;
 pub(crate) mod log_limits;
@@ -24,7 +25,7 @@ pub(crate) mod membership;
 mod monitor;
 mod process_exits;
 pub(crate) mod quota;
-mod raise_level;
+pub(crate) mod raise_level;
 mod reachable;
 
 use super::bootstrap::BootstrapState;
@@ -39,6 +40,7 @@ use super::consensus::group_level::{GroupLevel, LevelOption};
 use super::consensus::leadership::{LeaderTracker, follow_leadership};
 use super::consensus::network::{Network, Refusals, SnapshotSource};
 use super::consensus::process_exits::ProcessExits;
+use super::consensus::profiles::Profiles;
 use super::consensus::read_index::{ReadIndexContext, ReadIndexQueue, answer_read_index};
 use super::consensus::runtime::Panic;
 use super::consensus::slow_requests::SlowRequests;
@@ -56,6 +58,7 @@ use super::state::hash_checkpoints::Verdict;
 use super::state::rate_limit::RateLimiter;
 use crate::error::{Error, Fault, Reason};
 use crate::logging::{Library, quietly};
+use crate::types::MemberProfile;
 use crate::wire::{Security, Traffic};
 use futures::future::{Either, select};
 use log_limits::bound_log;
@@ -111,6 +114,8 @@ pub(crate) struct MemberParts {
     pub(crate) log_dir: Option<PathBuf>,
     /// A request that takes at least this long is logged as slow.
     pub(crate) slow_request: Duration,
+    /// The name and the client addresses of this member. The id in it is ignored.
+    pub(crate) profile: MemberProfile,
 }
 
 impl RaftMember {
@@ -124,7 +129,7 @@ impl RaftMember {
         let MemberParts { identity, timing, quota, history, retention, snapshot_rate, .. } = parts;
         let MemberParts { log, state, bootstrap, security, level, detects_exits, exits, .. } =
             parts;
-        let MemberParts { traffic, slow_request, log_dir, .. } = parts;
+        let MemberParts { traffic, slow_request, log_dir, profile, .. } = parts;
         let name = Some(bootstrap.name()).filter(|name| !name.is_empty());
         let name = name.unwrap_or_else(|| format!("{:032x}", identity.group));
         state.meters.register(&name, identity.node);
@@ -182,6 +187,7 @@ impl RaftMember {
             events: EventLog::new(),
             slow_requests: SlowRequests::new(slow_request),
             client_backups: ClientBackups::default(),
+            profiles: Profiles::new(MemberProfile { id: identity.node.into(), ..profile }),
         });
         let mut tasks = JoinSet::new();
         let (leader, raft) = (Arc::clone(&context.leader), context.raft.clone());
@@ -196,6 +202,9 @@ impl RaftMember {
             tasks.spawn(process_exits::end_sessions(Arc::clone(&context)));
         } else {
             context.client_exits.turn_off();
+        }
+        if !context.profiles.own.is_empty() {
+            tasks.spawn(introductions::introduce(Arc::clone(&context)));
         }
         tasks.spawn(early_elections::elect_early(Arc::clone(&context)));
         tasks.spawn(leader_tasks::manage_leases(Arc::clone(&context)));

@@ -6,10 +6,12 @@
 
 use super::leader_tasks::{has_caught_up, propose};
 use crate::api::Command;
+use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::consensus::context::MemberContext;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// How often the leader compares the levels of the members.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -36,4 +38,30 @@ pub(crate) async fn raise_level(context: Arc<MemberContext>) {
         tracing::debug!(node = own, %level, "all members support a higher level of formats, which the group uses now");
         propose(&context, Command::RaiseLevel { level }).await;
     }
+}
+
+/// Refuses a value of `bytes` bytes if it is too large for the level of the group. Members at a lower level could not
+/// apply it. A new group, and a member that has just joined, reach their level only after a moment, so this waits for
+/// three checks of the leader before it refuses.
+pub(crate) async fn wait_for_large_values(
+    context: &MemberContext,
+    bytes: usize,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let limit = || context.level.current().value_bytes_max();
+    if bytes <= limit() {
+        return Ok(());
+    }
+    // Catch up first. Otherwise a member without a leader would refuse the value, although the level may have risen.
+    let caught_up = async { context.applied(context.read_index.confirm().await?.index).await };
+    timeout_at(deadline, caught_up).await.map_err(|_| Reason::NoLeader)??;
+    let until = deadline.min(Instant::now() + CHECK_EVERY * 3);
+    let mut progress = context.state.progress_changes();
+    while bytes > limit() {
+        if !matches!(timeout_at(until, progress.changed()).await, Ok(Ok(()))) {
+            let (actual, limit) = (bytes as u64, limit() as u64);
+            return Err(Reason::ValueTooLarge { actual, limit }.into());
+        }
+    }
+    Ok(())
 }

@@ -35,6 +35,7 @@ use crate::raft::consensus::client_exits::ClientConnection;
 use crate::raft::consensus::context::MemberContext;
 use crate::raft::consensus::forwarding::{self, Attempt, run_in_task};
 use crate::raft::consensus::leadership::LeadershipTerm;
+use crate::raft::member::raise_level::wait_for_large_values;
 use crate::raft::member::{hand_over, membership};
 use crate::raft::meters::names::RequestKind;
 use crate::raft::state::watches::WatchStreams;
@@ -200,6 +201,11 @@ impl Gateway {
             Request::Backup { transfer, offset } => {
                 Box::pin(async move { self.backup(transfer, offset).await })
             }
+            Request::Introduce(profile) => {
+                let (profiles, members) = (&self.context.profiles, self.context.membership());
+                profiles.learn(profile.id, *profile, &members);
+                ready(Ok(Response::Profiles(profiles.of(&members)))).boxed()
+            }
         }
     }
 
@@ -234,6 +240,15 @@ impl Gateway {
                 what: "proposal: only the leader may expire leases, clients and history".into(),
             }
             .into());
+        }
+        let largest = proposals.iter().map(|proposal| match &proposal.command {
+            Command::Txn(txn) => txn.largest_value(),
+            _ => 0,
+        });
+        // A member that forwards a large value has waited for the level already.
+        if let Some(bytes) = largest.max().filter(|it| *it > limits::VALUE_BYTES_MAX && !forwarded)
+        {
+            Box::pin(wait_for_large_values(&self.context, bytes, times.deadline)).await?;
         }
         let mut writes = WriteRecord::begin(Arc::clone(&self.context), proposals, forwarded, times);
         if let Some(_admitted) = self.context.admission.at_once(&writes.payloads) {

@@ -412,6 +412,7 @@ impl Fake {
             | Request::Members { .. }
             | Request::MoveLeader { .. }
             | Request::Events
+            | Request::Introduce(_)
             | Request::Backup { .. }
             | Request::ChangeMembers { .. } => {
                 return Err(Error::new(Reason::Closed));
@@ -673,7 +674,7 @@ impl World {
         if op.keys_only {
             entries.iter_mut().for_each(|kv| kv.value = Bytes::new());
         }
-        Ok(Page { entries, more, count, revision: Revision::from(self.revision) })
+        Ok(Page::new(entries, more, count, Revision::from(self.revision)))
     }
 }
 

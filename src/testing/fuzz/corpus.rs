@@ -324,7 +324,7 @@ fn key_value() -> KeyValue {
 fn outcome() -> TxnOutcome {
     let kv = key_value();
     let revision = Revision::from(3);
-    let page = Page { entries: vec![kv.clone()], more: true, count: 9, revision };
+    let page = Page::new(vec![kv.clone()], true, 9, revision);
     let nested = TxnOutcome { succeeded: false, revision, results: vec![OpResult::Get(None)] };
     let results = vec![
         OpResult::Put { prev: Some(kv.clone()) },

@@ -112,10 +112,10 @@ async fn an_oversized_value_is_refused_and_the_largest_is_kept() {
     let solo = Solo::shared().await;
     let client = solo.client();
     let kept = Kept::write(&client, "large-value").await;
-    let limit = limits::VALUE_BYTES_MAX as u64;
-    let large = vec![7; limits::VALUE_BYTES_MAX + 1];
+    let limit = limits::REQUEST_BYTES_MAX as u64;
+    let large = vec![7; limits::REQUEST_BYTES_MAX + 1];
     let reason = Reason::ValueTooLarge { actual: limit + 1, limit };
-    let text = "the value has 1048577 bytes, more than the 1048576 allowed";
+    let text = "the value has 1572865 bytes, more than the 1572864 allowed";
     let kind = ErrorKind::InvalidInput;
     let error = refused(client.put("large", large.clone()).await, kind, text);
     assert_eq!(*error.reason(), reason);
@@ -128,7 +128,7 @@ async fn an_oversized_value_is_refused_and_the_largest_is_kept() {
     assert!(matches!(error.reason(), Reason::ValueTooLarge { actual: 67_108_864, .. }));
     assert_eq!(client.get("large").await.unwrap(), None);
 
-    let largest = vec![7; limits::VALUE_BYTES_MAX];
+    let largest = vec![7; limits::REQUEST_BYTES_MAX - "large".len()];
     client.put("large", largest.clone()).await.unwrap();
     assert!(client.get("large").await.unwrap().unwrap().value == largest);
     kept.check(&client).await;

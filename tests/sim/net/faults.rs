@@ -41,15 +41,18 @@ impl Net {
     /// connections with other members. In half of the cases only the others get the resets, and this host does not notice.
     ///
     /// The connections of clients stay: the guarantees exclude a network that closes these and refuses new ones as well.
-    pub fn refuse(&self, host: HostId) {
+    ///
+    /// If `is_mute`, the host never notices: the network also drops the resets that answer its next messages.
+    pub fn refuse(&self, host: HostId, is_mute: bool) {
         let mut inner = self.inner();
         inner.refused.insert(host);
-        let is_noticed = inner.dice.percent(50);
+        let is_noticed = inner.dice.percent(50) && !is_mute;
         let of_host = |connection: &&u64| {
             let hosts = inner.connections[connection].hosts;
             hosts.contains(&host) && hosts[0] < CLIENT_HOSTS
         };
         let ids: Vec<u64> = inner.connections.keys().filter(of_host).copied().collect();
+        inner.muted.extend(ids.iter().filter(|_| is_mute));
         for id in ids {
             if is_noticed {
                 inner.break_off(id);
@@ -61,7 +64,9 @@ impl Net {
     }
 
     pub fn accept_all(&self) {
-        self.inner().refused.clear();
+        let mut inner = self.inner();
+        inner.refused.clear();
+        inner.muted.clear();
     }
 
     /// Whether everything that a host sends arrives soon, and all that is sent to it.

@@ -50,6 +50,7 @@ async fn member_at(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
         traffic: Default::default(),
         log_dir: None,
         slow_request: Duration::MAX,
+        profile: crate::types::MemberProfile::empty(),
         identity,
         timing,
         quota,

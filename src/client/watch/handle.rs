@@ -1,0 +1,137 @@
+//! The watches' side of the [multiplexer](super::multiplexer), the background task that receives their changes.
+
+use super::buffer::{Progress, WatchBuffer, lock};
+use super::messages::{Message, WatchId, WatchPlan};
+use super::multiplexer::MultiplexerLoop;
+use super::prompts::Prompts;
+use super::staleness::Staleness;
+use crate::api::RANGE_BYTES_MAX;
+use crate::client::runtime::RuntimeHandle;
+use crate::client::sender::RequestSender;
+use crate::error::{Error, Reason, Result};
+use crate::types::{Changes, Revision};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+
+/// The maximum number of watches of a client. A member has the same limit for each client.
+const WATCHES_MAX: usize = 1 << 20;
+/// The maximum total size of the range bounds of a client's watches. It is half of the member's limit, because the
+/// member may still count watches that the client has closed.
+const RANGES_BYTES_MAX: usize = RANGE_BYTES_MAX / 2;
+
+/// The handle of the task that receives changes for all watches.
+#[derive(Debug)]
+pub(crate) struct WatchMultiplexer {
+    messages: mpsc::UnboundedSender<Message>,
+    /// How many watches are open. The task decrements this when it handles a `Close`.
+    open: Arc<AtomicUsize>,
+    /// The bytes of the ranges of all open watches.
+    range_bytes: AtomicUsize,
+    ids: AtomicU64,
+    progress: Arc<Mutex<Progress>>,
+    prompts: Arc<Prompts>,
+    answered_prompt: watch::Receiver<u64>,
+    pub(crate) staleness: Arc<Staleness>,
+    runtime: RuntimeHandle,
+    /// Owns the task, which ends when this is dropped.
+    _task: JoinSet<()>,
+}
+
+impl WatchMultiplexer {
+    pub(crate) fn start(sender: RequestSender) -> Self {
+        let (messages, received) = mpsc::unbounded_channel();
+        let progress = Arc::new(Mutex::new(Progress { step: 0, revision: Revision::from(0) }));
+        let open = Arc::<AtomicUsize>::default();
+        let mut task = JoinSet::new();
+        let (tokio, runtime) = (sender.tokio().clone(), sender.runtime().clone());
+        let state = MultiplexerLoop::new(sender, received, open.clone(), progress.clone());
+        let staleness = Arc::clone(&state.staleness);
+        let (prompts, answered_prompt) = (state.prompts.clone(), state.answered_prompt.subscribe());
+        task.spawn_on(state.run(), &tokio);
+        let (range_bytes, ids) = (AtomicUsize::new(0), AtomicU64::new(0));
+        Self {
+            messages,
+            open,
+            range_bytes,
+            ids,
+            progress,
+            prompts,
+            answered_prompt,
+            staleness,
+            runtime,
+            _task: task,
+        }
+    }
+
+    /// Opens a watch that fills `buffer` from its position on.
+    pub(super) fn open(&self, buffer: Arc<WatchBuffer>, plan: WatchPlan) -> Result<WatchId> {
+        let bytes = plan.range.bytes();
+        let are_many = self.open.fetch_add(1, Ordering::Relaxed) >= WATCHES_MAX;
+        let are_long =
+            self.range_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > RANGES_BYTES_MAX;
+        if are_many || are_long {
+            self.open.fetch_sub(1, Ordering::Relaxed);
+            self.range_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            return Err(Error::new(Reason::TooManyRequests));
+        }
+        let id = WatchId(self.ids.fetch_add(1, Ordering::Relaxed));
+        let message = Message::Open(id, buffer, plan);
+        self.messages.send(message).map_err(|_| self.runtime.closed())?;
+        Ok(id)
+    }
+
+    /// Takes the changes of the next revision from a buffer. If that empties a paused buffer, the task fills it again.
+    pub(super) fn poll_take(
+        &self,
+        id: WatchId,
+        buffer: &WatchBuffer,
+        context: &Context<'_>,
+    ) -> Poll<Result<Changes>> {
+        // A watch must fail in a forked child process. But the check for a fork can cost a system call, so make it only
+        // if `try_take` returns nothing. A child may therefore still receive changes that were buffered before the
+        // fork, and gets the error after them.
+        if let Some(changes) = buffer.try_take() {
+            return Poll::Ready(Ok(changes));
+        }
+        if self.runtime.is_forked() {
+            return Poll::Ready(Err(self.runtime.closed()));
+        }
+        let Poll::Ready(taken) = buffer.poll_take(context) else { return Poll::Pending };
+        let (changes, resume) = taken?;
+        if resume {
+            // If this fails, the task has ended, and has put an error into the buffer.
+            let _ = self.messages.send(Message::Resume(id));
+        }
+        Poll::Ready(Ok(changes))
+    }
+
+    /// The first revision that the application has not received yet.
+    pub(super) fn position(&self, buffer: &WatchBuffer) -> Revision {
+        buffer.position(*lock(&self.progress))
+    }
+
+    /// Makes the member answer at once, and returns the revision up to which changes have then arrived in `buffer`.
+    pub(super) async fn prompt(&self, buffer: &WatchBuffer) -> Result<Revision> {
+        let (number, wakes) = self.prompts.add();
+        if wakes {
+            // If this fails, the task has ended, and so does the wait below.
+            let _ = self.messages.send(Message::Prompt);
+        }
+        let mut answered = self.answered_prompt.clone();
+        let answered = answered.wait_for(|answered| *answered >= number).await.map(drop);
+        answered.map_err(|_| self.runtime.closed())?;
+        buffer.arrived(*lock(&self.progress))
+    }
+
+    /// Closes a watch whose range has `range_bytes` bytes.
+    pub(super) fn close(&self, id: WatchId, range_bytes: usize) {
+        if self.runtime.is_forked() {
+            return;
+        }
+        self.range_bytes.fetch_sub(range_bytes, Ordering::Relaxed);
+        let _ = self.messages.send(Message::Close(id));
+    }
+}

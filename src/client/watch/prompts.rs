@@ -1,0 +1,32 @@
+//! Requests for the progress of a client's watches.
+//!
+//! A member holds the call of a client's watches until one of them has changes. So the client does not learn that other
+//! keys have changed meanwhile. A *prompt* makes the background task send a call that the member answers at once. One call
+//! answers all prompts that were made before it was sent.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Numbers the prompts, from 1.
+#[derive(Debug, Default)]
+pub(super) struct Prompts {
+    latest: AtomicU64,
+    /// Whether a message that wakes the task is in the task's channel.
+    is_signalled: AtomicBool,
+}
+
+impl Prompts {
+    /// Adds a prompt. Returns its number, and whether the caller has to wake the task.
+    pub(super) fn add(&self) -> (u64, bool) {
+        let number = self.latest.fetch_add(1, Ordering::SeqCst) + 1;
+        (number, !self.is_signalled.swap(true, Ordering::SeqCst))
+    }
+
+    /// Records that the task has received the message that wakes it.
+    pub(super) fn note_woken(&self) {
+        self.is_signalled.store(false, Ordering::SeqCst);
+    }
+
+    pub(super) fn latest(&self) -> u64 {
+        self.latest.load(Ordering::SeqCst)
+    }
+}

@@ -1,0 +1,54 @@
+//! Tests of values that fill a whole request, and of the ranges that have them.
+
+use super::reports::Group;
+use super::*;
+use crate::types::{OpResult, SortBy, limits};
+
+fn largest(byte: u8) -> Bytes {
+    vec![byte; limits::REQUEST_BYTES_MAX - 2].into()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_group_takes_values_that_fill_a_request_and_a_page_says_that_it_is_cut_off() {
+    let group = Group::start(3, HEARTBEAT * 5).await;
+    let follower = group.node((group.leader().await + 1) % 3).client();
+    let remote = Client::connect(group.addresses.clone()).await.unwrap();
+    let mut watch = remote.watch("k0").prev().await.unwrap();
+    let mut revisions = Vec::new();
+    for (key, byte) in [("k0", 9), ("k0", 0), ("k1", 1), ("k2", 2)] {
+        revisions.push(follower.put(key, largest(byte)).timeout(LONG).await.unwrap());
+    }
+    assert_eq!(watch.recv().await.unwrap().revision, revisions[0]);
+    assert_eq!(watch.recv().await.unwrap().revision, revisions[1]);
+
+    let range = || Op::range(KeyRange::prefix("k"));
+    let newest = range().sort(SortBy::ModRevision).descending().max_mod_revision(revisions[2]);
+    let txn = remote.txn().then(Op::put("other", "v")).then(newest.limit(1));
+    let outcome = txn.then(Op::txn([], [range()], [])).timeout(LONG).await.unwrap();
+    let [_, OpResult::Range(limited), OpResult::Txn(nested)] = &outcome.results[..] else {
+        panic!()
+    };
+    let [OpResult::Range(whole)] = &nested.results[..] else { panic!() };
+    assert!(limited.more && !limited.is_cut_off && limited.entries[0].value == largest(1));
+    assert!(whole.more && whole.is_cut_off && whole.entries.len() == 2);
+    assert!(remote.range(KeyRange::prefix("k")).limit(3).await.unwrap().is_cut_off);
+
+    let mut backup = Vec::new();
+    remote.backup(&mut backup).await.unwrap();
+    let file = group.folder.path().join("backup");
+    std::fs::write(&file, backup).unwrap();
+    assert_eq!(Backup::inspect(&file).await.unwrap().keys, 4);
+}
+
+/// A member of version 0.1.0 would refuse the entry when it applies it, and its state would differ from the others'.
+#[tokio::test]
+async fn a_group_at_the_first_level_refuses_a_value_above_one_mebibyte() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::builder(folder.path()).hold_format_level().solo().await.unwrap();
+    let (client, limit) = (node.client(), limits::VALUE_BYTES_MAX);
+    let nested = Op::txn([], [], [Op::put("k", vec![0; limit + 1])]);
+    let error = client.txn().then(nested).timeout(LONG).await.unwrap_err();
+    let reason = Reason::ValueTooLarge { actual: limit as u64 + 1, limit: limit as u64 };
+    assert_eq!((error.reason(), error.may_have_applied()), (&reason, false));
+    client.put("k", vec![0; limit]).await.unwrap();
+}

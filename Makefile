@@ -7,10 +7,10 @@ TIMED ?=
 # How long `make fuzz` stays with each target.
 SECONDS ?= 60
 
-.PHONY: verify thorough package deploy-files semver upgrade upgrade-build upgrade-run sim sim-build sim-long takeover power bugs crash fix audit fuzz
+.PHONY: verify etcd-messages etcd-messages-check etcd-clients etcd-clients-install etcd-clients-try thorough package deploy-files semver upgrade upgrade-build upgrade-run sim sim-build sim-long takeover power bugs crash fix audit fuzz
 
 # Selected together, they share one build of their dependencies.
-OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-example-balance -p quorate-example-service
+OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service
 
 # Clippy checks all code once with all test features, and then the library as applications build it: as a member and as a
 # remote client, without the features that tests enable in dependencies.
@@ -43,6 +43,24 @@ package:
 # Validates the manifests, the compose file and the alert rules of examples/kubernetes.
 deploy-files:
 	.ci/deploy-files
+
+# Generates the messages of etcd's protocol from etcd/proto. The check fails if that changes a committed file.
+etcd-messages:
+	cargo run --locked --quiet --manifest-path etcd/generate/Cargo.toml --target-dir target/outside/build
+
+etcd-messages-check: etcd-messages
+	git diff --exit-code --stat etcd/src/generated
+
+# Tries clients of etcd for Python, Node and Rust against a group of three.
+etcd-clients: etcd-clients-install
+	$(MAKE) etcd-clients-try
+
+etcd-clients-install:
+	etcd/clients/run install
+
+etcd-clients-try:
+	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
+	etcd/clients/run try $(abspath $(or $(CARGO_TARGET_DIR),target))/debug/quorate-etcd
 
 # Programs that were written against the released version have to compile with this one, whatever its number says. The
 # features that are not named here are exempt from all promises.

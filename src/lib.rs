@@ -17,6 +17,7 @@
 //! [docs/building.md]: crate::_docs::building
 //! [docs/limits.md]: crate::_docs::limits
 //! [docs/etcd.md]: crate::_docs::etcd
+//! [docs/etcd-model.md]: crate::_docs::etcd_model
 //! [docs/speed.md]: crate::_docs::speed
 //! [docs/testing.md]: crate::_docs::testing
 //!
@@ -102,7 +103,7 @@ pub mod _docs {
     #[doc = "[DESIGN.md]: design\n[docs/testing.md]: testing\n\n"]
     #[doc = include_str!("../ARCHITECTURE.md")]
     pub mod architecture {}
-    #[doc = "[ARCHITECTURE.md]: architecture\n[docs/etcd.md]: etcd\n[docs/testing.md]: testing\n\n"]
+    #[doc = "[ARCHITECTURE.md]: architecture\n[docs/etcd-model.md]: etcd_model\n[docs/testing.md]: testing\n\n"]
     #[doc = include_str!("../DESIGN.md")]
     pub mod design {}
     #[doc = include_str!("../CHANGELOG.md")]
@@ -148,9 +149,13 @@ pub mod _docs {
     pub mod building {}
     #[doc = include_str!("../docs/limits.md")]
     pub mod limits {}
-    #[doc = "[docs/limits.md]: limits\n\n"]
+    #[doc = "[docs/backup.md]: backup\n[docs/etcd-model.md]: etcd_model\n[docs/limits.md]: limits\n"]
+    #[doc = "[docs/operations.md]: operations#replacing-a-member\n[docs/tls.md]: tls\n\n"]
     #[doc = include_str!("../docs/etcd.md")]
     pub mod etcd {}
+    #[doc = "[docs/etcd.md]: etcd\n[docs/limits.md]: limits\n\n"]
+    #[doc = include_str!("../docs/etcd-model.md")]
+    pub mod etcd_model {}
     #[doc = include_str!("../docs/speed.md")]
     pub mod speed {}
     #[doc = include_str!("../docs/testing.md")]

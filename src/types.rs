@@ -1,7 +1,7 @@
 //! The plain data types of the public API: revisions and ids, keys with their metadata, ranges, comparisons and
 //! operations.
 //!
-//! The data model is that of etcd (`KV` and `Watch` of its v3 API), with the differences listed in `docs/etcd.md`.
+//! The data model is that of etcd (`KV` and `Watch` of its v3 API), with the differences listed in `docs/etcd-model.md`.
 //!
 //! A point in the key-value history is a *revision*. A position in the Raft log is an *index*.
 //!

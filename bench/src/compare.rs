@@ -23,7 +23,7 @@ use std::time::Duration;
 /// The time for starting, filling and ending a group, in milliseconds.
 fn station_ms(side: Side) -> u64 {
     match side {
-        Side::Quorate | Side::Etcd => 2_500,
+        Side::Quorate | Side::Etcd | Side::QuorateEtcd => 2_500,
         Side::Hiqlite | Side::HiqliteSql => 10_000,
     }
 }
@@ -57,8 +57,10 @@ impl Run {
     fn steps(&self, station: Station, side: Side) -> impl Iterator<Item = (usize, Column)> {
         let plans = self.plans.iter().enumerate().filter(move |(_, it)| it.station == station);
         plans.flat_map(move |(index, plan)| {
-            let columns = plan.columns.iter().filter(move |column| column.side() == side);
-            columns.map(move |column| (index, *column))
+            // `quorate-etcd` has a column wherever etcd has its main one.
+            let added = plan.columns.contains(&Column::Etcd).then_some(Column::QuorateEtcd);
+            let columns = plan.columns.iter().copied().chain(added);
+            columns.filter(move |column| column.side() == side).map(move |column| (index, column))
         })
     }
 
@@ -210,7 +212,7 @@ fn latency(times: &hdrhistogram::Histogram<u64>) -> Latency {
 
 /// Divides the columns of quorate by those of etcd.
 pub(crate) fn compare_columns(row: &mut Row) {
-    for column in [Column::Embedded, Column::EmbeddedLeader, Column::Remote] {
+    for column in [Column::Embedded, Column::EmbeddedLeader, Column::Remote, Column::QuorateEtcd] {
         let Some(own) = row.columns.get(column.name()) else { continue };
         // If etcd has no column of callers at the leader, the row has a single caller, which uses the leader anyway.
         let beside = [column.beside(), Some(Column::Etcd)];

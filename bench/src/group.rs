@@ -39,6 +39,8 @@ pub(crate) struct Settings {
     pub(crate) data: PathBuf,
     /// The etcd binary, if there is one.
     pub(crate) etcd: Option<PathBuf>,
+    /// The program `quorate-etcd`, if it takes part.
+    pub(crate) quorate_etcd: Option<PathBuf>,
     /// The number of connections of remote callers to each member.
     pub(crate) connections: usize,
     /// How long quorate keeps history, if not the default.
@@ -50,6 +52,8 @@ pub(crate) struct Settings {
 pub(crate) enum Side {
     Quorate,
     Etcd,
+    /// The program `quorate-etcd`. It gets etcd's flags and etcd's callers.
+    QuorateEtcd,
     /// hiqlite, for callers of its cache.
     Hiqlite,
     /// hiqlite, for callers of its SQLite.
@@ -63,6 +67,8 @@ pub(crate) enum Column {
     Etcd,
     /// The same, connected to the leader.
     EtcdLeader,
+    /// The callers of `Etcd`, connected to all members of a `quorate-etcd` group.
+    QuorateEtcd,
     /// In the processes of all members of a quorate group.
     Embedded,
     /// In the leader's process.
@@ -80,6 +86,7 @@ impl Column {
         match self {
             Self::Etcd => "etcd",
             Self::EtcdLeader => "etcd-leader",
+            Self::QuorateEtcd => "quorate-etcd",
             Self::Embedded => "embedded",
             Self::EmbeddedLeader => "embedded-leader",
             Self::Remote => "remote",
@@ -92,6 +99,7 @@ impl Column {
         match self {
             Self::Etcd | Self::EtcdLeader => Side::Etcd,
             Self::Embedded | Self::EmbeddedLeader | Self::Remote => Side::Quorate,
+            Self::QuorateEtcd => Side::QuorateEtcd,
             Self::Hiqlite => Side::Hiqlite,
             Self::HiqliteSql => Side::HiqliteSql,
         }
@@ -101,7 +109,7 @@ impl Column {
     pub(crate) fn beside(self) -> Option<Self> {
         match self {
             Self::Etcd | Self::EtcdLeader | Self::Hiqlite | Self::HiqliteSql => None,
-            Self::Embedded | Self::Remote => Some(Self::Etcd),
+            Self::Embedded | Self::Remote | Self::QuorateEtcd => Some(Self::Etcd),
             Self::EmbeddedLeader => Some(Self::EtcdLeader),
         }
     }
@@ -186,8 +194,10 @@ impl Group {
                     history: self.settings.history,
                 })?))
             }
-            Side::Etcd => {
-                let binary = self.settings.etcd.as_ref().ok_or("etcd's program was not found")?;
+            Side::Etcd | Side::QuorateEtcd => {
+                let Settings { etcd, quorate_etcd, .. } = &self.settings;
+                let binary = if self.side == Side::Etcd { etcd } else { quorate_etcd };
+                let binary = binary.as_ref().ok_or("the program of the server was not found")?;
                 let (client_ports, peer_ports): (Vec<u16>, Vec<u16>) =
                     self.ports.iter().copied().unzip();
                 let start = etcd::Start {
@@ -262,7 +272,9 @@ impl Group {
                 let parts = if column == Column::EmbeddedLeader { 1 } else { self.members.len() };
                 self.work_inside(&job.split(parts)).await
             }
-            Column::Remote | Column::Etcd => self.remote().await?.ask(job).await,
+            Column::Remote | Column::Etcd | Column::QuorateEtcd => {
+                self.remote().await?.ask(job).await
+            }
             Column::EtcdLeader => self.remote().await?.ask(&job.clone().at(Place::Leader)).await,
         }
     }
@@ -315,7 +327,7 @@ impl Group {
         let connections = self.settings.connections;
         let mut agent = Agent::spawn(&match self.side {
             Side::Quorate => Role::Remote { addresses, connections },
-            Side::Etcd => Role::Etcd { addresses, connections },
+            Side::Etcd | Side::QuorateEtcd => Role::Etcd { addresses, connections },
             Side::Hiqlite | Side::HiqliteSql => {
                 return Err("there are no remote callers for hiqlite".into());
             }
@@ -366,10 +378,10 @@ impl Group {
                 let sample = self.agent(members[0])?.ask(&probe).await?;
                 sample.at_ns.ok_or("no time was told")?
             }
-            Side::Etcd => self.first_answer_of_etcd(members[0], all).await?,
+            Side::Etcd | Side::QuorateEtcd => self.first_answer_of_etcd(members[0], all).await?,
         };
         for index in members {
-            if self.side == Side::Etcd {
+            if matches!(self.side, Side::Etcd | Side::QuorateEtcd) {
                 self.wait_ready(*index).await?;
             }
         }

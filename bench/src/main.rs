@@ -105,7 +105,7 @@ struct Common {
 struct Compare {
     #[command(flatten)]
     common: Common,
-    /// The peers to run: etcd, hiqlite if it was compiled in, or `none`.
+    /// The peers to run: etcd, quorate-etcd, hiqlite if it was compiled in, or `none`.
     #[arg(long, value_delimiter = ',', default_value = "etcd")]
     peers: Vec<String>,
     /// Only rows whose names begin with one of these.
@@ -137,7 +137,7 @@ struct Profile {
     common: Common,
     /// The name of a row of `compare`, such as `put/256`.
     workload: String,
-    /// Where the callers are: etcd, etcd-leader, embedded, embedded-leader, remote, hiqlite or hiqlite-sql.
+    /// Where the callers are: etcd, etcd-leader, quorate-etcd, embedded, embedded-leader, remote, hiqlite or hiqlite-sql.
     #[arg(long, default_value = "embedded")]
     column: String,
     #[arg(long, default_value_t = 30)]
@@ -185,6 +185,7 @@ fn settings(common: &Common, etcd: Option<PathBuf>) -> Settings {
         election_ms: common.heartbeat_ms * 5,
         data: common.data.clone(),
         etcd,
+        quorate_etcd: etcd::server::find_quorate_etcd().ok(),
         connections: common.connections,
         history: None,
     }
@@ -210,6 +211,10 @@ async fn compare(options: Compare) -> Result {
                     absent.insert(peer.clone(), reason);
                 }
             },
+            "quorate-etcd" => {
+                etcd::server::find_quorate_etcd()?;
+                sides.push(Side::QuorateEtcd);
+            }
             "" | "none" => {}
             "hiqlite" => match HIQLITE {
                 Some(version) => {
@@ -268,6 +273,7 @@ async fn profile(options: Profile) -> Result {
     let columns = [
         Column::Etcd,
         Column::EtcdLeader,
+        Column::QuorateEtcd,
         Column::Embedded,
         Column::EmbeddedLeader,
         Column::Remote,
@@ -281,7 +287,7 @@ async fn profile(options: Profile) -> Result {
     let plan = plan.ok_or("no workload has such a name")?;
     let program = match column.side() {
         Side::Etcd => Some(etcd::server::find()?),
-        Side::Quorate | Side::Hiqlite | Side::HiqliteSql => None,
+        Side::Quorate | Side::QuorateEtcd | Side::Hiqlite | Side::HiqliteSql => None,
     };
     let mut group = Group::start(column.side(), &settings(&options.common, program)).await?;
     measure::prepare(&mut group, plan.station).await?;

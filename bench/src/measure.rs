@@ -188,7 +188,7 @@ async fn failover(group: &mut Group, column: Column, kills: usize) -> Result<Out
         let survivors: Vec<usize> = (0..group.size()).filter(|index| *index != leader).collect();
         let probe = Job::FirstWrite { limit_ms: 30_000 };
         let mut callers = match column.side() {
-            Side::Etcd => Some(group.callers(&survivors).await?),
+            Side::Etcd | Side::QuorateEtcd => Some(group.callers(&survivors).await?),
             Side::Quorate | Side::Hiqlite | Side::HiqliteSql => None,
         };
         let killed = monotonic_ns();
@@ -229,6 +229,7 @@ pub(crate) async fn prepare(group: &mut Group, station: plan::Station) -> Result
     if station == plan::Station::Keys {
         let column = match group.side() {
             Side::Etcd => Column::Etcd,
+            Side::QuorateEtcd => Column::QuorateEtcd,
             Side::Quorate => Column::Embedded,
             Side::Hiqlite => Column::Hiqlite,
             Side::HiqliteSql => Column::HiqliteSql,

@@ -68,7 +68,7 @@ pub(crate) struct Row {
     pub(crate) figure: Figure,
     /// Other numbers that the results depend on: `value_bytes`, `keys`, `callers`, `watchers` …
     pub(crate) parameters: BTreeMap<String, u64>,
-    /// By column: `etcd`, `etcd-leader`, `embedded`, `embedded-leader`, `remote`, `hiqlite`, `hiqlite-sql`.
+    /// By column: `etcd`, `etcd-leader`, `quorate-etcd`, `embedded`, `embedded-leader`, `remote`, `hiqlite`, `hiqlite-sql`.
     pub(crate) columns: BTreeMap<String, Column>,
     /// By column of quorate, relative to the column of etcd with callers in the same places.
     pub(crate) ratios: BTreeMap<String, Ratios>,

@@ -79,6 +79,16 @@ pub(crate) fn markdown(report: &Report) -> Result<String> {
             "| {title} | {etcd} | {embedded} | {of_embedded} | {remote} | {of_remote} |"
         )?;
     }
+    let with_api =
+        report.rows.iter().filter_map(|row| Some((row, row.ratios.get("quorate-etcd")?)));
+    for (index, (row, ratios)) in with_api.enumerate() {
+        if index == 0 {
+            writeln!(out, "\n| | etcd | quorate-etcd | ratio |\n|---|---|---|---|")?;
+        }
+        let shown = |name: &str| figure(row.figure, row.columns.get(name));
+        let (etcd, own) = (shown("etcd"), shown("quorate-etcd"));
+        writeln!(out, "| {} | {etcd} | {own} | {} |", row.title, spread(ratios.figure))?;
+    }
     let beside_hiqlite = beside_hiqlite(report);
     if !beside_hiqlite.is_empty() {
         writeln!(out, "\n| | column of hiqlite | quorate, embedded | hiqlite | ratio |")?;

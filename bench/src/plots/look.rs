@@ -11,7 +11,7 @@ const fn look(colour: (u8, u8, u8), mark: Mark, dashed: bool) -> Look {
 }
 
 /// The columns of a report in the order of the legend, with their titles.
-const COLUMNS: [(&str, &str, Look); 7] = [
+const COLUMNS: [(&str, &str, Look); 8] = [
     ("etcd", "etcd", look((213, 94, 0), Mark::Square, false)),
     ("etcd-leader", "etcd, at the leader", look((230, 159, 0), Mark::Square, true)),
     ("embedded", "quorate embedded", look((0, 114, 178), Mark::Circle, false)),
@@ -21,6 +21,7 @@ const COLUMNS: [(&str, &str, Look); 7] = [
         look((86, 180, 233), Mark::Circle, true),
     ),
     ("remote", "quorate remote", look((0, 158, 115), Mark::Triangle, false)),
+    ("quorate-etcd", "quorate-etcd", look((0, 90, 70), Mark::Triangle, true)),
     ("hiqlite", "hiqlite", look((204, 121, 167), Mark::Square, false)),
     ("hiqlite-sql", "hiqlite, SQL", look((120, 120, 120), Mark::Triangle, true)),
 ];

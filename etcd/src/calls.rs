@@ -1,0 +1,241 @@
+//! The table of all calls: their paths in gRPC and in the JSON gateway, and their handlers. Both protocols pass encoded
+//! protobuf messages to [`Call::run`].
+
+use crate::codec::{decode, encode};
+use crate::connection::Connection;
+use crate::errors::no_leader;
+use crate::services::{cluster, election, kv, lease, lock, maintenance, snapshot, watch};
+use bytes::Bytes;
+use futures::future::{BoxFuture, ready};
+use futures::stream::{self, BoxStream, StreamExt};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tonic::{Code, Status};
+
+/// The largest encoded request that the server reads. As in etcd, it is half a mebibyte above the limit of a write, so
+/// that a write that is slightly too large gets the error "request is too large".
+pub(crate) const MESSAGE_BYTES_MAX: usize = quorate::limits::REQUEST_BYTES_MAX + (512 << 10);
+
+/// The requests or the answers of a call.
+pub(crate) type Messages<M = Bytes> = BoxStream<'static, Result<M, Status>>;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Call {
+    pub(crate) grpc_path: &'static str,
+    /// The paths in the JSON gateway, after `/v3/`.
+    json_paths: &'static [&'static str],
+    handler: Handler,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Handler {
+    Unary(fn(Arc<Connection>, Bytes) -> BoxFuture<'static, Result<Bytes, Status>>),
+    Streaming(fn(Arc<Connection>, Messages) -> Messages),
+}
+
+macro_rules! unary {
+    ($grpc_path:literal, $json_paths:expr, $handler:path) => {
+        Call {
+            grpc_path: $grpc_path,
+            json_paths: &$json_paths,
+            handler: Handler::Unary(|connection, request| {
+                Box::pin(async move { Ok(encode(&$handler(&connection, decode(request)?).await?)) })
+            }),
+        }
+    };
+}
+
+macro_rules! streaming {
+    ($grpc_path:literal, $json_paths:expr, $handler:path) => {
+        Call {
+            grpc_path: $grpc_path,
+            json_paths: &$json_paths,
+            handler: Handler::Streaming(|connection, requests| {
+                let requests = requests.map(|request| decode(request?)).boxed();
+                $handler(connection, requests).map(|answer| Ok(encode(&answer?))).boxed()
+            }),
+        }
+    };
+}
+
+#[rustfmt::skip]
+const CALLS: &[Call] = &[
+    unary!("/etcdserverpb.KV/Range", ["kv/range"], kv::range),
+    unary!("/etcdserverpb.KV/Put", ["kv/put"], kv::put),
+    unary!("/etcdserverpb.KV/Txn", ["kv/txn"], kv::txn),
+    unary!("/etcdserverpb.KV/DeleteRange", ["kv/deleterange"], kv::delete_range),
+    unary!("/etcdserverpb.KV/Compact", ["kv/compaction"], kv::compact),
+    streaming!("/etcdserverpb.Watch/Watch", ["watch"], watch::watch),
+    unary!("/etcdserverpb.Lease/LeaseGrant", ["lease/grant"], lease::grant),
+    unary!("/etcdserverpb.Lease/LeaseRevoke", ["lease/revoke", "kv/lease/revoke"], lease::revoke),
+    streaming!("/etcdserverpb.Lease/LeaseKeepAlive", ["lease/keepalive"], lease::keep_alive),
+    unary!("/etcdserverpb.Lease/LeaseTimeToLive", ["lease/timetolive", "kv/lease/timetolive"], lease::time_to_live),
+    unary!("/etcdserverpb.Lease/LeaseLeases", ["lease/leases", "kv/lease/leases"], lease::list),
+    unary!("/etcdserverpb.Cluster/MemberList", ["cluster/member/list"], cluster::list),
+    unary!("/etcdserverpb.Cluster/MemberPromote", ["cluster/member/promote"], cluster::promote),
+    unary!("/etcdserverpb.Cluster/MemberRemove", ["cluster/member/remove"], cluster::remove),
+    unary!("/etcdserverpb.Maintenance/Alarm", ["maintenance/alarm"], maintenance::alarm),
+    unary!("/etcdserverpb.Maintenance/Status", ["maintenance/status"], maintenance::status),
+    unary!("/etcdserverpb.Maintenance/Defragment", ["maintenance/defragment"], maintenance::defragment),
+    unary!("/etcdserverpb.Maintenance/Hash", ["maintenance/hash"], maintenance::hash),
+    unary!("/etcdserverpb.Maintenance/HashKV", ["maintenance/hashkv"], maintenance::hash_kv),
+    streaming!("/etcdserverpb.Maintenance/Snapshot", ["maintenance/snapshot"], snapshot::snapshot),
+    unary!("/etcdserverpb.Maintenance/MoveLeader", ["maintenance/transfer-leadership"], maintenance::move_leader),
+    unary!("/v3lockpb.Lock/Lock", ["lock/lock"], lock::lock),
+    unary!("/v3lockpb.Lock/Unlock", ["lock/unlock"], lock::unlock),
+    unary!("/v3electionpb.Election/Campaign", ["election/campaign"], election::campaign),
+    unary!("/v3electionpb.Election/Proclaim", ["election/proclaim"], election::proclaim),
+    unary!("/v3electionpb.Election/Leader", ["election/leader"], election::leader),
+    streaming!("/v3electionpb.Election/Observe", ["election/observe"], election::observe),
+    unary!("/v3electionpb.Election/Resign", ["election/resign"], election::resign),
+];
+
+/// The calls of etcd that quorate refuses: how their paths begin in gRPC and in the JSON gateway, and the reason.
+const REFUSED: &[(&str, &str, &str)] = &[
+    (
+        "/etcdserverpb.Auth/",
+        "auth/",
+        "quorate has no users and roles. Connect without a user name, and restrict access with client certificates",
+    ),
+    (
+        "/etcdserverpb.Cluster/MemberAdd",
+        "cluster/member/add",
+        "a quorate member joins by itself. Start it with --initial-cluster-state existing, then run `member promote`",
+    ),
+    (
+        "/etcdserverpb.Cluster/MemberUpdate",
+        "cluster/member/update",
+        "the peer address of a quorate member cannot change. Let a new member join, promote it, and remove this one",
+    ),
+    (
+        "/etcdserverpb.Maintenance/Downgrade",
+        "maintenance/downgrade",
+        "a quorate group cannot be downgraded by a request. Restore a backup of the older version",
+    ),
+];
+
+impl Call {
+    pub(crate) fn by_grpc_path(path: &str) -> Result<Self, Status> {
+        let call = CALLS.iter().find(|call| call.grpc_path == path);
+        call.copied().ok_or_else(|| refusal(path, REFUSED.iter().find(|it| path.starts_with(it.0))))
+    }
+
+    pub(crate) fn by_json_path(path: &str) -> Result<Self, Status> {
+        let call = CALLS.iter().find(|call| call.json_paths.contains(&path));
+        call.copied().ok_or_else(|| refusal(path, REFUSED.iter().find(|it| path.starts_with(it.1))))
+    }
+
+    /// Handles the call. The answers end with the first error. An error of a unary call is the result itself.
+    ///
+    /// If `requires_leader` is set, the call fails as soon as the member is without a leader. The client then tries another
+    /// member, instead of waiting at one that is cut off.
+    pub(crate) async fn run(
+        self,
+        connection: Arc<Connection>,
+        requests: Messages,
+        requires_leader: bool,
+    ) -> Result<Messages, Status> {
+        let mut record = CallRecord {
+            connection: Arc::clone(&connection),
+            path: self.grpc_path,
+            code: Code::Cancelled,
+        };
+        if requires_leader && *connection.shared.is_leaderless.borrow() {
+            return record.answer(Err(no_leader())).map(|_| stream::empty().boxed());
+        }
+        let shared = Arc::clone(&connection.shared);
+        let mut requests = requests.inspect(move |request| {
+            let bytes = request.as_ref().map_or(0, Bytes::len);
+            shared.counters.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        });
+        match self.handler {
+            Handler::Unary(handler) => {
+                let answer = async {
+                    let request = requests.next().await.ok_or_else(no_request)??;
+                    // Read to the end of the request. Otherwise HTTP/2 would reset the stream after the answer.
+                    if requests.next().await.transpose()?.is_some() {
+                        return Err(Status::invalid_argument("this call takes only one request"));
+                    }
+                    handler(connection, request).await
+                };
+                let answer = record.answer(answer.await)?;
+                record.code = Code::Ok;
+                Ok(stream::once(ready(Ok(answer))).boxed())
+            }
+            Handler::Streaming(handler) => {
+                let leaderless =
+                    requires_leader.then(|| connection.shared.is_leaderless.subscribe());
+                Ok(record.follow(handler(connection, requests.boxed()), leaderless))
+            }
+        }
+    }
+}
+
+pub(crate) fn no_request() -> Status {
+    Status::invalid_argument("the call has no request")
+}
+
+fn refusal(path: &str, refused: Option<&(&str, &str, &str)>) -> Status {
+    match refused {
+        Some((_, _, reason)) => Status::unimplemented(*reason),
+        None => Status::unimplemented(format!("unknown call {path:.200}")),
+    }
+}
+
+/// Counts a call for `/metrics` when it is dropped.
+struct CallRecord {
+    connection: Arc<Connection>,
+    path: &'static str,
+    code: Code,
+}
+
+impl CallRecord {
+    fn answer(&mut self, answer: Result<Bytes, Status>) -> Result<Bytes, Status> {
+        match &answer {
+            Ok(bytes) => {
+                self.connection
+                    .shared
+                    .counters
+                    .sent_bytes
+                    .fetch_add(bytes.len() as u64, Ordering::Relaxed);
+            }
+            Err(status) => self.code = status.code(),
+        }
+        answer
+    }
+
+    /// Passes the answers on, up to the first error or until `leaderless` becomes true.
+    fn follow(
+        self,
+        answers: Messages,
+        leaderless: Option<tokio::sync::watch::Receiver<bool>>,
+    ) -> Messages {
+        let lost = Box::pin(async move {
+            match leaderless {
+                Some(mut leaderless) => drop(leaderless.wait_for(|is| *is).await),
+                None => std::future::pending().await,
+            }
+        });
+        let next = async |state: Option<(Self, Messages, BoxFuture<'static, ()>)>| {
+            let (mut record, mut answers, mut lost) = state?;
+            let answer = tokio::select! {
+                answer = answers.next() => answer,
+                () = &mut lost => Some(Err(no_leader())),
+            };
+            let Some(answer) = answer else {
+                record.code = Code::Ok;
+                return None;
+            };
+            let answer = record.answer(answer);
+            let goes_on = answer.is_ok();
+            Some((answer, goes_on.then_some((record, answers, lost))))
+        };
+        stream::unfold(Some((self, answers, lost as BoxFuture<'static, ()>)), next).boxed()
+    }
+}
+
+impl Drop for CallRecord {
+    fn drop(&mut self) {
+        self.connection.shared.counters.count_call(self.path, self.code);
+    }
+}

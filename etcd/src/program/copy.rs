@@ -1,0 +1,219 @@
+//! The command `copy`: reads all keys and leases of an etcd at one revision, and writes them as a backup of quorate.
+//!
+//! ```text
+//! etcd ── pages of one revision ──▶ a temporary group of one ──▶ backup file ── quorate restore ──▶ the new group
+//! ```
+//!
+//! The way through a backup has two reasons. The new group never serves a part of the keys. And a restore can begin the
+//! revisions above those of etcd, so that no client sees them go back.
+
+use crate::flags::Kind::Text;
+use crate::flags::{Flag, Flags};
+use crate::urls::Url;
+use crate::{Failure, end_signal, print, tls};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use quorate::{Backup, Client, Node, limits};
+use quorate_etcd::client::GrpcClient;
+use quorate_etcd::messages::{
+    KeyValue, LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest,
+};
+use quorate_etcd::messages::{LeaseTimeToLiveResponse, RangeRequest, RangeResponse};
+use quorate_etcd::rustls::pki_types::ServerName;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+pub(crate) const USAGE: &str = "\
+Reads all keys and leases of an etcd, and writes them to a file from which `quorate restore` prepares a new group.
+
+Usage: quorate-etcd copy --from URL --to FILE
+";
+
+pub(crate) const FLAGS: &[Flag] = &[
+    ("from", Text, "a client URL of etcd, such as http://127.0.0.1:2379"),
+    ("to", Text, "the backup file. It must not exist"),
+    ("cacert", Text, "the authority of etcd's certificate, for https://"),
+    ("cert", Text, "the client certificate"),
+    ("key", Text, "its private key"),
+];
+
+/// The first page has this many keys. Later ones grow or shrink, so that a page has about `PAGE_BYTES`.
+const FIRST_PAGE_KEYS: i64 = 16;
+const PAGE_KEYS_MAX: i64 = 8192;
+const PAGE_BYTES: usize = 8 << 20;
+/// How many writes to the temporary group, or questions about leases, run at the same time.
+const AT_ONCE: usize = 256;
+const CONNECT_TIME: Duration = Duration::from_secs(10);
+const PATIENCE: Duration = limits::CALL_TIMEOUT_MAX;
+/// The shortest time to live that the new group gets for a lease. The temporary group would refuse a shorter one.
+const TTL_MIN: Duration = Duration::from_secs(3);
+/// How far `quorate restore` raises the revision by default.
+const DEFAULT_BUMP: u64 = 1_000_000_000;
+
+pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
+    let url = Url::parse("from", flags.required("from", "copy")?)?;
+    let path = Path::new(flags.required("to", "copy")?);
+    if path.exists() {
+        return Err(Failure::Usage(format!("{} exists: name a new file", path.display())));
+    }
+    let unwritable =
+        |error: std::io::Error| Failure::Other(format!("cannot write {}: {error}", path.display()));
+    let parent = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let signal = end_signal()?;
+    let etcd = connect(flags, &url).await?;
+    // Beside the result, because the folder for temporary files may be too small.
+    let folder =
+        tempfile::Builder::new().prefix(".quorate-copy-").tempdir_in(parent).map_err(unwritable)?;
+    let file = tempfile::NamedTempFile::new_in(folder.path()).map_err(unwritable)?;
+    let builder = Node::builder(folder.path().join("data")).quota(u64::MAX).keep_revisions(1);
+    let node = builder.solo().await?;
+    let target = node.client();
+    let copied = async {
+        let Copied { revision, keys, leases } = copy_all(&etcd, &target).await?;
+        let mut writer = tokio::fs::File::from_std(file.reopen().map_err(unwritable)?);
+        node.backup(&mut writer).await?;
+        writer.sync_all().await.map_err(unwritable)?;
+        let info = Backup::inspect(file.path()).await?;
+        match (info.keys, info.leases) == (keys, leases) {
+            true => Ok((revision, info)),
+            false => Err(Failure::Other(
+                "a lease has expired during the copy: repeat it on a less busy host".to_owned(),
+            )),
+        }
+    };
+    let copied = tokio::select! {
+        copied = copied => copied,
+        Err(error) = renew_leases(&target) => Err(error),
+        () = signal => Err(Failure::Other("interrupted; no file was written".to_owned())),
+    };
+    node.shutdown().await?;
+    let (revision, info) = copied?;
+    file.persist_noclobber(path).map_err(|error| unwritable(error.error))?;
+    #[cfg(unix)]
+    std::fs::File::open(parent).and_then(|parent| parent.sync_all()).map_err(unwritable)?;
+    let (keys, leases, path, bump) =
+        (info.keys, info.leases, path.display(), revision + DEFAULT_BUMP);
+    print(&format!("copied {keys} keys and {leases} leases, as of revision {revision} of etcd"));
+    print(&format!(
+        "on each member of the new group, run: quorate restore {path} DATA_DIR --bump {bump}"
+    ));
+    Ok(())
+}
+
+async fn connect(flags: &Flags, url: &Url) -> Result<GrpcClient, Failure> {
+    let tls = url.is_tls.then(|| tls::client_config(flags)).transpose()?;
+    let connected = async {
+        let (stream, origin) = (TcpStream::connect(url.address()).await?, url.to_string().parse()?);
+        stream.set_nodelay(true)?;
+        let Some(config) = tls else { return Ok(GrpcClient::new(stream, origin).await?) };
+        let name = ServerName::try_from(url.host_name().to_owned())?;
+        let stream =
+            tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
+        Ok::<_, Box<dyn std::error::Error>>(GrpcClient::new(stream, origin).await?)
+    };
+    let connected = timeout(CONNECT_TIME, connected).await.unwrap_or_else(|late| Err(late.into()));
+    connected.map_err(|error| Failure::Other(format!("cannot connect to {url}: {error}")))
+}
+
+async fn ask<A: prost::Message + Default + 'static>(
+    etcd: &GrpcClient,
+    path: &'static str,
+    request: impl prost::Message + 'static,
+) -> Result<A, Failure> {
+    let answer = timeout(PATIENCE, etcd.call(path, request)).await;
+    let answer =
+        answer.map_err(|_| Failure::Other(format!("etcd has not answered within {PATIENCE:?}")))?;
+    answer.map_err(|status| {
+        let next_step = match status.code() {
+            tonic::Code::OutOfRange => "Turn its compaction off during the copy",
+            _ => "Check that the URL is a client URL with the right scheme, and that the certificate may read all keys",
+        };
+        Failure::Other(format!("cannot read etcd: {}. {next_step}", status.message()))
+    })
+}
+
+/// What was read from etcd, and at which of its revisions.
+struct Copied {
+    revision: u64,
+    keys: u64,
+    leases: u64,
+}
+
+async fn copy_all(etcd: &GrpcClient, target: &Client) -> Result<Copied, Failure> {
+    let mut keys = 0;
+    let all = Bytes::from_static(b"\0");
+    let mut request = RangeRequest {
+        key: all.clone(),
+        range_end: all,
+        limit: FIRST_PAGE_KEYS,
+        ..Default::default()
+    };
+    let mut page: RangeResponse = ask(etcd, "/etcdserverpb.KV/Range", request.clone()).await?;
+    request.revision = page.header.map_or(0, |header| header.revision);
+    // Read the leases after that revision. A lease that is missing now has ended, and its keys are gone from etcd too.
+    let leases = read_leases(etcd).await?;
+    let grants = stream::iter(&leases).map(|(id, ttl)| {
+        target.lease_grant(*ttl).id(id.cast_unsigned().into()).timeout(PATIENCE).into_future()
+    });
+    grants.buffer_unordered(AT_ONCE).try_for_each(async |_| Ok(())).await?;
+    loop {
+        let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        let next = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat());
+        page.kvs.retain(|kv| kv.lease == 0 || leases.contains_key(&kv.lease));
+        keys += page.kvs.len() as u64;
+        put_all(target, page.kvs).await?;
+        let Some(next) = next else { break };
+        let limit = if bytes < PAGE_BYTES { request.limit * 2 } else { request.limit / 2 };
+        (request.key, request.limit) = (next.into(), limit.clamp(1, PAGE_KEYS_MAX));
+        page = ask(etcd, "/etcdserverpb.KV/Range", request.clone()).await?;
+    }
+    Ok(Copied { revision: request.revision.cast_unsigned(), keys, leases: leases.len() as u64 })
+}
+
+/// Renews all leases of `target` until an error occurs. Otherwise short leases would expire during a long copy.
+async fn renew_leases(target: &Client) -> Result<Infallible, Failure> {
+    loop {
+        let leases = stream::iter(target.lease_list().without_keys().timeout(PATIENCE).await?);
+        let renewals =
+            leases.map(|lease| target.lease_keep_alive(lease.id).timeout(PATIENCE).into_future());
+        renewals.buffer_unordered(AT_ONCE).try_for_each(async |_| Ok(())).await?;
+        tokio::time::sleep(TTL_MIN / 6).await;
+    }
+}
+
+/// The granted time to live of each lease, by its id.
+async fn read_leases(etcd: &GrpcClient) -> Result<BTreeMap<i64, Duration>, Failure> {
+    let listed: LeaseLeasesResponse =
+        ask(etcd, "/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await?;
+    let times = stream::iter(listed.leases).map(|lease| {
+        let request = LeaseTimeToLiveRequest { id: lease.id, keys: false };
+        ask::<LeaseTimeToLiveResponse>(etcd, "/etcdserverpb.Lease/LeaseTimeToLive", request)
+    });
+    let times: Vec<_> = times.buffer_unordered(AT_ONCE).try_collect().await?;
+    let ttl =
+        |seconds: i64| Duration::from_secs(seconds.cast_unsigned()).clamp(TTL_MIN, limits::TTL_MAX);
+    Ok(times
+        .into_iter()
+        .filter(|it| it.granted_ttl > 0)
+        .map(|it| (it.id, ttl(it.granted_ttl)))
+        .collect())
+}
+
+async fn put_all(target: &Client, entries: Vec<KeyValue>) -> Result<(), Failure> {
+    let puts = stream::iter(entries).map(async |kv| {
+        let put = target.put(&kv.key, kv.value).timeout(PATIENCE);
+        let put = if kv.lease == 0 { put } else { put.lease(kv.lease.cast_unsigned().into()) };
+        put.await.map(drop).map_err(|error| {
+            let key = kv.key.escape_ascii().to_string();
+            Failure::Other(format!(
+                "cannot copy the key \"{key:.200}\": {error}. No file was written"
+            ))
+        })
+    });
+    puts.buffer_unordered(AT_ONCE).try_collect().await
+}

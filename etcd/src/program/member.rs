@@ -1,0 +1,110 @@
+//! Runs a member: opens its ports, starts the node, serves until a signal arrives, and shuts down.
+
+use crate::flags::Flags;
+use crate::settings::NodeSettings;
+use crate::urls::Url;
+use crate::{Failure, end_signal, tls};
+use quorate_etcd::rustls::ServerConfig;
+use quorate_etcd::{ServeError, Server};
+use std::pin::pin;
+use tokio::net::TcpListener;
+use tracing::Level;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
+
+pub(crate) const USAGE: &str = "\
+A member of a quorate group that serves etcd's v3 API.
+
+Usage: quorate-etcd [flags]
+       quorate-etcd copy --help
+
+Each flag can also be a variable: --data-dir is ETCD_DATA_DIR. Other flags of etcd are accepted and have no effect, or are
+refused with the reason. Defaults are in brackets.
+";
+
+pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
+    begin_log(flags)?;
+    if !flags.ignored.is_empty() {
+        tracing::warn!(settings = flags.ignored.join(", "), "these settings have no effect");
+    }
+    let mut client_urls = Url::list(flags, "listen-client-urls")?;
+    if client_urls.is_empty() {
+        client_urls.push(Url::local(2379));
+    }
+    let version = flags.parsed("reported-version", "a version such as 3.5.21", |text| {
+        let numbers: Vec<_> = text.split('.').map(|part| part.parse::<u16>().ok()).collect();
+        matches!(numbers[..], [Some(_), Some(_), Some(_)]).then(|| text.to_owned())
+    })?;
+    let NodeSettings { builder, members, joins, peer_url } =
+        NodeSettings::new(flags, &client_urls)?;
+    // Check the ports and certificates first, so that a wrong flag leaves no data folder behind.
+    let allows_plaintext = flags.switch("plaintext")?;
+    let clients = bind(flags, &client_urls, allows_plaintext).await?;
+    let probes = bind(flags, &Url::list(flags, "listen-metrics-urls")?, true).await?;
+
+    let mut signal = pin!(end_signal()?);
+    tracing::info!(peer = %peer_url, members = members.join(","), joins, "starting; a first start waits for the other members");
+    let started =
+        async { if joins { builder.join(members).await } else { builder.form(members).await } };
+    let node = tokio::select! {
+        node = started => node?,
+        () = &mut signal => return Ok(()),
+    };
+    let mut server = Server::new(&node);
+    for (listener, tls) in clients {
+        server = match tls {
+            Some(config) => server.tls(listener, config),
+            None => server.listen(listener),
+        };
+    }
+    server =
+        probes.into_iter().fold(server, |server, (listener, tls)| server.probes(listener, tls));
+    server = if allows_plaintext { server.plaintext() } else { server };
+    server = if peer_url.is_tls { server.peers_use_tls() } else { server };
+    server = version.into_iter().fold(server, Server::version);
+    let urls: Vec<_> = client_urls.iter().map(Url::to_string).collect();
+    tracing::info!(id = %format_args!("{:x}", node.id().get()), urls = urls.join(","), "ready to serve client requests");
+    let failure = tokio::select! {
+        Err(error) = server.serve() => Some(error),
+        () = signal => None,
+    };
+    let ended = node.shutdown().await;
+    match failure {
+        Some(error) => Err(Failure::Other(error.to_string())),
+        None => Ok(ended?),
+    }
+}
+
+async fn bind(
+    flags: &Flags,
+    urls: &[Url],
+    allows_plaintext: bool,
+) -> Result<Vec<(TcpListener, Option<ServerConfig>)>, Failure> {
+    let tls = urls.iter().any(|url| url.is_tls).then(|| tls::server_config(flags)).transpose()?;
+    let mut listeners = Vec::new();
+    for url in urls {
+        let failed = |error| Failure::Other(format!("cannot listen on {url}: {error}"));
+        let listener = TcpListener::bind(url.address()).await.map_err(failed)?;
+        let address = listener.local_addr().map_err(failed)?;
+        if !url.is_tls && !allows_plaintext && !address.ip().to_canonical().is_loopback() {
+            return Err(Failure::Usage(ServeError::PlaintextRefused(address).to_string()));
+        }
+        listeners.push((listener, tls.clone().filter(|_| url.is_tls)));
+    }
+    Ok(listeners)
+}
+
+fn begin_log(flags: &Flags) -> Result<(), Failure> {
+    let level = flags.parsed("log-level", "debug, info, warn or error", |text| {
+        match &*text.to_ascii_lowercase() {
+            "panic" | "fatal" => Some(Level::ERROR),
+            "warning" => Some(Level::WARN),
+            level => level.parse().ok(),
+        }
+    })?;
+    // Other crates log details that are of no use to an operator.
+    let own = Targets::new().with_target("quorate", level.unwrap_or(Level::INFO));
+    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    tracing_subscriber::registry().with(lines).with(own).init();
+    Ok(())
+}

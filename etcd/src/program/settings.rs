@@ -1,0 +1,234 @@
+//! Turns etcd's flags into the options of a node.
+
+use crate::Failure;
+use crate::flags::Flags;
+use crate::urls::Url;
+use quorate::{Node, NodeBuilder, Tls};
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+/// How the node starts.
+#[derive(Debug)]
+pub(crate) struct NodeSettings {
+    pub(crate) builder: NodeBuilder,
+    /// The addresses of all members in `--initial-cluster`, for a founder. A node that joins has only those of the others.
+    pub(crate) members: Vec<String>,
+    pub(crate) joins: bool,
+    pub(crate) peer_url: Url,
+}
+
+/// Decodes UTF-8, and the UTF-16 that some editors on Windows write. Removes a byte order mark.
+pub(crate) fn decode_text(bytes: &[u8]) -> Option<String> {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>()).ok()
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
+    }
+}
+
+fn number(text: &str) -> Option<u64> {
+    text.replace('_', "").parse().ok()
+}
+
+/// The one URL of a flag. A member has only one address for its peers.
+fn single_url(flags: &Flags, flag: &str) -> Result<Option<Url>, Failure> {
+    let mut urls = Url::list(flags, flag)?;
+    match urls.len() {
+        0 | 1 => Ok(urls.pop()),
+        _ => {
+            Err(Failure::Usage(format!("--{flag} has several URLs, and a quorate member has one")))
+        }
+    }
+}
+
+fn initial_cluster(flags: &Flags) -> Result<Vec<(&str, Url)>, Failure> {
+    let mut members: Vec<(&str, Url)> = Vec::new();
+    let items = flags.text("initial-cluster").unwrap_or_default().split([',', '\n']);
+    for item in items.map(str::trim).filter(|item| !item.is_empty()) {
+        let refuse = |why| Failure::Usage(format!("--initial-cluster has {item:?}: {why}"));
+        let (name, url) =
+            item.split_once('=').ok_or_else(|| refuse("write name=http://host:port"))?;
+        if members.iter().any(|(other, _)| *other == name.trim()) {
+            return Err(refuse("the name is there twice, and a quorate member has one URL"));
+        }
+        members.push((name.trim(), Url::parse("initial-cluster", url.trim())?));
+    }
+    Ok(members)
+}
+
+impl NodeSettings {
+    pub(crate) fn new(flags: &Flags, client_urls: &[Url]) -> Result<Self, Failure> {
+        let name = flags.text("name").unwrap_or("default");
+        let data_dir = flags.text("data-dir").map_or_else(|| format!("{name}.etcd"), str::to_owned);
+        if Path::new(&data_dir).join("member/snap").exists() {
+            return Err(Failure::Usage(format!(
+                "{data_dir} has the data of etcd, which quorate cannot open: move the keys with `quorate-etcd copy`, and \
+                 use another --data-dir"
+            )));
+        }
+        let cluster = initial_cluster(flags)?;
+        let listed = cluster.iter().find(|(other, _)| *other == name).map(|(_, url)| url.clone());
+        let joins = flags.parsed("initial-cluster-state", "new or existing", |state| {
+            ["new", "existing"].iter().position(|it| it.eq_ignore_ascii_case(state))
+        })? == Some(1);
+        if !cluster.is_empty() && listed.is_none() && !joins {
+            return Err(Failure::Usage(format!(
+                "--initial-cluster has no member {name:?}: check --name"
+            )));
+        }
+        let listen = single_url(flags, "listen-peer-urls")?.unwrap_or_else(|| Url::local(2380));
+        let peer_url = single_url(flags, "initial-advertise-peer-urls")?
+            .or(listed)
+            .unwrap_or_else(|| listen.clone());
+        let mut urls: Vec<Url> = cluster.into_iter().map(|(_, url)| url).collect();
+        if urls.is_empty() {
+            urls.push(peer_url.clone());
+        }
+        if urls.iter().chain([&peer_url]).any(|url| url.is_tls != listen.is_tls) {
+            return Err(Failure::Usage(
+                "the peer URLs of all members must be http://, or all https://".to_owned(),
+            ));
+        }
+        let advertised = Url::list(flags, "advertise-client-urls")?;
+        let advertised = if advertised.is_empty() { client_urls } else { &advertised };
+        let heartbeat =
+            flags.parsed("heartbeat-interval", "a number of milliseconds", number)?.unwrap_or(100);
+        let mut builder = Node::builder(data_dir)
+            .display_name(name)
+            .client_addresses(advertised.iter().map(Url::to_string))
+            .listen(listen.address())
+            .advertise(peer_url.address())
+            .group_name(flags.text("initial-cluster-token").unwrap_or("etcd-cluster"))
+            .heartbeat(Duration::from_millis(heartbeat));
+        if let Some(folder) = flags.text("wal-dir") {
+            builder = builder.log_dir(folder);
+        }
+        if let Some(bytes @ 1..) =
+            flags.parsed("quota-backend-bytes", "a number of bytes", number)?
+        {
+            builder = builder.quota(bytes);
+        }
+        if listen.is_tls {
+            builder = builder.tls(peer_tls(flags, &urls)?);
+        } else if flags.switch("plaintext")? {
+            builder = builder.plaintext();
+        } else if listen
+            .host_name()
+            .parse()
+            .is_ok_and(|ip: IpAddr| !ip.to_canonical().is_loopback())
+        {
+            return Err(Failure::Usage(format!(
+                "plain text on {listen} would let every host that reaches it act as a member: use https:// with \
+                 --peer-cert-file, or allow it with --plaintext"
+            )));
+        }
+        let members: Vec<_> = urls
+            .iter()
+            .map(Url::address)
+            .filter(|it| !joins || *it != peer_url.address())
+            .collect();
+        if members.is_empty() {
+            return Err(Failure::Usage(
+                "to join a group, --initial-cluster must name one of its other members".to_owned(),
+            ));
+        }
+        Ok(Self { builder: with_history(flags, builder)?, members, joins, peer_url })
+    }
+}
+
+fn peer_tls(flags: &Flags, members: &[Url]) -> Result<Tls, Failure> {
+    let file = |name| flags.required(name, "an https:// peer URL");
+    let mut names: Vec<&str> = flags.list("peer-cert-allowed-hostname").collect();
+    if names.is_empty() {
+        names = ["member.quorate.internal"]
+            .into_iter()
+            .chain(members.iter().map(Url::host_name))
+            .collect();
+    }
+    let tls = Tls::new(file("peer-trusted-ca-file")?)
+        .identity(file("peer-cert-file")?, file("peer-key-file")?);
+    Ok(tls.member_names(names))
+}
+
+fn with_history(flags: &Flags, builder: NodeBuilder) -> Result<NodeBuilder, Failure> {
+    const RETENTION: &str = "auto-compaction-retention";
+    let by_revision = flags.parsed("auto-compaction-mode", "periodic or revision", |mode| {
+        ["periodic", "revision"].iter().position(|it| it.eq_ignore_ascii_case(mode))
+    })? == Some(1);
+    if by_revision {
+        return Ok(match flags.parsed(RETENTION, "a number of revisions", number)? {
+            Some(revisions @ 1..) => builder.keep_revisions(revisions),
+            _ => builder.keep_all_history(),
+        });
+    }
+    let time =
+        flags.parsed(
+            RETENTION,
+            "a number of hours, or a time such as 30m",
+            |text| match number(text) {
+                Some(hours) => hours.checked_mul(3600).map(Duration::from_secs),
+                // In lower case, because humantime reads `M` as months.
+                None => humantime::parse_duration(&text.to_ascii_lowercase()).ok(),
+            },
+        )?;
+    Ok(match time.filter(|time| !time.is_zero()) {
+        Some(time) => builder.keep_history(time),
+        None => builder.keep_all_history(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(arguments: &str) -> Result<NodeSettings, Failure> {
+        let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
+        NodeSettings::new(&Flags::of_member(&arguments, std::iter::empty())?, &[Url::local(2379)])
+    }
+
+    #[test]
+    fn etcds_flags_reach_the_builder() {
+        let found = settings(
+            "--name=b --wal-dir=log --listen-peer-urls=http://0.0.0.0:1 --plaintext --initial-cluster-token=t \
+             --initial-cluster=a=http://a:1,b=http://b:1 --initial-cluster-state=existing --heartbeat-interval=50 \
+             --quota-backend-bytes=2000000 --auto-compaction-retention=30M",
+        )
+        .unwrap();
+        let expected =
+            Node::builder("b.etcd").display_name("b").client_addresses(["http://localhost:2379"]);
+        let expected = expected
+            .log_dir("log")
+            .listen("0.0.0.0:1")
+            .advertise("b:1")
+            .plaintext()
+            .group_name("t");
+        let expected = expected.heartbeat(Duration::from_millis(50)).quota(2_000_000);
+        assert_eq!(
+            format!("{:?}", found.builder),
+            format!("{:?}", expected.keep_history(Duration::from_secs(1800)))
+        );
+        assert_eq!((found.joins, found.members), (true, vec!["a:1".to_owned()]));
+    }
+
+    #[test]
+    fn contradicting_flags_are_refused_with_the_next_step() {
+        for (arguments, text) in [
+            ("--initial-cluster=a=http://a:1", "no member \"default\": check --name"),
+            ("--initial-cluster=http://a:1", "write name=http://host:port"),
+            ("--initial-cluster=default=https://a:1", "must be http://, or all https://"),
+            ("--listen-peer-urls=https://a:1", "needs --peer-trusted-ca-file"),
+            ("--initial-cluster-state=existing", "one of its other members"),
+            (
+                "--auto-compaction-mode=revision --auto-compaction-retention=1h",
+                "a number of revisions",
+            ),
+        ] {
+            let Err(Failure::Usage(error)) = settings(arguments) else { panic!("{arguments}") };
+            assert!(error.contains(text), "{error}");
+        }
+    }
+}

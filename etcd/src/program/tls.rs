@@ -1,0 +1,121 @@
+//! TLS with etcd's clients, and with the etcd that `copy` reads.
+
+use crate::Failure;
+use crate::flags::Flags;
+use crate::settings::decode_text;
+use quorate_etcd::rustls::crypto::{CryptoProvider, ring::default_provider};
+use quorate_etcd::rustls::pki_types::pem::PemObject;
+use quorate_etcd::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use quorate_etcd::rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use quorate_etcd::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use quorate_etcd::rustls::{ClientConfig, RootCertStore, ServerConfig};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(default_provider())
+}
+
+fn read_pem(path: &str) -> Result<String, String> {
+    let bytes = std::fs::read(path).map_err(|error| format!("cannot read {path}: {error}"))?;
+    let text = decode_text(&bytes)
+        .ok_or_else(|| format!("{path} is not a PEM file: convert it with openssl"))?;
+    Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
+}
+
+fn read_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let certificates =
+        CertificateDer::pem_slice_iter(read_pem(path)?.as_bytes()).collect::<Result<Vec<_>, _>>();
+    let certificates = certificates.ok().filter(|all| !all.is_empty());
+    certificates.ok_or_else(|| format!("{path} has no certificate in PEM format, or a damaged one"))
+}
+
+fn read_authorities(path: &str) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    for certificate in read_certificates(path)? {
+        roots
+            .add(certificate)
+            .map_err(|error| format!("{path} has a certificate that cannot be used: {error}"))?;
+    }
+    Ok(roots)
+}
+
+fn read_identity(certificate: &str, key: &str) -> Result<CertifiedKey, String> {
+    // The parser's error is left out, because it can show a line of the key.
+    let private = PrivateKeyDer::from_pem_slice(read_pem(key)?.as_bytes());
+    let private = private
+        .map_err(|_| format!("{key} has no private key in PEM format, or an encrypted one"))?;
+    let identity = CertifiedKey::from_der(read_certificates(certificate)?, private, &provider());
+    identity.map_err(|error| format!("{key} cannot be used as the key of {certificate}: {error}"))
+}
+
+/// The server's certificate. A handshake reads the files again if they have changed.
+#[derive(Debug)]
+struct RotatingIdentity {
+    paths: [String; 2],
+    /// The times at which the files were modified when they were last read, and the last identity that could be used.
+    current: Mutex<([Option<SystemTime>; 2], Arc<CertifiedKey>)>,
+}
+
+fn modified(paths: &[String; 2]) -> [Option<SystemTime>; 2] {
+    paths.each_ref().map(|path| std::fs::metadata(path).and_then(|it| it.modified()).ok())
+}
+
+impl ResolvesServerCert for RotatingIdentity {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let (read_at, identity) = &mut *self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = modified(&self.paths);
+        if std::mem::replace(read_at, now) != now {
+            match read_identity(&self.paths[0], &self.paths[1]) {
+                Ok(new) => *identity = Arc::new(new),
+                Err(error) => tracing::warn!(error, "the previous certificate stays in use"),
+            }
+        }
+        Some(Arc::clone(identity))
+    }
+}
+
+pub(crate) fn server_config(flags: &Flags) -> Result<ServerConfig, Failure> {
+    let file = |name| flags.required(name, "an https:// URL").map(str::to_owned);
+    let paths = [file("cert-file")?, file("key-file")?];
+    let current =
+        (modified(&paths), Arc::new(read_identity(&paths[0], &paths[1]).map_err(Failure::Usage)?));
+    let unusable =
+        |error: &dyn std::fmt::Display| Failure::Other(format!("cannot set up TLS: {error}"));
+    let builder =
+        ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder = builder.map_err(|error| unusable(&error))?;
+    // As in etcd, naming an authority is enough to demand certificates.
+    let builder = if flags.switch("client-cert-auth")? || flags.text("trusted-ca-file").is_some() {
+        let roots = read_authorities(flags.required("trusted-ca-file", "--client-cert-auth")?);
+        let verifier = WebPkiClientVerifier::builder_with_provider(
+            roots.map_err(Failure::Usage)?.into(),
+            provider(),
+        );
+        builder.with_client_cert_verifier(verifier.build().map_err(|error| unusable(&error))?)
+    } else {
+        tracing::warn!("clients need no certificate, and may do everything: set --trusted-ca-file");
+        builder.with_no_client_auth()
+    };
+    Ok(builder
+        .with_cert_resolver(Arc::new(RotatingIdentity { paths, current: Mutex::new(current) })))
+}
+
+pub(crate) fn client_config(flags: &Flags) -> Result<ClientConfig, Failure> {
+    let roots =
+        read_authorities(flags.required("cacert", "an https:// URL")?).map_err(Failure::Usage)?;
+    let builder =
+        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder = builder.map_err(|error| Failure::Other(format!("cannot set up TLS: {error}")))?;
+    let builder = builder.with_root_certificates(roots);
+    let mut config = match flags.text("cert") {
+        Some(certificate) => {
+            let identity = read_identity(certificate, flags.required("key", "--cert")?)
+                .map_err(Failure::Usage)?;
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
+        }
+        None => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(config)
+}

@@ -1,0 +1,316 @@
+//! Accepts connections, and passes each request to gRPC, the JSON gateway or the probes.
+
+use crate::authority::RepairedAuthority;
+use crate::connection::{Connection, Shared};
+use crate::{grpc, json, probes};
+use futures::future::select_all;
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use quorate::{GroupEvent, Node};
+use std::convert::Infallible;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tonic::body::Body;
+
+/// The version of etcd that a server reports by default. Kubernetes turns features off below 3.5.13.
+pub const REPORTED_VERSION: &str = "3.5.21";
+const CONNECTIONS_MAX: usize = 10_000;
+/// The most calls at the same time on one HTTP/2 connection. A client queues further ones.
+const CALLS_MAX: u32 = 4096;
+/// How long a client may take for its first bytes, for the TLS handshake, and for the head of an HTTP/1 request.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(20);
+/// The server pings an idle HTTP/2 connection at this interval, and closes it if the answer takes as long again. That frees
+/// the watches and the waiting lock calls of a client whose host has vanished.
+const PING_TIME: Duration = Duration::from_secs(30);
+/// The member counts as leaderless after this long without a leader, so that a short election ends no streams.
+const LEADERLESS_TIME: Duration = Duration::from_secs(1);
+/// The pause after `accept` has failed, for example because the process has no file descriptors left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The shortest time between two warnings about one listener.
+const WARNING_TIME: Duration = Duration::from_secs(60);
+
+/// Serves etcd's API on `listener`, in plain text, with the defaults of [`Server`].
+///
+/// # Errors
+///
+/// As for [`Server::serve`]. The listener must be on a loopback address.
+pub async fn serve(node: &Node, listener: TcpListener) -> Result<Infallible, ServeError> {
+    Server::new(node).listen(listener).serve().await
+}
+
+/// A server of etcd's API, with its listeners and options.
+///
+/// ```no_run
+/// # async fn f(node: quorate::Node, tls: quorate_etcd::rustls::ServerConfig) -> Result<(), Box<dyn std::error::Error>> {
+/// use tokio::net::TcpListener;
+///
+/// let server = quorate_etcd::Server::new(&node)
+///     .listen(TcpListener::bind("127.0.0.1:2379").await?)
+///     .tls(TcpListener::bind("10.0.0.1:2379").await?, tls)
+///     .probes(TcpListener::bind("0.0.0.0:2381").await?, None);
+/// tokio::select! {
+///     Err(error) = server.serve() => eprintln!("{error}"),
+///     _ = tokio::signal::ctrl_c() => {}
+/// }
+/// node.shutdown().await?;
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+#[must_use = "a server does nothing before `serve`"]
+pub struct Server<'a> {
+    node: &'a Node,
+    listeners: Vec<Listener>,
+    allows_plaintext: bool,
+    version: String,
+    peer_scheme: &'static str,
+}
+
+#[derive(Debug)]
+struct Listener {
+    socket: TcpListener,
+    tls: Option<Arc<ServerConfig>>,
+    /// If false, the listener serves only the probes.
+    has_api: bool,
+}
+
+/// Why a server has ended.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum ServeError {
+    /// A listener without TLS is on this address, which is not loopback, and [`Server::plaintext`] was not called.
+    PlaintextRefused(SocketAddr),
+    /// The server was given no listener.
+    NoListener,
+    /// The address of a listener cannot be read.
+    Listener(std::io::Error),
+    /// The node has [failed](Node::failed), or was removed from its group.
+    NodeFailed(quorate::Error),
+}
+
+impl fmt::Display for ServeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::PlaintextRefused(address) => write!(
+                f,
+                "plain text on {address} would let every host that reaches it read and change all keys: use TLS or a \
+                 loopback address, or allow it with the option `plaintext`"
+            ),
+            Self::NoListener => f.write_str("the server has no listener: call `listen` or `tls`"),
+            Self::Listener(error) => write!(f, "cannot read the address of a listener: {error}"),
+            Self::NodeFailed(error) => write!(f, "the member has stopped: {error}"),
+        }
+    }
+}
+
+impl std::error::Error for ServeError {}
+
+impl<'a> Server<'a> {
+    /// Creates a server without listeners.
+    pub fn new(node: &'a Node) -> Self {
+        let version = REPORTED_VERSION.to_owned();
+        Self { node, listeners: Vec::new(), allows_plaintext: false, version, peer_scheme: "http" }
+    }
+
+    /// Adds a listener for plain text. It must be on a loopback address, unless [`plaintext`](Self::plaintext) is set.
+    pub fn listen(self, listener: TcpListener) -> Self {
+        self.with(listener, None, true)
+    }
+
+    /// Adds a listener for TLS. Every client that `config` accepts may read and change all keys, so let it demand client
+    /// certificates.
+    pub fn tls(self, listener: TcpListener, config: ServerConfig) -> Self {
+        self.with(listener, Some(config), true)
+    }
+
+    /// Adds a listener that serves only `/health`, `/livez`, `/readyz`, `/version` and `/metrics`. These show no keys, so
+    /// the listener may have plain text on any address.
+    pub fn probes(self, listener: TcpListener, tls: Option<ServerConfig>) -> Self {
+        self.with(listener, tls, false)
+    }
+
+    fn with(mut self, socket: TcpListener, tls: Option<ServerConfig>, has_api: bool) -> Self {
+        let tls = tls.map(|mut config| {
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            Arc::new(config)
+        });
+        self.listeners.push(Listener { socket, tls, has_api });
+        self
+    }
+
+    /// Allows plain text on addresses that are not loopback. Every host that reaches them can read and change all keys.
+    pub fn plaintext(mut self) -> Self {
+        self.allows_plaintext = true;
+        self
+    }
+
+    /// Sets the version of etcd that the server reports, instead of [`REPORTED_VERSION`]. Some clients choose their
+    /// features by it.
+    pub fn version(mut self, version: impl Into<String>) -> Self {
+        self.version = version.into();
+        self
+    }
+
+    /// Shows the addresses of the members as `https://…` in the list of members. Set it if the node uses TLS.
+    pub fn peers_use_tls(mut self) -> Self {
+        self.peer_scheme = "https";
+        self
+    }
+
+    /// Serves until the node fails. The connections are tasks of the current tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// At once if a listener is refused, and otherwise when the node has failed.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future closes the listeners and all connections. A write that was running may still be applied.
+    pub async fn serve(self) -> Result<Infallible, ServeError> {
+        if self.listeners.is_empty() {
+            return Err(ServeError::NoListener);
+        }
+        for listener in self.listeners.iter().filter(|it| it.has_api && it.tls.is_none()) {
+            let address = listener.socket.local_addr().map_err(ServeError::Listener)?;
+            if !address.ip().to_canonical().is_loopback() && !self.allows_plaintext {
+                return Err(ServeError::PlaintextRefused(address));
+            }
+        }
+        let shared = Arc::new(Shared::new(&self.node.status(), self.version, self.peer_scheme));
+        let accepts = self.listeners.into_iter().map(|it| Box::pin(it.accept(self.node, &shared)));
+        tokio::select! {
+            (never, ..) = select_all(accepts) => match never {},
+            never = follow_leader(self.node, &shared) => match never {},
+            error = self.node.failed() => Err(ServeError::NodeFailed(error)),
+        }
+    }
+}
+
+/// Keeps the term, the number of leader changes and `is_leaderless` up to date.
+async fn follow_leader(node: &Node, shared: &Shared) -> Infallible {
+    let (mut events, mut last_term) = (node.events(), 0);
+    let mut lost_at: Option<Instant> = None;
+    loop {
+        let status = node.status();
+        shared.term.store(status.term, Ordering::Relaxed);
+        lost_at = status.leader.is_none().then(|| lost_at.unwrap_or_else(Instant::now));
+        let is_leaderless = lost_at.is_some_and(|at| at.elapsed() >= LEADERLESS_TIME);
+        shared
+            .is_leaderless
+            .send_if_modified(|was| std::mem::replace(was, is_leaderless) != is_leaderless);
+        let wait = if lost_at.is_some() { LEADERLESS_TIME / 10 } else { LEADERLESS_TIME };
+        match timeout(wait, events.recv()).await {
+            Ok(Some(GroupEvent::LeaderFound { term, .. })) if term != last_term => {
+                last_term = term;
+                shared.counters.leader_changes.fetch_add(1, Ordering::Relaxed);
+            }
+            // The node has ended, and `serve` is about to return.
+            Ok(None) => std::future::pending().await,
+            Ok(Some(_)) | Err(_) => {}
+        }
+    }
+}
+
+impl Listener {
+    async fn accept(self, node: &Node, shared: &Arc<Shared>) -> Infallible {
+        let mut connections = JoinSet::new();
+        let mut warned_at: Option<Instant> = None;
+        let mut warn = |cause: &dyn fmt::Display| {
+            if warned_at.is_none_or(|at| at.elapsed() >= WARNING_TIME) {
+                warned_at = Some(Instant::now());
+                tracing::warn!(%cause, "cannot accept further connections of etcd's clients");
+            }
+        };
+        loop {
+            let accepted = tokio::select! {
+                accepted = self.socket.accept() => accepted,
+                Some(_) = connections.join_next() => continue,
+            };
+            match accepted {
+                Ok(_) if connections.len() >= CONNECTIONS_MAX => {
+                    warn(&"the listener has 10,000 connections")
+                }
+                Ok((stream, _)) => {
+                    let connection = Arc::new(Connection::new(node.client(), Arc::clone(shared)));
+                    let served =
+                        serve_connection(stream, self.tls.clone(), connection, self.has_api);
+                    connections.spawn(async move {
+                        if let Err(error) = served.await {
+                            tracing::debug!(%error, "the connection of an etcd client has ended");
+                        }
+                    });
+                }
+                Err(error) => {
+                    warn(&error);
+                    sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+}
+
+/// A TCP connection, with or without TLS.
+trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+async fn serve_connection(
+    stream: TcpStream,
+    tls: Option<Arc<ServerConfig>>,
+    connection: Arc<Connection>,
+    has_api: bool,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    stream.set_nodelay(true)?;
+    // HTTP/1 has no pings. With this, the kernel notices a vanished host while a watch of the JSON gateway is idle.
+    socket2::SockRef::from(&stream)
+        .set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(PING_TIME))?;
+    timeout(HANDSHAKE_TIME, stream.peek(&mut [0])).await??;
+    let io: Box<dyn Io> = match tls {
+        Some(config) => {
+            Box::new(timeout(HANDSHAKE_TIME, TlsAcceptor::from(config).accept(stream)).await??)
+        }
+        None => Box::new(stream),
+    };
+    let mut http = auto::Builder::new(TokioExecutor::new());
+    http.http1().timer(TokioTimer::new()).header_read_timeout(HANDSHAKE_TIME);
+    http.http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(PING_TIME)
+        .keep_alive_timeout(PING_TIME);
+    // The window of the connection is larger than that of a call, so that a call whose requests are not read does not
+    // block the others.
+    http.http2()
+        .max_concurrent_streams(CALLS_MAX)
+        .initial_stream_window_size(1 << 20)
+        .initial_connection_window_size(16 << 20);
+    // A client may cancel all its calls at once. With the default of 20, h2 would take that for an attack, and close the
+    // connection.
+    http.http2().max_pending_accept_reset_streams(CALLS_MAX as usize);
+    let service = hyper::service::service_fn(move |request| {
+        let answer = route(Arc::clone(&connection), request, has_api);
+        async { Ok::<_, Infallible>(answer.await) }
+    });
+    http.serve_connection(TokioIo::new(RepairedAuthority::new(io)), service).await
+}
+
+async fn route(
+    connection: Arc<Connection>,
+    request: http::Request<Incoming>,
+    has_api: bool,
+) -> http::Response<Body> {
+    if has_api && grpc::is_grpc(&request) {
+        grpc::answer(connection, request).await
+    } else if has_api && json::path_of_call(request.uri().path()).is_some() {
+        Box::pin(json::answer(connection, request)).await
+    } else {
+        probes::answer(&connection, &request.uri().clone()).await
+    }
+}

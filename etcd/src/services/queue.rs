@@ -1,0 +1,142 @@
+//! The queue behind locks and elections. It has the keys of etcd's Go package `concurrency`, so that callers of the
+//! services and of that package exclude each other.
+//!
+//! Each caller has an *entry*: the key `<name>/<its lease in hex>`, attached to that lease. The entry with the lowest
+//! create revision is the *first*, and holds the lock or leads. Each other caller waits for the entry before its own.
+
+use super::numbers::lease;
+use crate::connection::Connection;
+use crate::errors::{to_status, unexpected_result};
+use bytes::Bytes;
+use quorate::{
+    Client, Compare, ErrorKind, KeyRange, KeyValue, Op, OpResult, Revision, SortBy, TxnOutcome,
+};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tonic::Status;
+
+/// The time to live of the lease that a caller gets if it names none. The server does not renew it.
+const DEFAULT_TTL: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) key: Bytes,
+    pub(super) lease: i64,
+    pub(super) created: Revision,
+    /// The revision at which this call has written the entry.
+    written: Revision,
+}
+
+pub(super) fn entries(name: &[u8]) -> KeyRange {
+    KeyRange::prefix([name, b"/"].concat())
+}
+
+/// Reads the first entry of a queue.
+pub(super) fn read_first(name: &[u8]) -> Op {
+    Op::range(entries(name)).sort(SortBy::CreateRevision).limit(1)
+}
+
+/// The key that the last operation of a transaction, a range, has found.
+pub(super) fn found(mut outcome: TxnOutcome) -> Result<Option<KeyValue>, Status> {
+    match outcome.results.pop() {
+        Some(OpResult::Range(page)) => Ok(page.entries.into_iter().next()),
+        _ => Err(unexpected_result()),
+    }
+}
+
+/// Adds an entry and waits until it is the first. Returns it, and a revision at which it was the first.
+///
+/// # Cancel safety
+/// If the future is dropped, the entry is removed, so that a caller that has given up does not block the queue.
+pub(super) async fn wait_for_turn(
+    connection: &Connection,
+    name: Bytes,
+    lease: i64,
+    value: Bytes,
+) -> Result<(Entry, Revision), Status> {
+    let (client, (mut answer, answered)) = (connection.client.clone(), oneshot::channel());
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the task has to outlive this future, and ends within two timeouts after it"
+    )]
+    tokio::spawn(async move {
+        let (entry, is_first) = match add(&client, &name, lease, value).await {
+            Ok(added) => added,
+            Err(error) => return drop(answer.send(Err(error))),
+        };
+        let turn = tokio::select! {
+            biased;
+            turn = wait_until_first(&client, &name, &entry, is_first) => turn,
+            () = answer.closed() => Err(Status::cancelled("the caller has gone")),
+        };
+        // If the entry was the first before this call, its owner may be using the lock. Then the entry stays.
+        let was_held = is_first && entry.created != entry.written;
+        let turn = turn.map(|revision| (entry.clone(), revision));
+        let has_failed = turn.is_err();
+        if (answer.send(turn).is_err() || has_failed) && !was_held {
+            // A later call with the same lease writes the entry again, and takes it over. So remove it only if it is
+            // unchanged. If this fails, the entry ends with its lease.
+            let _ = client.delete_if(&entry.key, entry.written).await;
+        }
+    });
+    answered.await.unwrap_or_else(|_| Err(Status::unavailable("etcdserver: server stopped")))
+}
+
+/// Writes the entry, which keeps its place if it exists. Returns it, and whether it is the first.
+async fn add(
+    client: &Client,
+    name: &[u8],
+    mut id: i64,
+    value: Bytes,
+) -> Result<(Entry, bool), Status> {
+    if id == 0 {
+        id = client.lease_grant(DEFAULT_TTL).await.map_err(to_status)?.id.get().cast_signed();
+    }
+    let sign = if id < 0 { "-" } else { "" };
+    let key = Bytes::from([name, format!("/{sign}{:x}", id.unsigned_abs()).as_bytes()].concat());
+    let txn =
+        client.txn().then(Op::put(&key, value).lease(lease(id))).then(Op::range(&key).keys_only());
+    let outcome = txn.then(read_first(name).keys_only()).await.map_err(to_status)?;
+    let written = outcome.revision;
+    let Some(OpResult::Range(own)) = outcome.results.get(1) else {
+        return Err(unexpected_result());
+    };
+    let created = own.entries.first().ok_or_else(unexpected_result)?.create_revision;
+    let is_first = found(outcome)?.is_some_and(|first| first.key == key);
+    Ok((Entry { key, lease: id, created, written }, is_first))
+}
+
+async fn wait_until_first(
+    client: &Client,
+    name: &[u8],
+    entry: &Entry,
+    is_first: bool,
+) -> Result<Revision, Status> {
+    if is_first {
+        return Ok(entry.written);
+    }
+    let earlier = Op::range(entries(name)).max_create_revision((entry.created.get() - 1).into());
+    let read_predecessor = earlier.sort(SortBy::CreateRevision).descending().limit(1).keys_only();
+    loop {
+        let txn = client.txn().when(Compare::create_revision(&entry.key).equals(entry.created));
+        let outcome = txn.then(read_predecessor.clone()).await.map_err(to_status)?;
+        if !outcome.succeeded {
+            return Err(Status::unknown("mutex: session is expired"));
+        }
+        let revision = outcome.revision;
+        let Some(predecessor) = found(outcome)? else { return Ok(revision) };
+        let deletion = async |key: &Bytes| {
+            client.watch(key).from(revision.next()).deletes_only().await?.recv().await
+        };
+        let deleted = tokio::select! {
+            deleted = deletion(&predecessor.key) => deleted,
+            deleted = deletion(&entry.key) => deleted,
+        };
+        // After a compaction, the next read tells whether the key is still there.
+        if let Err(error) = deleted
+            && error.kind() != ErrorKind::Compacted
+        {
+            return Err(to_status(error));
+        }
+    }
+}

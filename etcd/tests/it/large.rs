@@ -1,0 +1,62 @@
+//! Tests of ranges that are larger than one page of quorate.
+
+use crate::kit::*;
+use quorate_etcd::messages::range_request::{SortOrder, SortTarget};
+use quorate_etcd::messages::request_op::Request;
+use quorate_etcd::messages::response_op::Response;
+use quorate_etcd::messages::*;
+
+/// The last byte of each key, and whether there are more.
+fn keys(answer: &RangeResponse) -> (String, bool) {
+    (answer.kvs.iter().map(|kv| char::from(kv.key[1])).collect(), answer.more)
+}
+
+#[tokio::test]
+async fn a_range_comes_whole_unless_it_is_between_two_writes_of_a_transaction() {
+    let server = Embedded::start().await;
+    let etcd = server.client().await;
+    for key in ["k3", "k1", "k6", "k2", "k5", "k4"] {
+        etcd.set(key, vec![0; 1_000_000]).await;
+    }
+    let sorted = |target: SortTarget, order: SortOrder, limit| RangeRequest {
+        sort_target: target.into(),
+        sort_order: order.into(),
+        limit,
+        ..with_prefix("k")
+    };
+    for (request, expected, more) in [
+        (with_prefix("k"), "123456", false),
+        (sorted(SortTarget::Key, SortOrder::None, 5), "12345", true),
+        (sorted(SortTarget::Key, SortOrder::Ascend, 6), "123456", false),
+        (sorted(SortTarget::Key, SortOrder::Descend, 5), "65432", true),
+        (
+            RangeRequest {
+                min_mod_revision: 3,
+                ..sorted(SortTarget::Create, SortOrder::Ascend, 0)
+            },
+            "16254",
+            false,
+        ),
+        (RangeRequest { revision: 6, ..with_prefix("k") }, "12356", false),
+    ] {
+        assert_eq!(keys(&etcd.range(request).await.unwrap()), (expected.to_owned(), more));
+    }
+
+    let read = || Request::RequestRange(with_prefix("k"));
+    let put = |key: &str| Request::RequestPut(PutRequest { key: bytes(key), ..Default::default() });
+    for (operations, expected, more) in [
+        (vec![read()], "123456", false),
+        (vec![read(), put("k7")], "123456", false),
+        (vec![put("k8"), read()], "12345678", false),
+        (vec![put("k9"), read(), put("k0")], "1234", true),
+    ] {
+        let success = operations.into_iter().map(operation).collect();
+        let answers =
+            etcd.txn(TxnRequest { success, ..Default::default() }).await.unwrap().responses;
+        let range = answers.iter().find_map(|answer| match &answer.response {
+            Some(Response::ResponseRange(range)) => Some(keys(range)),
+            _ => None,
+        });
+        assert_eq!(range, Some((expected.to_owned(), more)));
+    }
+}

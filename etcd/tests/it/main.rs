@@ -1,0 +1,12 @@
+//! Tests of `quorate-etcd` as its users meet it. They need `etcd` and `etcdctl` in `PATH`.
+#![expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
+
+mod bad_input;
+mod documents;
+mod json;
+mod kit;
+mod large;
+mod locks;
+mod program;
+mod same_as_etcd;
+mod watches;

@@ -11,7 +11,7 @@ use bytes::{Buf, BytesMut};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEAD_BYTES: usize = 9;
@@ -46,6 +46,19 @@ enum Phase {
 impl<T> RepairedAuthority<T> {
     pub(crate) fn new(io: T) -> Self {
         Self { io, held: BytesMut::new(), checked: 0, phase: Phase::Preface }
+    }
+
+    /// Waits until enough bytes have arrived to tell HTTP/2 from HTTP/1. Later reads still return these bytes.
+    pub(crate) async fn read_preface(&mut self) -> io::Result<()>
+    where
+        T: AsyncRead + Unpin,
+    {
+        while self.held.len() < PREFACE.len() && PREFACE.starts_with(&self.held) {
+            if self.io.read_buf(&mut self.held).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(())
     }
 
     /// Checks the preface or the frame at the start of `held`. Returns its length, or `None` if more bytes are needed.
@@ -198,7 +211,6 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for RepairedAuthority<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::io::AsyncReadExt;
 
     fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
         [&(payload.len() as u32).to_be_bytes()[1..], &[kind, 4, 0, 0, 0, 1], payload].concat()

@@ -1,19 +1,30 @@
 //! What the handlers of calls can use: the state of their connection, and that of the whole server.
 
-use crate::errors::to_status;
+use crate::errors::{to_status, too_many_requests};
 use crate::messages::ResponseHeader;
+use bytes::Bytes;
 use prost_reflect::DescriptorPool;
 use quorate::{Client, Consistency, Revision};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use tokio::sync::{Semaphore, watch};
+use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
 /// The most watches of one connection.
 const WATCHES_MAX: usize = 100_000;
 /// How many calls of a server may read more than a page of keys at the same time. Further ones wait.
 const LARGE_READS_MAX: usize = 4;
+/// How many calls of one connection may read a range at the same time. Further ones wait.
+const RANGES_MAX: usize = 32;
+/// A connection begins no further read of a range while its client has not read this many bytes of earlier answers.
+const UNSENT_BYTES_MAX: usize = 16 << 20;
+/// Smaller answers do not count as unsent.
+const UNCOUNTED_BYTES: usize = 16 << 10;
+/// How long a read waits for its turn before it fails with "too many requests".
+const TURN_TIME: Duration = Duration::from_secs(10);
 
 /// The state that all connections of a server share.
 #[derive(Debug)]
@@ -25,9 +36,11 @@ pub(crate) struct Shared {
     /// The scheme of the members' addresses in the list of members.
     pub(crate) peer_scheme: &'static str,
     pub(crate) term: AtomicU64,
+    /// The highest revision in any answer of the server.
+    answered_revision: AtomicU64,
     /// Whether the member has been without a leader for longer than an election takes.
     pub(crate) is_leaderless: watch::Sender<bool>,
-    pub(crate) large_reads: Semaphore,
+    large_reads: Semaphore,
     pub(crate) counters: Counters,
     /// The definitions of the messages, decoded for the first JSON request.
     pub(crate) descriptors: OnceLock<Option<DescriptorPool>>,
@@ -56,6 +69,7 @@ impl Shared {
             version,
             peer_scheme,
             term: AtomicU64::new(status.term),
+            answered_revision: AtomicU64::new(0),
             is_leaderless: watch::Sender::new(false),
             large_reads: Semaphore::new(LARGE_READS_MAX),
             counters: Counters::default(),
@@ -80,14 +94,44 @@ pub(crate) struct Connection {
     pub(crate) shared: Arc<Shared>,
     /// One permit for each watch that the connection may still open.
     pub(crate) watches: Arc<Semaphore>,
+    ranges: Semaphore,
+    large_read: Semaphore,
+    /// The bytes of large answers that the client has not read yet.
+    unsent_bytes: watch::Sender<usize>,
+}
+
+/// A part of an answer that counts for `Connection::unsent_bytes`.
+struct Unsent {
+    bytes: Bytes,
+    counter: watch::Sender<usize>,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        self.counter.send_modify(|unsent| *unsent -= self.bytes.len());
+    }
 }
 
 impl Connection {
     pub(crate) fn new(client: Client, shared: Arc<Shared>) -> Self {
-        Self { client, shared, watches: Arc::new(Semaphore::new(WATCHES_MAX)) }
+        Self {
+            client,
+            shared,
+            watches: Arc::new(Semaphore::new(WATCHES_MAX)),
+            ranges: Semaphore::new(RANGES_MAX),
+            large_read: Semaphore::new(1),
+            unsent_bytes: watch::Sender::new(0),
+        }
     }
 
     pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
+        self.shared.answered_revision.fetch_max(revision.get(), Ordering::Relaxed);
         Some(ResponseHeader {
             cluster_id: self.shared.cluster_id,
             member_id: self.shared.member_id,
@@ -100,6 +144,42 @@ impl Connection {
     pub(crate) async fn revision(&self) -> Result<Revision, Status> {
         let read = self.client.txn().consistency(Consistency::Serializable).await;
         Ok(read.map_err(to_status)?.revision)
+    }
+
+    /// Like `revision`, but not below any revision that the server has answered on another connection. A follower answers a
+    /// write when the leader has applied it, which can be before the follower has.
+    pub(crate) async fn newest_revision(&self) -> Result<Revision, Status> {
+        Ok(self.revision().await?.max(self.shared.answered_revision.load(Ordering::Relaxed).into()))
+    }
+
+    /// Waits until the connection may read a range. The client's reading thus limits how many answers are in memory.
+    pub(crate) async fn range_turn(&self) -> Result<SemaphorePermit<'_>, Status> {
+        self.turn(&self.ranges).await
+    }
+
+    /// Waits until the connection may read more than a page. The permits are those of the connection and of the server.
+    pub(crate) async fn large_read_turn(&self) -> Result<[SemaphorePermit<'_>; 2], Status> {
+        let own = self.turn(&self.large_read).await?;
+        let shared = timeout(TURN_TIME, self.shared.large_reads.acquire()).await;
+        Ok([own, shared.ok().and_then(Result::ok).ok_or_else(too_many_requests)?])
+    }
+
+    async fn turn<'a>(&self, permits: &'a Semaphore) -> Result<SemaphorePermit<'a>, Status> {
+        let turn = async {
+            let permit = permits.acquire().await.ok()?;
+            self.unsent_bytes.subscribe().wait_for(|bytes| *bytes < UNSENT_BYTES_MAX).await.ok()?;
+            Some(permit)
+        };
+        timeout(TURN_TIME, turn).await.ok().flatten().ok_or_else(too_many_requests)
+    }
+
+    /// Counts a part of an answer as unsent, until the HTTP server has sent and dropped it.
+    pub(crate) fn count_unsent(&self, bytes: Bytes) -> Bytes {
+        if bytes.len() < UNCOUNTED_BYTES {
+            return bytes;
+        }
+        self.unsent_bytes.send_modify(|unsent| *unsent += bytes.len());
+        Bytes::from_owner(Unsent { bytes, counter: self.unsent_bytes.clone() })
     }
 
     /// A header with the revision of this member.

@@ -3,8 +3,10 @@
 use crate::authority::RepairedAuthority;
 use crate::connection::{Connection, Shared};
 use crate::{grpc, json, probes};
+use bytes::Bytes;
 use futures::future::select_all;
-use hyper::body::Incoming;
+use http_body_util::BodyExt;
+use hyper::body::{Frame, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use quorate::{GroupEvent, Node};
@@ -272,7 +274,6 @@ async fn serve_connection(
     // HTTP/1 has no pings. With this, the kernel notices a vanished host while a watch of the JSON gateway is idle.
     socket2::SockRef::from(&stream)
         .set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(PING_TIME))?;
-    timeout(HANDSHAKE_TIME, stream.peek(&mut [0])).await??;
     let io: Box<dyn Io> = match tls {
         Some(config) => {
             Box::new(timeout(HANDSHAKE_TIME, TlsAcceptor::from(config).accept(stream)).await??)
@@ -295,10 +296,18 @@ async fn serve_connection(
     // connection.
     http.http2().max_pending_accept_reset_streams(CALLS_MAX as usize);
     let service = hyper::service::service_fn(move |request| {
-        let answer = route(Arc::clone(&connection), request, has_api);
-        async { Ok::<_, Infallible>(answer.await) }
+        let connection = Arc::clone(&connection);
+        async move {
+            let answer = route(Arc::clone(&connection), request, has_api).await;
+            let count =
+                move |frame: Frame<Bytes>| frame.map_data(|bytes| connection.count_unsent(bytes));
+            Ok::<_, Infallible>(answer.map(|body| body.map_frame(count)))
+        }
     });
-    http.serve_connection(TokioIo::new(RepairedAuthority::new(io)), service).await
+    // hyper's timeouts begin only after it has found out the version of HTTP from these bytes.
+    let mut io = RepairedAuthority::new(io);
+    timeout(HANDSHAKE_TIME, io.read_preface()).await??;
+    http.serve_connection(TokioIo::new(io), service).await
 }
 
 async fn route(

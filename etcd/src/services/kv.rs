@@ -33,6 +33,8 @@ pub(crate) async fn range(
     connection: &Connection,
     request: RangeRequest,
 ) -> Result<RangeResponse, Status> {
+    let _turn =
+        if request.range_end.is_empty() { None } else { Some(connection.range_turn().await?) };
     let (revision, mut result) =
         run(connection, operations::range(&request)?, request.serializable).await?;
     if let OpResult::Range(page) = &mut result

@@ -33,7 +33,7 @@ async fn complete_within(
     seen: Revision,
     bytes_left: &mut usize,
 ) -> Result<(), Status> {
-    let _permit = connection.shared.large_reads.acquire().await;
+    let _turn = connection.large_read_turn().await?;
     let (by, is_descending) = order(request);
     let limit = limit(request) as usize;
     // In ascending order of keys, continue after the page, and stop one entry past the limit. For any other order, read
@@ -96,8 +96,8 @@ enum Step<'a> {
 
 /// Completes the pages in the outcome of a transaction.
 ///
-/// A range between two writes has seen a state that no revision has, so its page cannot be completed. And once a
-/// transaction has written, an error would hide that from the client. In both cases the page keeps `more`.
+/// A range between two writes has seen a state that no revision has, so its page cannot be completed. That is an error,
+/// because a client that has set no limit does not look at `more`.
 pub(super) async fn complete_all(
     connection: &Connection,
     request: &TxnRequest,
@@ -115,18 +115,22 @@ pub(super) async fn complete_all(
         let seen = match passed {
             _ if passed == writes || request.revision > 0 => after,
             0 => Revision::from(after.get() - 1),
-            _ => continue,
+            _ => return Err(applied_but(after, "it is between two writes")),
         };
-        let mut whole = page.clone();
-        match Box::pin(complete_within(connection, request, &mut whole, seen, &mut bytes_left))
-            .await
-        {
-            Ok(()) => *page = whole,
-            Err(error) if writes == 0 => return Err(error),
-            Err(_) => {}
-        }
+        let completed =
+            Box::pin(complete_within(connection, request, page, seen, &mut bytes_left)).await;
+        completed.map_err(
+            |error| if writes == 0 { error } else { applied_but(after, error.message()) },
+        )?;
     }
     Ok(())
+}
+
+fn applied_but(revision: Revision, cause: &str) -> Status {
+    Status::aborted(format!(
+        "quorate: the transaction was applied at revision {revision}, but one of its ranges has more than 4 MiB and cannot \
+         be returned: {cause}. Read the range in a call of its own"
+    ))
 }
 
 fn collect_steps<'a>(

@@ -75,10 +75,10 @@ pub(crate) async fn status(
 /// A member reuses the free pages of its file, and shrinks the file by itself when most of it is free. So this call has
 /// nothing to do.
 pub(crate) async fn defragment(
-    connection: &Connection,
+    _: &Connection,
     _: DefragmentRequest,
 ) -> Result<DefragmentResponse, Status> {
-    Ok(DefragmentResponse { header: connection.present_header().await? })
+    Ok(DefragmentResponse { header: None })
 }
 
 pub(crate) async fn hash(connection: &Connection, _: HashRequest) -> Result<HashResponse, Status> {
@@ -91,7 +91,7 @@ pub(crate) async fn hash_kv(
     connection: &Connection,
     request: HashKvRequest,
 ) -> Result<HashKvResponse, Status> {
-    let _permit = connection.shared.large_reads.acquire().await;
+    let _turn = connection.large_read_turn().await?;
     let status = connection.status().await?;
     let at = revision(request.revision).unwrap_or(status.revision);
     let read =
@@ -113,7 +113,11 @@ pub(crate) async fn move_leader(
     connection: &Connection,
     request: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse, Status> {
-    if !current_status(connection).await?.voters.contains(&request.target_id.into()) {
+    let (status, target) = (current_status(connection).await?, request.target_id.into());
+    if status.leader == Some(target) {
+        return Ok(MoveLeaderResponse { header: None });
+    }
+    if !status.voters.contains(&target) {
         return Err(etcd_error(Code::FailedPrecondition, "bad leader transferee"));
     }
     connection.client.move_leader(request.target_id).await.map_err(to_status)?;

@@ -17,6 +17,7 @@ use tonic::Status;
 
 /// The time to live of the lease that a caller gets if it names none. The server does not renew it.
 const DEFAULT_TTL: Duration = Duration::from_secs(60);
+const WITHDRAW_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
@@ -57,7 +58,7 @@ pub(super) async fn wait_for_turn(
     let (client, (mut answer, answered)) = (connection.client.clone(), oneshot::channel());
     #[expect(
         clippy::disallowed_methods,
-        reason = "the task has to outlive this future, and ends within two timeouts after it"
+        reason = "the task has to outlive this future. It ends with the node at the latest"
     )]
     tokio::spawn(async move {
         let (entry, is_first) = match add(&client, &name, lease, value).await {
@@ -69,17 +70,33 @@ pub(super) async fn wait_for_turn(
             turn = wait_until_first(&client, &name, &entry, is_first) => turn,
             () = answer.closed() => Err(Status::cancelled("the caller has gone")),
         };
-        // If the entry was the first before this call, its owner may be using the lock. Then the entry stays.
-        let was_held = is_first && entry.created != entry.written;
-        let turn = turn.map(|revision| (entry.clone(), revision));
         let has_failed = turn.is_err();
-        if (answer.send(turn).is_err() || has_failed) && !was_held {
-            // A later call with the same lease writes the entry again, and takes it over. So remove it only if it is
-            // unchanged. If this fails, the entry ends with its lease.
-            let _ = client.delete_if(&entry.key, entry.written).await;
+        if answer.send(turn.map(|revision| (entry.clone(), revision))).is_err() || has_failed {
+            // If the entry stayed, it would get the lock, and no caller would release it. So outlast an outage.
+            while withdraw(&client, &name, &entry).await.is_err_and(|error| error.is_retryable()) {
+                tokio::time::sleep(WITHDRAW_PAUSE).await;
+            }
         }
     });
     answered.await.unwrap_or_else(|_| Err(Status::unavailable("etcdserver: server stopped")))
+}
+
+/// Removes the entry of a call whose caller has not got its turn, unless another call with the same lease may need it.
+///
+/// A later call has written the entry again, so the entry is removed only if it is unchanged. An earlier call may have got the
+/// lock by now, so an entry that this call has not created is removed only while another one is before it.
+async fn withdraw(client: &Client, name: &[u8], entry: &Entry) -> quorate::Result<()> {
+    let mut delete = Op::delete(&entry.key);
+    if entry.created != entry.written {
+        let is_first = Compare::create_revision(entries(name)).above(entry.created.get() - 1);
+        delete = Op::txn([is_first], [], [delete]);
+    }
+    client
+        .txn()
+        .when(Compare::mod_revision(&entry.key).equals(entry.written))
+        .then(delete)
+        .await
+        .map(drop)
 }
 
 /// Writes the entry, which keeps its place if it exists. Returns it, and whether it is the first.
@@ -138,5 +155,30 @@ async fn wait_until_first(
         {
             return Err(to_status(error));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A client has sent `Lock` twice with one lease. The call that has written last fails, and the other one gets the lock.
+    #[tokio::test]
+    async fn a_failed_call_does_not_release_the_lock_that_its_twin_holds() {
+        let folder = tempfile::tempdir().unwrap();
+        let node = quorate::Node::builder(folder.path()).solo().await.unwrap();
+        let client = node.client();
+        let join = async |lease| add(&client, b"lock", lease, Bytes::new()).await.unwrap().0;
+        let (holder, earlier) = (join(0).await, join(0).await);
+        let later = join(earlier.lease).await;
+        withdraw(&client, b"lock", &holder).await.unwrap();
+        wait_until_first(&client, b"lock", &earlier, false).await.unwrap();
+        for entry in [&later, &earlier] {
+            withdraw(&client, b"lock", entry).await.unwrap();
+            assert!(client.get(&entry.key).await.unwrap().is_some());
+        }
+        let waiter = join(join(0).await.lease).await;
+        withdraw(&client, b"lock", &waiter).await.unwrap();
+        assert_eq!(client.get(&waiter.key).await.unwrap(), None);
     }
 }

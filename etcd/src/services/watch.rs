@@ -42,6 +42,8 @@ const BATCH_BYTES: usize = 128 << 10;
 const FRAGMENT_BYTES: usize = quorate::limits::REQUEST_BYTES_MAX;
 /// How often a quiet watch with `progress_notify` gets the revision.
 const NOTIFY_EVERY: Duration = Duration::from_secs(5);
+/// The pause before the next attempt to report progress, if a watch was behind.
+const RETRY_PAUSE: Duration = Duration::from_millis(2);
 /// The most answers that one attempt to report progress puts into the outbox.
 const DRAINED_MAX: usize = 64;
 
@@ -151,7 +153,7 @@ impl WatchStream {
                 return Ok(None);
             }
             if self.progress.is_none() && (self.asked.is_some() || self.is_notify_due) {
-                self.begin_progress();
+                self.begin_progress(None);
                 continue;
             }
             tokio::select! {
@@ -184,7 +186,7 @@ impl WatchStream {
     }
 
     async fn handle(&mut self, request: WatchRequest) -> Result<(), Status> {
-        let present = self.connection.revision().await?;
+        let present = self.connection.newest_revision().await?;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 let answer = match self.create(&create, present).await {
@@ -327,10 +329,15 @@ impl WatchStream {
         self.outbox.push_back(answer);
     }
 
-    fn begin_progress(&mut self) {
+    fn begin_progress(&mut self, pause: Option<Duration>) {
         // The call of one watch advances all watches of the connection.
-        self.progress =
-            self.watches.values().next().map(|open| Box::pin(open.watch.progress()) as _);
+        self.progress = self.watches.values().next().map(|open| {
+            let progress = open.watch.progress();
+            Box::pin(async move {
+                OptionFuture::from(pause.map(tokio::time::sleep)).await;
+                progress.await
+            }) as _
+        });
         if self.progress.is_none() {
             self.is_notify_due = false;
             let asked =
@@ -339,9 +346,9 @@ impl WatchStream {
         }
     }
 
-    /// Sends the progress that is due. If a watch is still behind, `asked` stays set, and `next` tries again.
+    /// Sends the progress that is due. If a watch is still behind, this tries again after a pause.
     async fn report_progress(&mut self) -> Result<(), Status> {
-        let present = self.connection.revision().await?;
+        let present = self.connection.newest_revision().await?;
         // A client resumes its watches from a progress answer. So a watch that begins in the future must get none, or it
         // would later see changes from before its start.
         let has_begun = |open: &OpenWatch| open.start <= present.next();
@@ -371,10 +378,15 @@ impl WatchStream {
                 self.read(id)?;
             }
         }
-        let needed = asked.max(self.newest_sent);
+        // The answer applies to all watches, so it must not be below the start of any of them either.
+        let starts = self.watches.values().map(|open| Revision::from(open.start.get() - 1));
+        let needed = starts.fold(asked.max(self.newest_sent), Revision::max);
         match self.watches.values().map(reached).min().unwrap_or(needed) {
             lowest if lowest >= needed => self.outbox.push_back(self.answer(NO_WATCH, lowest)),
-            _ => self.asked = Some(asked),
+            _ => {
+                self.asked = Some(asked);
+                self.begin_progress(Some(RETRY_PAUSE));
+            }
         }
         Ok(())
     }

@@ -44,11 +44,10 @@ async fn a_range_comes_whole_unless_it_is_between_two_writes_of_a_transaction() 
 
     let read = || Request::RequestRange(with_prefix("k"));
     let put = |key: &str| Request::RequestPut(PutRequest { key: bytes(key), ..Default::default() });
-    for (operations, expected, more) in [
-        (vec![read()], "123456", false),
-        (vec![read(), put("k7")], "123456", false),
-        (vec![put("k8"), read()], "12345678", false),
-        (vec![put("k9"), read(), put("k0")], "1234", true),
+    for (operations, expected) in [
+        (vec![read()], "123456"),
+        (vec![read(), put("k7")], "123456"),
+        (vec![put("k8"), read()], "12345678"),
     ] {
         let success = operations.into_iter().map(operation).collect();
         let answers =
@@ -57,6 +56,31 @@ async fn a_range_comes_whole_unless_it_is_between_two_writes_of_a_transaction() 
             Some(Response::ResponseRange(range)) => Some(keys(range)),
             _ => None,
         });
-        assert_eq!(range, Some((expected.to_owned(), more)));
+        assert_eq!(range, Some((expected.to_owned(), false)));
     }
+    let success = [put("k9"), read(), put("k0")].map(operation).into();
+    let error = etcd.txn(TxnRequest { success, ..Default::default() }).await.unwrap_err();
+    assert!(error.message().contains("was applied at revision 10"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_does_not_read_its_ranges_gets_no_further_ones() {
+    let server = Embedded::start().await;
+    let (greedy, other) = (server.client().await, server.client().await);
+    for key in ["k1", "k2", "k3", "k4", "k5", "k6"] {
+        other.set(key, vec![0; 1_000_000]).await;
+    }
+    let open = async |_| {
+        let request = futures::stream::iter([with_prefix("k")]);
+        greedy.0.stream::<RangeResponse>("/etcdserverpb.KV/Range", request).await
+    };
+    let unread = futures::future::join_all((0..20).map(open)).await;
+    let refused: Vec<_> = unread.iter().filter_map(|it| it.as_ref().err()).collect();
+    assert!(
+        refused.len() >= 12
+            && refused.iter().all(|it| it.message() == "etcdserver: too many requests")
+    );
+    assert_eq!(other.list("k").await.len(), 6);
+    drop(unread);
+    assert_eq!(greedy.list("k").await.len(), 6);
 }

@@ -95,6 +95,8 @@ pub(super) struct MultiplexerLoop {
     /// How far the stream has come. Only this task writes it; watches read it to compute their positions.
     progress: Arc<Mutex<Progress>>,
     pub(super) prompts: Arc<Prompts>,
+    /// The number of the latest prompt that the task has noticed.
+    latest_prompt: u64,
     /// The number of the latest prompt that the task has answered.
     pub(super) answered_prompt: watch::Sender<u64>,
     pub(super) staleness: Arc<Staleness>,
@@ -167,6 +169,7 @@ impl MultiplexerLoop {
             bytes_max: ANSWER_BYTES_MAX,
             progress,
             prompts: Arc::default(),
+            latest_prompt: 0,
             answered_prompt: watch::Sender::new(0),
             staleness: Arc::default(),
             backoff: Backoff::outage(),
@@ -179,7 +182,7 @@ impl MultiplexerLoop {
                 self.handle(message);
             }
             if self.is_idle() {
-                self.answer_prompts(self.prompts.latest());
+                self.answer_prompts(self.latest_prompt);
                 let Some(message) = self.messages.recv().await else { return };
                 self.handle(message);
                 continue;
@@ -226,7 +229,9 @@ impl MultiplexerLoop {
                 cursor.is_some_and(|cursor| self.leave_cursor(id, cursor))
             }
             Message::Prompt => {
-                self.prompts.note_woken();
+                // The messages that open the watches of these prompts are in the channel already. `run` handles them
+                // before it sends the next call.
+                self.latest_prompt = self.prompts.take();
                 true
             }
         }
@@ -316,7 +321,7 @@ impl MultiplexerLoop {
             self.removed.drain(..self.removed.len().min(limits::BATCH_MAX)).collect();
         self.call += 1;
         let Self { stream, call, after, .. } = *self;
-        let prompt = self.prompts.latest();
+        let prompt = self.latest_prompt;
         let is_prompted = prompt > *self.answered_prompt.borrow();
         let is_waiting = after > 0 && added.is_empty() && removed.is_empty() && !is_prompted;
         // The wait is random, so that the clients of a group do not all send their next call at the same time.

@@ -21,12 +21,9 @@ impl Prompts {
         (number, !self.is_signalled.swap(true, Ordering::SeqCst))
     }
 
-    /// Records that the task has received the message that wakes it.
-    pub(super) fn note_woken(&self) {
+    /// Returns the number of the latest prompt. The task calls this when it is woken, and the next prompt wakes it again.
+    pub(super) fn take(&self) -> u64 {
         self.is_signalled.store(false, Ordering::SeqCst);
-    }
-
-    pub(super) fn latest(&self) -> u64 {
         self.latest.load(Ordering::SeqCst)
     }
 }

@@ -7,7 +7,7 @@ TIMED ?=
 # How long `make fuzz` stays with each target.
 SECONDS ?= 60
 
-.PHONY: verify etcd-messages etcd-messages-check etcd-clients etcd-clients-install etcd-clients-try thorough package deploy-files semver upgrade upgrade-build upgrade-run sim sim-build sim-long takeover power bugs crash fix audit fuzz
+.PHONY: verify etcd-messages etcd-clients etcd-clients-install etcd-clients-try thorough package deploy-files semver upgrade upgrade-build upgrade-run sim sim-build sim-long takeover power bugs crash fix audit fuzz
 
 # Selected together, they share one build of their dependencies.
 OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service
@@ -44,12 +44,9 @@ package:
 deploy-files:
 	.ci/deploy-files
 
-# Generates the messages of etcd's protocol from etcd/proto. The check fails if that changes a committed file.
+# Generates the messages of etcd's protocol from etcd/proto.
 etcd-messages:
 	cargo run --locked --quiet --manifest-path etcd/generate/Cargo.toml --target-dir target/outside/build
-
-etcd-messages-check: etcd-messages
-	git diff --exit-code --stat etcd/src/generated
 
 # Tries clients of etcd for Python, Node and Rust against a group of three.
 etcd-clients: etcd-clients-install

@@ -57,9 +57,7 @@ impl Run {
     fn steps(&self, station: Station, side: Side) -> impl Iterator<Item = (usize, Column)> {
         let plans = self.plans.iter().enumerate().filter(move |(_, it)| it.station == station);
         plans.flat_map(move |(index, plan)| {
-            // `quorate-etcd` has a column wherever etcd has its main one.
-            let added = plan.columns.contains(&Column::Etcd).then_some(Column::QuorateEtcd);
-            let columns = plan.columns.iter().copied().chain(added);
+            let columns = all_columns(plan);
             columns.filter(move |column| column.side() == side).map(move |column| (index, column))
         })
     }
@@ -144,8 +142,8 @@ impl Run {
                 });
                 rows.len() - 1
             });
-            for column in &plan.columns {
-                if let Some(rounds) = outcomes.get(&(index, *column)) {
+            for column in all_columns(plan) {
+                if let Some(rounds) = outcomes.get(&(index, column)) {
                     let cell = cell(rounds, self.scale.rounds as usize);
                     rows[at].columns.insert(column.name().to_owned(), cell);
                 }
@@ -154,6 +152,12 @@ impl Run {
         rows.iter_mut().for_each(compare_columns);
         rows
     }
+}
+
+/// The columns of a plan, and that of `quorate-etcd` wherever etcd has its main column.
+fn all_columns(plan: &Plan) -> impl Iterator<Item = Column> {
+    let added = plan.columns.contains(&Column::Etcd).then_some(Column::QuorateEtcd);
+    plan.columns.iter().copied().chain(added)
 }
 
 /// Combines the rounds of a column.

@@ -30,7 +30,8 @@ pub(crate) struct RepairedAuthority<T> {
     io: T,
     /// Bytes that were read from `io`, and not passed on yet.
     held: BytesMut,
-    /// How many of the next bytes may be passed on. If this is more than `held` has, it includes the rest of a frame.
+    /// How many of the next bytes may be passed on. This can exceed `held.len()`: the rest of the current frame has
+    /// then not arrived yet, and needs no check.
     checked: usize,
     phase: Phase,
 }

@@ -19,7 +19,7 @@ const WATCHES_MAX: usize = 100_000;
 const LARGE_READS_MAX: usize = 4;
 /// How many calls of one connection may read a range at the same time. Further ones wait.
 const RANGES_MAX: usize = 32;
-/// A connection begins no further read of a range while its client has not read this many bytes of earlier answers.
+/// A connection begins no further read of a range while at least this many bytes of earlier answers are still unread.
 const UNSENT_BYTES_MAX: usize = 16 << 20;
 /// Smaller answers do not count as unsent.
 const UNCOUNTED_BYTES: usize = 16 << 10;
@@ -152,7 +152,8 @@ impl Connection {
         Ok(self.revision().await?.max(self.shared.answered_revision.load(Ordering::Relaxed).into()))
     }
 
-    /// Waits until the connection may read a range. The client's reading thus limits how many answers are in memory.
+    /// Waits until the connection may read a range: until few of its ranges are running, and its client has read most
+    /// of the earlier answers. That limits the memory of a client that sends requests and does not read.
     pub(crate) async fn range_turn(&self) -> Result<SemaphorePermit<'_>, Status> {
         self.turn(&self.ranges).await
     }

@@ -46,7 +46,8 @@ pub(crate) fn to_status(error: Error) -> Status {
         FailedPrecondition, InvalidArgument, NotFound, OutOfRange, ResourceExhausted, Unavailable,
     };
     let (code, text) = match error.reason() {
-        // Clients take "no leader" to mean that a write was not applied, and some send it again.
+        // If a write may have been applied, report a timeout, whatever the cause. After "no leader", some clients
+        // assume that the write was not applied, and send it again.
         _ if error.may_have_applied() && error.kind() != ErrorKind::Conflict => {
             (Unavailable, "request timed out")
         }

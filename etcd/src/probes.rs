@@ -28,7 +28,7 @@ pub(crate) async fn answer(connection: &Connection, uri: &Uri) -> Response<Body>
 
 fn page(connection: &Connection, status: &Status, uri: &Uri) -> (StatusCode, &'static str, String) {
     let code = |is_ok| if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    // Why the member fails a check, or `None` if it passes.
+    // Why the member fails a check, or `None` if it passes. The status of a node in this process always has `health`.
     let failure = |passes: fn(&Health) -> bool| {
         status.health.as_ref().filter(|health| !passes(health)).map(Health::to_string)
     };

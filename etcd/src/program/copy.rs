@@ -186,7 +186,7 @@ async fn renew_leases(target: &Client) -> Result<Infallible, Failure> {
     }
 }
 
-/// The granted time to live of each lease, by its id.
+/// The time to live of each lease that has not ended, by its id: what etcd has granted, within the limits of quorate.
 async fn read_leases(etcd: &GrpcClient) -> Result<BTreeMap<i64, Duration>, Failure> {
     let listed: LeaseLeasesResponse =
         ask(etcd, "/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}).await?;

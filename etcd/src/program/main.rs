@@ -74,7 +74,7 @@ fn run() -> Result<(), Failure> {
     runtime.block_on(member::run(&Flags::of_member(&arguments, variables)?))
 }
 
-/// Prints a line. A closed pipe, as after `| head`, is no failure.
+/// Prints a line, and ignores errors, such as a pipe that `head` has closed.
 fn print(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }

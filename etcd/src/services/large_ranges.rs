@@ -36,8 +36,9 @@ async fn complete_within(
     let _turn = connection.large_read_turn().await?;
     let (by, is_descending) = order(request);
     let limit = limit(request) as usize;
-    // In ascending order of keys, continue after the page, and stop one entry past the limit. For any other order, read
-    // the whole range in that order too, and sort it here. That keeps the time linear and the memory within the limit.
+    // For ascending order of keys, continue after the page, and stop one entry past the limit. For any other order,
+    // read the whole range again in the order of keys, and sort it below. Letting quorate sort would scan the range
+    // once for each page, or hold it in memory without a limit.
     let continues = by == SortBy::Key && !is_descending;
     let start = match page.entries.last() {
         Some(last) if continues => [&last.key[..], &[0]].concat(),
@@ -96,8 +97,9 @@ enum Step<'a> {
 
 /// Completes the pages in the outcome of a transaction.
 ///
-/// A range between two writes has seen a state that no revision has, so its page cannot be completed. That is an error,
-/// because a client that has set no limit does not look at `more`.
+/// A read between two writes of the same transaction sees a state that exists at no revision, so the rest of its page
+/// cannot be read later. The call then fails, unless the read names a revision of its own. Returning the partial page
+/// with `more` would be unsafe, because a client that has set no limit ignores `more`.
 pub(super) async fn complete_all(
     connection: &Connection,
     request: &TxnRequest,

@@ -65,7 +65,8 @@ pub(crate) fn keep_alive(
 }
 
 async fn renew(connection: &Connection, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-    // Read the revision first. The answer then says that the lease was alive at that revision or later.
+    // Read the revision before the renewal. With a later one, the answer could report the lease as alive at a revision
+    // at which it was already revoked.
     let header = connection.present_header().await?;
     let ttl = match connection.client.lease_keep_alive(lease(id)).await {
         Ok(ttl) => seconds(ttl),

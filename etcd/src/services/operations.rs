@@ -26,9 +26,11 @@ fn is_storable(key: &[u8]) -> bool {
 
 /// Converts etcd's pair of `key` and `range_end`: an empty end means one key, and a zero byte all keys from `key` on.
 ///
-/// quorate refuses ranges that cannot have a key, and etcd finds nothing in them. They become [`no_keys`].
+/// If no stored key can lie in a range, for example because its end is below its start, etcd returns nothing, but
+/// quorate returns an error. So such a range is replaced by [`no_keys`].
 pub(super) fn key_range(key: &[u8], end: &[u8]) -> KeyRange {
-    // quorate refuses bounds that are longer than a key and a zero byte. Cutting them there changes no stored key's side.
+    // quorate refuses a bound with more than `KEY_BYTES_MAX + 1` bytes, so a longer one is shortened. No stored key
+    // lies between the long bound and the short one, so the range keeps its keys.
     let bound = |bound: &[u8]| match bound.len() > KEY_BYTES_MAX {
         true => [&bound[..KEY_BYTES_MAX], &[0]].concat(),
         false => bound.to_vec(),
@@ -128,7 +130,8 @@ pub(super) fn range(request: &RangeRequest) -> Result<Op, Status> {
 
 pub(super) fn put(request: &PutRequest) -> Result<Op, Status> {
     let invalid = |text| Err(etcd_error(Code::InvalidArgument, text));
-    // quorate checks these too, but later. If a transaction has several faults, etcd reports the first one.
+    // quorate makes these checks too, but only after the whole request is translated. Making them here keeps the order
+    // of errors in a transaction with several faults: etcd reports the first one.
     match request {
         _ if request.key.is_empty() => return Err(empty_key()),
         _ if request.ignore_value && !request.value.is_empty() => {
@@ -203,7 +206,8 @@ fn compare(compare: &messages::Compare) -> Result<Compare, Status> {
         }
         (CompareTarget::Value, _) => relate(Compare::value(keys), relation, Bytes::new()),
         (CompareTarget::Lease, _) => relate(Compare::lease(keys), relation, unsigned),
-        // Every version and revision is above a negative number.
+        // quorate cannot compare with a negative number. Every version and revision is above it, so the result is
+        // known.
         _ if number < 0 => {
             constant(matches!(relation, CompareResult::Greater | CompareResult::NotEqual))
         }

@@ -207,8 +207,8 @@ impl WatchStream {
                     });
                 }
             }
-            // One answer serves all requests that are waiting. It keeps the revision of the first, or frequent requests
-            // could keep a busy stream from ever answering.
+            // If an earlier request for progress is still waiting, one answer serves both. `asked` keeps the revision
+            // of the earlier request. If each request raised it, a busy stream might never reach it, and never answer.
             Some(RequestUnion::ProgressRequest(_)) => drop(self.asked.get_or_insert(present)),
             // A request of a newer client.
             None => {}
@@ -273,7 +273,7 @@ impl WatchStream {
         self.next_id - 1
     }
 
-    /// Moves the changes that have arrived for one watch into the outbox, up to the size of a batch.
+    /// Moves the changes that have arrived for one watch into the outbox, until they reach `BATCH_BYTES`.
     fn read(&mut self, id: i64) -> Result<(), Status> {
         let Some(open) = self.watches.get_mut(&id) else { return Ok(()) };
         let waker = futures::task::waker_ref(&open.signal);
@@ -330,7 +330,7 @@ impl WatchStream {
     }
 
     fn begin_progress(&mut self, pause: Option<Duration>) {
-        // The call of one watch advances all watches of the connection.
+        // `progress()` on any one watch updates the positions of all watches of the connection, so one call is enough.
         self.progress = self.watches.values().next().map(|open| {
             let progress = open.watch.progress();
             Box::pin(async move {

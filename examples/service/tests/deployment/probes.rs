@@ -5,7 +5,7 @@
 
 use crate::cluster::{Cluster, Writer, counts_up_by};
 use crate::eventually;
-use crate::pod::Pod;
+use crate::pod::{Pod, http_get};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -147,9 +147,21 @@ async fn a_member_that_receives_a_snapshot_is_alive_and_not_ready() {
         revision = group.put("small", "").await.unwrap();
     }
 
-    // The leader purges its log in the background, after a flush, and no status shows that. A follower that returns
-    // before the purge gets the entries instead of a snapshot.
-    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    // A follower that returned before the purge would get the entries instead of a snapshot. Either of the others may lead.
+    for other in (0..cluster.members.len()).filter(|other| *other != follower) {
+        eventually("the large entries are purged", async || {
+            let page = http_get(cluster.members[other].address("http"), "/metrics").await?.body;
+            let gauge = |name: &str| {
+                let line = page.lines().find(|line| line.starts_with(name));
+                line.and_then(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
+                    .ok_or(format!("no {name}"))
+            };
+            let (applied, bytes) = (gauge("quorate_revision")?, gauge("quorate_log_size_bytes")?);
+            let is_purged = applied >= revision.get() && bytes < 2 << 20;
+            is_purged.then_some(()).ok_or(format!("revision {applied}, {bytes} bytes"))
+        })
+        .await;
+    }
 
     let pod = &mut cluster.members[follower];
     pod.start().await;

@@ -200,12 +200,9 @@ impl WatchStream {
                 self.outbox.push_back(WatchResponse { created: true, ..answer });
             }
             Some(RequestUnion::CancelRequest(cancel)) => {
-                if self.watches.remove(&cancel.watch_id).is_some() {
-                    self.outbox.push_back(WatchResponse {
-                        canceled: true,
-                        ..self.answer(cancel.watch_id, present)
-                    });
-                }
+                let answer =
+                    WatchResponse { canceled: true, ..self.answer(cancel.watch_id, present) };
+                self.outbox.extend(self.watches.remove(&cancel.watch_id).map(|_| answer));
             }
             // If an earlier request for progress is still waiting, one answer serves both. `asked` keeps the revision
             // of the earlier request. If each request raised it, a busy stream might never reach it, and never answer.

@@ -240,7 +240,11 @@ impl PreambleStatus {
     fn from_number(number: u8) -> Result<Self, Error> {
         let known = Self::ALL.into_iter().find(|status| *status as u8 == number);
         known.ok_or_else(|| {
-            let text = format!("the peer refuses with status {number}, which this version lacks");
+            let text = match number {
+                // The first byte of `HTTP/1.1 400 Bad Request`.
+                b'H' => "the peer answers with HTTP: use the address on which the members reach each other".to_owned(),
+                _ => format!("the peer refuses with status {number}, which this version lacks"),
+            };
             Reason::Unrecognized { text }.into()
         })
     }

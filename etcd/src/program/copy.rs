@@ -98,7 +98,7 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     std::fs::File::open(parent).and_then(|parent| parent.sync_all()).map_err(unwritable)?;
     let (keys, leases, path, bump) =
         (info.keys, info.leases, path.display(), revision + DEFAULT_BUMP);
-    print(&format!("copied {keys} keys and {leases} leases, as of revision {revision} of etcd"));
+    print(&format!("copied revision {revision} of etcd. Keys: {keys}, leases: {leases}"));
     print(&format!(
         "on each member of the new group, run: quorate restore {path} DATA_DIR --bump {bump}"
     ));

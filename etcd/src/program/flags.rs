@@ -42,6 +42,7 @@ pub(crate) const MEMBER: &[Flag] = &[
     ("peer-cert-file", Text, "the certificate for an https:// peer URL"),
     ("peer-key-file", Text, "its private key"),
     ("peer-trusted-ca-file", Text, "the authority of the members' certificates"),
+    ("peer-client-cert-auth", Switch, "with an https:// peer URL, members need a certificate even without this"),
     ("peer-cert-allowed-hostname", Text, "the names that mark a certificate as a member's [the hosts in initial-cluster, and member.quorate.internal]"),
     ("log-level", Text, "debug, info, warn or error [info]"),
     ("plaintext", Switch, "allows http:// on addresses that are not loopback. Every host that reaches them may then do everything"),
@@ -62,7 +63,7 @@ const IGNORED_TEXTS: &[&str] = &[
 #[rustfmt::skip]
 const IGNORED_SWITCHES: &[&str] = &[
     "debug", "enable-grpc-gateway", "enable-log-rotation", "enable-pprof", "enable-v2", "initial-election-tick-advance",
-    "peer-client-cert-auth", "pre-vote", "socket-reuse-address", "socket-reuse-port", "strict-reconfig-check",
+    "pre-vote", "socket-reuse-address", "socket-reuse-port", "strict-reconfig-check",
     "unsafe-no-fsync",
 ];
 
@@ -241,19 +242,22 @@ impl Flags {
     }
 
     fn check_unused(&mut self) -> Result<(), Failure> {
+        let mut refused = Vec::new();
         for (name, value) in self.values.iter().filter(|(_, value)| !value.is_empty()) {
             let is_off = parse_switch(value) == Some(false) || value == "*";
-            let is_default = name == "tls-min-version" && value.eq_ignore_ascii_case("TLS1.2");
+            let setting = (&**name, &*value.to_ascii_uppercase());
+            let is_default =
+                matches!(setting, ("tls-min-version", "TLS1.2") | ("tls-max-version", "TLS1.3"));
             match REFUSED.iter().find(|flag| flag.0 == name) {
                 Some(_) if is_off || is_default => {}
                 Some((_, _, next_step)) => {
-                    return usage(format!("--{name} is not supported: {next_step}"));
+                    refused.push(format!("`{name}` is not supported: {next_step}"))
                 }
                 None if kind_of_unused(name).is_some() => self.ignored.push(name.clone()),
                 None => {}
             }
         }
-        Ok(())
+        if refused.is_empty() { Ok(()) } else { usage(refused.join("\n")) }
     }
 
     pub(crate) fn text(&self, name: &str) -> Option<&str> {

@@ -6,8 +6,11 @@ use crate::urls::Url;
 use crate::{Failure, end_signal, tls};
 use quorate_etcd::rustls::ServerConfig;
 use quorate_etcd::{ServeError, Server};
+use std::convert::Infallible;
 use std::pin::pin;
-use tokio::net::TcpListener;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -21,6 +24,9 @@ Usage: quorate-etcd [flags]
 Each flag can also be a variable: --data-dir is ETCD_DATA_DIR. Other flags of etcd are accepted and have no effect, or are
 refused with the reason. Defaults are in brackets.
 ";
+
+const WAITING_WARNING_TIME: Duration = Duration::from_secs(10);
+const CONNECT_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     begin_log(flags)?;
@@ -37,6 +43,7 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     })?;
     let NodeSettings { builder, members, joins, peer_url } =
         NodeSettings::new(flags, &client_urls)?;
+    check_certificates_apply(flags, &client_urls, &peer_url)?;
     // Check the ports and certificates first, so that a wrong flag leaves no data folder behind.
     let allows_plaintext = flags.switch("plaintext")?;
     let clients = bind(flags, &client_urls, allows_plaintext).await?;
@@ -45,9 +52,10 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     let mut signal = pin!(end_signal()?);
     tracing::info!(peer = %peer_url, members = members.join(","), joins, "starting; a first start waits for the other members");
     let started =
-        async { if joins { builder.join(members).await } else { builder.form(members).await } };
+        async { if joins { builder.join(&members).await } else { builder.form(&members).await } };
     let node = tokio::select! {
-        node = started => node?,
+        node = started => node.map_err(with_next_step)?,
+        never = warn_while_waiting(&members) => match never {},
         () = &mut signal => return Ok(()),
     };
     let mut server = Server::new(&node);
@@ -63,7 +71,8 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     server = if peer_url.is_tls { server.peers_use_tls() } else { server };
     server = version.into_iter().fold(server, Server::version);
     let urls: Vec<_> = client_urls.iter().map(Url::to_string).collect();
-    tracing::info!(id = %format_args!("{:x}", node.id().get()), urls = urls.join(","), "ready to serve client requests");
+    let (node_id, etcd_id) = (node.id().get(), format!("{:x}", node.id().get()));
+    tracing::info!(node = node_id, etcd_id, urls = urls.join(","), "serving client requests");
     let failure = tokio::select! {
         Err(error) = server.serve() => Some(error),
         () = signal => None,
@@ -72,6 +81,62 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     match failure {
         Some(error) => Err(Failure::Other(error.to_string())),
         None => Ok(ended?),
+    }
+}
+
+/// Refuses an authority that no URL uses. The operator would believe that certificates are demanded.
+fn check_certificates_apply(
+    flags: &Flags,
+    client_urls: &[Url],
+    peer_url: &Url,
+) -> Result<(), Failure> {
+    let demands = |prefix| {
+        let has_authority = flags.text(&format!("{prefix}trusted-ca-file")).is_some();
+        flags.switch(&format!("{prefix}client-cert-auth")).map(|is_on| is_on || has_authority)
+    };
+    let refuse = |side| {
+        Err(Failure::Usage(format!(
+            "the flags demand certificates of {side}s, but no {side} URL begins with https://: change the URL, or remove the flags"
+        )))
+    };
+    if demands("peer-")? && !peer_url.is_tls {
+        return refuse("peer");
+    }
+    if demands("")? {
+        if !client_urls.iter().any(|url| url.is_tls) {
+            return refuse("client");
+        }
+        for url in client_urls.iter().filter(|url| !url.is_tls) {
+            tracing::warn!(%url, "clients need no certificate at this URL");
+        }
+    }
+    Ok(())
+}
+
+/// Adds the remedy to an error whose own text speaks of the library's options.
+fn with_next_step(error: quorate::Error) -> Failure {
+    match error.reason() {
+        quorate::Reason::FoundersDiffer { .. } => Failure::Usage(format!(
+            "{error}. If the members have changed since the group was founded, add --initial-cluster-state existing"
+        )),
+        _ => error.into(),
+    }
+}
+
+/// Logs at intervals that the start is still waiting, and which of the peer addresses accept no connection.
+async fn warn_while_waiting(members: &[String]) -> Infallible {
+    loop {
+        sleep(WAITING_WARNING_TIME).await;
+        let mut unreachable = Vec::new();
+        for address in members {
+            if !matches!(timeout(CONNECT_TIME, TcpStream::connect(address)).await, Ok(Ok(_))) {
+                unreachable.push(address);
+            }
+        }
+        tracing::warn!(
+            ?unreachable,
+            "still starting: check that the other members run, and that --initial-cluster has their peer URLs"
+        );
     }
 }
 

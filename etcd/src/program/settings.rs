@@ -77,7 +77,7 @@ impl NodeSettings {
         })? == Some(1);
         if !cluster.is_empty() && listed.is_none() && !joins {
             return Err(Failure::Usage(format!(
-                "--initial-cluster has no member {name:?}: check --name"
+                "--initial-cluster has no member {name:?}: check --name. To join a running group, add --initial-cluster-state existing"
             )));
         }
         let listen = single_url(flags, "listen-peer-urls")?.unwrap_or_else(|| Url::local(2380));

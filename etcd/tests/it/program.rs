@@ -22,6 +22,8 @@ async fn a_start_with_wrong_flags_names_the_cause_and_leaves_no_folder() {
         ("--listen-client-urls=http://0.0.0.0:0", "use TLS or a loopback address"),
         ("--listen-peer-urls=http://0.0.0.0:1", "allow it with --plaintext"),
         ("--listen-client-urls=https://127.0.0.1:0", "needs --cert-file"),
+        ("--client-cert-auth", "no client URL begins with https://"),
+        ("--peer-trusted-ca-file=ca.pem", "no peer URL begins with https://"),
         ("--data-dir=old", "quorate-etcd copy"),
         ("--heartbeat-interval=1", "outside of"),
         ("--config-file=missing.yaml", "missing.yaml: cannot read it"),
@@ -176,7 +178,7 @@ async fn with_tls_only_clients_of_the_authority_are_served_and_certificates_can_
             ["copy", "--from", &url, "--to", to].into_iter().chain(flags.iter().map(|it| &**it));
         run(folder.path(), &arguments.collect::<Vec<_>>()).await
     };
-    assert!(succeeded(copy("1", &identity("ca", "client")).await).contains("copied 1 keys"));
+    assert!(succeeded(copy("1", &identity("ca", "client")).await).contains("Keys: 1,"));
     assert!(!copy("2", &identity("ca", "stranger")).await.status.success());
     assert!(!copy("2", &[ca]).await.status.success());
     sign_other("server");
@@ -230,7 +232,7 @@ async fn the_keys_and_leases_of_an_etcd_are_copied_whole_or_not_at_all() {
     let revision = revision.header.unwrap().revision;
     let copy = async |to| run(folder.path(), &["copy", "--from", &source.url(), "--to", to]).await;
     let said = succeeded(copy("copy").await);
-    assert!(said.contains(&format!("302 keys and 1 leases, as of revision {revision}")), "{said}");
+    assert!(said.contains(&format!("revision {revision} of etcd. Keys: 302, leases: 1")), "{said}");
 
     let (bump, data) =
         (said.trim().rsplit(' ').next().unwrap().parse().unwrap(), folder.path().join("new"));

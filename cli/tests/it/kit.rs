@@ -342,6 +342,9 @@ impl Group {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "kit::member_process", "--ignored", "--nocapture"]);
         command.env(MEMBER_VARIABLE, self.members[at].options.to_string());
+        // Some tests stop a member. If a process group with a stopped process becomes orphaned, the kernel ends its processes
+        // with SIGHUP. The group of the tests can become orphaned whenever the command of a `lock` ends in it.
+        std::os::unix::process::CommandExt::process_group(&mut command, 0);
         self.members[at].process = Some(Running::start(&mut command));
     }
 

@@ -83,7 +83,9 @@ pub struct Page {
     pub more: bool,
     /// Whether the page lacks entries that the read has asked for, because it has reached its size before the limit.
     /// `more` is then set too. [`stream`](crate::client::RangeRead::stream) reads a range of any size.
-    #[serde(default)]
+    ///
+    /// serde leaves this field out, so that a page has the same serialized form as in version 0.1.0.
+    #[serde(skip)]
     pub is_cut_off: bool,
     /// The number of keys in the range. The limit and the revision filters do not change it.
     pub count: u64,

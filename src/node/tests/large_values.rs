@@ -2,7 +2,7 @@
 
 use super::reports::Group;
 use super::*;
-use crate::types::{OpResult, SortBy, limits};
+use crate::types::{OpResult, SortBy, TxnOp, limits};
 
 fn largest(byte: u8) -> Bytes {
     vec![byte; limits::REQUEST_BYTES_MAX - 2].into()
@@ -50,5 +50,9 @@ async fn a_group_at_the_first_level_refuses_a_value_above_one_mebibyte() {
     let error = client.txn().then(nested).timeout(LONG).await.unwrap_err();
     let reason = Reason::ValueTooLarge { actual: limit as u64 + 1, limit: limit as u64 };
     assert_eq!((error.reason(), error.may_have_applied()), (&reason, false));
+    let command = Command::Txn(TxnOp::single(Op::put("k", vec![0; limit + 1]).0));
+    let forwarded = Request::Propose { proposals: vec![command.into()], forwarded: true };
+    let error = client.sender().call(forwarded, Some(LONG)).await.unwrap_err();
+    assert_eq!(*error.reason(), reason);
     client.put("k", vec![0; limit]).await.unwrap();
 }

@@ -245,9 +245,8 @@ impl Gateway {
             Command::Txn(txn) => txn.largest_value(),
             _ => 0,
         });
-        // A member that forwards a large value has waited for the level already.
-        if let Some(bytes) = largest.max().filter(|it| *it > limits::VALUE_BYTES_MAX && !forwarded)
-        {
+        // Check forwarded proposals too, because any caller can mark its request as forwarded.
+        if let Some(bytes) = largest.max().filter(|it| *it > limits::VALUE_BYTES_MAX) {
             Box::pin(wait_for_large_values(&self.context, bytes, times.deadline)).await?;
         }
         let mut writes = WriteRecord::begin(Arc::clone(&self.context), proposals, forwarded, times);

@@ -189,3 +189,13 @@ fn no_limit_is_lower_than_released() {
     let reserved: u8 = limits::RESERVED_FIRST_BYTE;
     assert_eq!(reserved, 0, "keys that programs have stored would be reserved");
 }
+
+/// An application may have stored pages in a format without field names, which a further field would make unreadable.
+#[tokio::test]
+async fn a_page_is_serialized_with_the_fields_of_the_first_version() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = quorate::Node::builder(folder.path()).solo().await.unwrap();
+    let page = node.client().range(..).await.unwrap();
+    let text = serde_json::to_string(&page).unwrap();
+    assert_eq!(text, r#"{"entries":[],"more":false,"count":0,"revision":1}"#);
+}

@@ -37,6 +37,8 @@ pub(crate) struct Settings {
     pub(crate) election_ms: u64,
     /// The folder for the files of the groups.
     pub(crate) data: PathBuf,
+    /// The build of `quorate-bench` that runs members and callers, if not this one.
+    pub(crate) agent: Option<PathBuf>,
     /// The etcd binary, if there is one.
     pub(crate) etcd: Option<PathBuf>,
     /// The program `quorate-etcd`, if it takes part.
@@ -186,13 +188,16 @@ impl Group {
                 let founders = (0..self.ports.len()).map(|index| self.address(index)).collect();
                 let heartbeat_ms = self.settings.heartbeat_ms;
                 let address = self.address(index);
-                Ok(Member::Agent(Agent::spawn(&Role::Member {
-                    folder,
-                    address,
-                    founders,
-                    heartbeat_ms,
-                    history: self.settings.history,
-                })?))
+                Ok(Member::Agent(Agent::spawn(
+                    &self.settings,
+                    &Role::Member {
+                        folder,
+                        address,
+                        founders,
+                        heartbeat_ms,
+                        history: self.settings.history,
+                    },
+                )?))
             }
             Side::Etcd | Side::QuorateEtcd => {
                 let Settings { etcd, quorate_etcd, .. } = &self.settings;
@@ -219,7 +224,7 @@ impl Group {
     fn spawn_hiqlite(&self, folder: PathBuf, index: usize, part: Part) -> Result<Member> {
         let ports = self.ports.clone();
         let member = HiqliteMember { folder, index, ports, part };
-        Ok(Member::Agent(Agent::spawn(&Role::Hiqlite(member))?))
+        Ok(Member::Agent(Agent::spawn(&self.settings, &Role::Hiqlite(member))?))
     }
 
     /// Waits until a member takes part in its group.
@@ -325,13 +330,14 @@ impl Group {
     pub(crate) async fn callers(&self, members: &[usize]) -> Result<Agent> {
         let addresses = members.iter().map(|index| self.address(*index)).collect();
         let connections = self.settings.connections;
-        let mut agent = Agent::spawn(&match self.side {
+        let role = match self.side {
             Side::Quorate => Role::Remote { addresses, connections },
             Side::Etcd | Side::QuorateEtcd => Role::Etcd { addresses, connections },
             Side::Hiqlite | Side::HiqliteSql => {
                 return Err("there are no remote callers for hiqlite".into());
             }
-        })?;
+        };
+        let mut agent = Agent::spawn(&self.settings, &role)?;
         agent.ready().await?;
         Ok(agent)
     }
@@ -444,6 +450,23 @@ impl Group {
         self.pids().into_iter().map(proc::processor_ns).sum()
     }
 
+    /// The processor time of the remote callers so far.
+    pub(crate) fn callers_processor_ns(&self) -> u64 {
+        let pid = self.remote.as_ref().and_then(|(agent, _)| agent.process.id());
+        pid.map_or(0, proc::processor_ns)
+    }
+
+    /// Starts or stops counting allocations in the members and the remote callers. Returns their sums since the last
+    /// call.
+    pub(crate) async fn count_allocations(&mut self, on: bool) -> Result<Sample> {
+        let job = Job::CountAllocations { on };
+        let members = self.work_inside(&vec![job.clone(); self.size()]).await?;
+        match &mut self.remote {
+            Some((callers, _)) => Ok(members.beside(callers.ask(&job).await?)),
+            None => Ok(members),
+        }
+    }
+
     /// The bytes that were written to the disk of the members so far, by all processes of the machine.
     pub(crate) fn disk_written_bytes(&self) -> Result<u64> {
         proc::disk_written_bytes(self.folder.path())
@@ -504,8 +527,9 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    fn spawn(role: &Role) -> Result<Self> {
-        let mut command = Command::new(std::env::current_exe()?);
+    fn spawn(settings: &Settings, role: &Role) -> Result<Self> {
+        let mut command =
+            Command::new(settings.agent.clone().map_or_else(std::env::current_exe, Ok)?);
         command.arg("agent").arg(serde_json::to_string(role)?);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut process = command.spawn()?;

@@ -78,6 +78,10 @@ pub(crate) enum Job {
     Gap {
         run_ms: u64,
     },
+    /// Starts or stops counting. `extra.allocations` and `extra.bytes` are the counts since the previous job of this kind.
+    CountAllocations {
+        on: bool,
+    },
     /// Asks whether the member in this process leads its group.
     Leads,
     /// Shuts down the member, and then the agent.

@@ -8,6 +8,7 @@
 //! ```
 
 mod agent;
+mod allocations;
 mod calm;
 mod compare;
 mod etcd;
@@ -19,6 +20,7 @@ mod limit;
 mod measure;
 mod meter;
 mod ours;
+mod pair;
 mod plan;
 mod plots;
 mod proc;
@@ -58,6 +60,8 @@ enum Command {
     Soak(soak::Options),
     /// Measure puts during a compaction and while a follower gets a snapshot, and fail if they become much slower.
     Calm(calm::Options),
+    /// Run workloads on this build of quorate and on another one, taking turns, and print the ratios.
+    Pair(pair::Options),
     /// Run one workload steadily, for a profiler.
     Profile(Profile),
     /// Measure the physical limits of this machine.
@@ -150,6 +154,7 @@ fn main() -> ExitCode {
         Command::Scale(options) => in_runtime(scale::run(options)),
         Command::Soak(options) => in_runtime(soak::soak(options)),
         Command::Calm(options) => in_runtime(calm::calm(options)),
+        Command::Pair(options) => in_runtime(pair::pair(options)),
         Command::Profile(options) => in_runtime(profile(options)),
         Command::Limit { data } => limits(&data),
         Command::Show { report, markdown } => show(&report, markdown),
@@ -184,6 +189,7 @@ fn settings(common: &Common, etcd: Option<PathBuf>) -> Settings {
         // a time between this setting and twice as much.
         election_ms: common.heartbeat_ms * 5,
         data: common.data.clone(),
+        agent: None,
         etcd,
         quorate_etcd: etcd::server::find_quorate_etcd().ok(),
         connections: common.connections,

@@ -3,7 +3,7 @@
 use crate::group::{Column, Group, Side, load};
 use crate::job::{Act, Job, Load, Place, Sample};
 use crate::meter::histogram;
-use crate::plan::{Plan, Scale, Task};
+use crate::plan::{Cost, Plan, Scale, Task};
 use crate::report::Figure;
 use crate::store::Result;
 use crate::{meter::monotonic_ns, plan};
@@ -39,6 +39,7 @@ pub(crate) async fn measure(
             }
             Ok(by(plan.figure, sample))
         }
+        Task::Cost(cost) => cost_of_put(group, column, *cost, scale).await,
         Task::Distinct { keys, callers } => {
             let from = if column == Column::Remote { *keys } else { 0 };
             let to = from + keys;
@@ -110,6 +111,34 @@ pub(crate) fn p50_ms(times: &[(u64, u64)]) -> Option<f64> {
     let mut all = histogram();
     times.iter().for_each(|(time, count)| all.saturating_record_n(*time, *count));
     (!all.is_empty()).then(|| all.value_at_quantile(0.5) as f64 / 1e6)
+}
+
+/// What a put costs the members and the callers together.
+async fn cost_of_put(
+    group: &mut Group,
+    column: Column,
+    cost: Cost,
+    scale: &Scale,
+) -> Result<Outcome> {
+    let usual = load(Act::Put, plan::COST_CALLERS);
+    let puts = |run_ms| Job::Load(Load { warm_ms: 0, run_ms, ..usual });
+    // The warm-up is a separate job, because the counters would include the warm-up of a measured job.
+    group.work(column, &puts(scale.warm_ms)).await?;
+    let (sample, total) = if cost == Cost::Processor {
+        let used = |group: &Group| group.processor_ns() + group.callers_processor_ns();
+        let before = used(group);
+        let sample = group.work(column, &puts(scale.run_ms)).await?;
+        (sample, used(group).saturating_sub(before) as f64 / 1e3)
+    } else {
+        group.count_allocations(true).await?;
+        let sample = group.work(column, &puts(scale.run_ms)).await;
+        let counts = group.count_allocations(false).await?.extra;
+        let name = if cost == Cost::Allocations { "allocations" } else { "bytes" };
+        (sample?, counts.get(name).copied().ok_or("the reply has no count")?)
+    };
+    // The last put of each caller ends after the measured time. The sample does not count it, but the total does.
+    let figure = total / (sample.operations + usual.callers as u64) as f64;
+    Ok(Outcome { figure, sample: Sample { times: Vec::new(), ..sample } })
 }
 
 /// The memory that each watch needs in all members together.

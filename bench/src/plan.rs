@@ -97,6 +97,8 @@ pub(crate) enum Task {
         callers: usize,
         value_bytes: usize,
     },
+    /// What a put of 256 callers costs all members and callers together.
+    Cost(Cost),
     /// Puts each of so many new keys once. Remote callers use other keys than embedded ones.
     Distinct {
         keys: u64,
@@ -145,6 +147,17 @@ pub(crate) enum Task {
     StopLeader,
 }
 
+/// A resource that a put uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cost {
+    Processor,
+    Allocations,
+    AllocatedBytes,
+}
+
+/// The number of callers while the cost of a put is measured.
+pub(crate) const COST_CALLERS: usize = 256;
+
 impl Task {
     /// The approximate duration in milliseconds. For rows without a time window this is a generous value from one
     /// measurement.
@@ -155,7 +168,7 @@ impl Task {
             count * 1000 / if etcd { of_etcd } else { of_ours }
         };
         match self {
-            Self::Load { .. } => window,
+            Self::Load { .. } | Self::Cost(_) => window,
             Self::Written { callers } => {
                 growth_ms(*callers, scale) + window + WRITTEN_MS + 2 * LAST_FLUSH_MS
             }
@@ -253,6 +266,23 @@ fn keys() -> Vec<Plan> {
     load("range-10k", "range of 10,000 keys", Act::Range, 1, 256, &SPREAD);
     for callers in [1, 16] {
         load("put-64k", "put of 64 KiB", Act::Put, callers, 64 << 10, &SPREAD);
+    }
+    let ours: &[Column] = &[Embedded, Remote];
+    for (name, title, figure, columns, cost) in [
+        ("processor", "processor time", Figure::Microseconds, &SPREAD[..], Cost::Processor),
+        ("allocations", "allocations", Figure::Count, ours, Cost::Allocations),
+        ("bytes", "allocated bytes", Figure::Bytes, ours, Cost::AllocatedBytes),
+    ] {
+        let plan = Plan {
+            station: Station::Keys,
+            name: format!("put-cost/{name}"),
+            title: format!("{title} per put, members and callers"),
+            figure,
+            columns: columns.to_vec(),
+            task: Task::Cost(cost),
+        };
+        let after_puts = plans.iter().position(|plan| plan.name == "txn/64");
+        plans.insert(after_puts.unwrap_or(plans.len()), plan);
     }
     for callers in [1, 256] {
         plans.push(Plan {
@@ -427,6 +457,10 @@ impl Plan {
             Task::Written { callers } => {
                 named.extend([("callers", *callers as u64), ("value_bytes", 256), ("keys", KEYS)]);
             }
+            Task::Cost(_) => {
+                let callers = COST_CALLERS as u64;
+                named.extend([("callers", callers), ("value_bytes", 256), ("keys", KEYS)]);
+            }
             Task::Distinct { keys, callers } => {
                 named.extend([("callers", *callers as u64), ("value_bytes", 256), ("keys", *keys)]);
             }
@@ -474,12 +508,15 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Old reports are compared by the names of their rows. A renamed row cannot be compared any more.
-    const NAMES: [&str; 38] = [
+    const NAMES: [&str; 41] = [
         "put/1",
         "put/16",
         "put/64",
         "put/256",
         "put/1024",
+        "put-cost/processor",
+        "put-cost/allocations",
+        "put-cost/bytes",
         "txn/64",
         "get-linearizable/1",
         "get-linearizable/64",
@@ -559,7 +596,9 @@ mod tests {
                 let of_row = plans.iter().filter(|plan| plan.name == name);
                 let columns: Vec<Column> = of_row.flat_map(|plan| plan.columns.clone()).collect();
                 let is_of_quorate = columns.contains(&Embedded) || columns.contains(&Remote);
-                assert!(columns.contains(&Etcd) && is_of_quorate, "{name}");
+                // The allocations of etcd cannot be counted from outside.
+                let has_etcd = !["put-cost/allocations", "put-cost/bytes"].contains(&&*name);
+                assert!(columns.contains(&Etcd) == has_etcd && is_of_quorate, "{name}");
                 assert_eq!(
                     columns.contains(&EtcdLeader),
                     columns.contains(&EmbeddedLeader),

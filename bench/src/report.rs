@@ -88,6 +88,10 @@ pub(crate) enum Figure {
     CorePercent,
     /// A plain factor, such as bytes written per byte. Less is better.
     Factor,
+    /// Processor time. Less is better.
+    Microseconds,
+    /// A plain number, such as that of allocations. Less is better.
+    Count,
 }
 
 /// The results of one column in all rounds of a row.

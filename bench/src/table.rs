@@ -152,6 +152,8 @@ fn figure(kind: Figure, column: Option<&Column>) -> String {
         Figure::Bytes if value >= 1e6 => format!("{} MB", digits(value / 1e6)),
         Figure::Bytes => format!("{} B", value.round()),
         Figure::CorePercent => format!("{} %", digits(value)),
+        Figure::Microseconds => format!("{} µs", digits(value)),
+        Figure::Count => digits(value),
         Figure::Factor => format!("{}x", digits(value)),
     }
 }

@@ -78,6 +78,12 @@ impl<S: Store> Worker<S> {
             Job::FirstWrite { limit_ms } => self.first(true, millis(limit_ms)).await,
             Job::FirstRead { limit_ms } => self.first(false, millis(limit_ms)).await,
             Job::Gap { run_ms } => Ok(self.gap(millis(run_ms)).await),
+            Job::CountAllocations { on } => {
+                let (allocations, bytes) = crate::allocations::switch(on);
+                let extra = [("allocations", allocations), ("bytes", bytes)];
+                let extra = extra.map(|(name, count)| (name.to_owned(), count as f64)).into();
+                Ok(Sample { extra, ..Sample::default() })
+            }
             Job::Leads | Job::ShutDown => Err("not a job for a worker".into()),
         }
     }

@@ -13,6 +13,7 @@
 //! could overflow the stack and end the process. No internal struct is recursive, and for values of applications a
 //! [`Stack`] limits the depth.
 
+pub(crate) mod buffers;
 pub(crate) mod layout;
 
 use bincode::config::Config;

@@ -26,6 +26,9 @@ macro_rules! numbers {
             fn write(&self, out: &mut Vec<u8>) {
                 self.get().write(out);
             }
+            fn size_hint(&self) -> usize {
+                8
+            }
             fn read(input: &mut Input) -> Result<Self, Malformed> {
                 u64::read(input).map(Self::from)
             }
@@ -61,6 +64,10 @@ impl Layout for TxnOp {
         self.when.write(out);
         self.then.write(out);
         self.otherwise.write(out);
+    }
+
+    fn size_hint(&self) -> usize {
+        self.when.size_hint() + self.then.size_hint() + self.otherwise.size_hint()
     }
 
     fn read(input: &mut Input) -> Result<Self, Malformed> {
@@ -141,6 +148,10 @@ impl Layout for Proposal {
         self.command.write(out);
     }
 
+    fn size_hint(&self) -> usize {
+        1 + self.origin.size_hint() + self.command.size_hint()
+    }
+
     fn read(input: &mut Input) -> Result<Self, Malformed> {
         match u8::read(input)? {
             PROPOSAL_VERSION => {
@@ -157,6 +168,10 @@ impl Layout for Page {
         self.more.write(out);
         self.count.write(out);
         self.revision.write(out);
+    }
+
+    fn size_hint(&self) -> usize {
+        self.entries.size_hint() + 1 + 8 + 8
     }
 
     fn read(input: &mut Input) -> Result<Self, Malformed> {
@@ -187,6 +202,16 @@ impl Request {
             Self::Events => 16,
             Self::Backup { .. } => 17,
             Self::Introduce(_) => 18,
+        }
+    }
+
+    /// The approximate size of the encoded request.
+    pub(crate) fn size_hint(&self) -> usize {
+        match self {
+            Self::Propose { proposals, .. } => proposals.size_hint() + 1,
+            Self::Query(query) => query.size_hint(),
+            Self::Queries(queries) => queries.size_hint(),
+            _ => 64,
         }
     }
 

@@ -87,9 +87,14 @@ pub(crate) trait Layout: Sized {
     /// Decodes a value from the beginning of `input`.
     fn read(input: &mut Input) -> Result<Self, Malformed>;
 
+    /// The size of the encoded value, for allocating a buffer. Types that are rarely encoded only estimate it.
+    fn size_hint(&self) -> usize {
+        32
+    }
+
     /// The encoded value.
     fn to_bytes(&self) -> Bytes {
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(self.size_hint());
         self.write(&mut out);
         out.into()
     }
@@ -105,9 +110,14 @@ pub(crate) trait Layout: Sized {
 macro_rules! numbers {
     ($($type:ty: $get:ident),*) => {$(
         impl Layout for $type {
+            #[inline]
             fn write(&self, out: &mut Vec<u8>) {
                 out.extend_from_slice(&self.to_be_bytes());
             }
+            fn size_hint(&self) -> usize {
+                size_of::<$type>()
+            }
+            #[inline]
             fn read(input: &mut Input) -> Result<Self, Malformed> {
                 // Read directly from the buffer. `Input::take` would be slower, because it creates a reference-counted
                 // slice.
@@ -127,6 +137,9 @@ pub(crate) fn write_length(length: usize, out: &mut Vec<u8>) {
 }
 
 impl Layout for bool {
+    fn size_hint(&self) -> usize {
+        1
+    }
     fn write(&self, out: &mut Vec<u8>) {
         out.push(u8::from(*self));
     }
@@ -140,6 +153,9 @@ impl Layout for bool {
 }
 
 impl Layout for Bytes {
+    fn size_hint(&self) -> usize {
+        4 + self.len()
+    }
     fn write(&self, out: &mut Vec<u8>) {
         write_length(self.len(), out);
         out.extend_from_slice(self);
@@ -171,6 +187,9 @@ impl Layout for Duration {
 }
 
 impl<T: Layout> Layout for Option<T> {
+    fn size_hint(&self) -> usize {
+        1 + self.as_ref().map_or(0, T::size_hint)
+    }
     fn write(&self, out: &mut Vec<u8>) {
         self.is_some().write(out);
         if let Some(value) = self {
@@ -192,6 +211,9 @@ impl<T: Layout> Layout for Box<T> {
 }
 
 impl<T: Layout, E: Layout> Layout for Result<T, E> {
+    fn size_hint(&self) -> usize {
+        1 + self.as_ref().map_or_else(E::size_hint, T::size_hint)
+    }
     fn write(&self, out: &mut Vec<u8>) {
         self.is_ok().write(out);
         match self {
@@ -215,6 +237,9 @@ pub(crate) fn read_list<T: Layout>(
 }
 
 impl<T: Layout> Layout for Vec<T> {
+    fn size_hint(&self) -> usize {
+        4 + self.iter().map(T::size_hint).sum::<usize>()
+    }
     fn write(&self, out: &mut Vec<u8>) {
         write_length(self.len(), out);
         for item in self {
@@ -244,6 +269,9 @@ impl<T: Layout> Layout for Vec<T> {
 }
 
 impl<A: Layout, B: Layout> Layout for (A, B) {
+    fn size_hint(&self) -> usize {
+        self.0.size_hint() + self.1.size_hint()
+    }
     fn write(&self, out: &mut Vec<u8>) {
         self.0.write(out);
         self.1.write(out);
@@ -261,6 +289,9 @@ macro_rules! layout {
                 let Self { $($field),* } = self;
                 $($crate::codec::layout::Layout::write($field, out);)*
             }
+            fn size_hint(&self) -> usize {
+                0 $(+ $crate::codec::layout::Layout::size_hint(&self.$field))*
+            }
             fn read(
                 input: &mut $crate::codec::layout::Input,
             ) -> Result<Self, $crate::codec::layout::Malformed> {
@@ -273,6 +304,9 @@ macro_rules! layout {
             fn write(&self, out: &mut Vec<u8>) {
                 let Self($item) = self;
                 $crate::codec::layout::Layout::write($item, out);
+            }
+            fn size_hint(&self) -> usize {
+                $crate::codec::layout::Layout::size_hint(&self.0)
             }
             fn read(
                 input: &mut $crate::codec::layout::Input,
@@ -291,6 +325,14 @@ macro_rules! layout {
                         out.push($number);
                         $($($crate::codec::layout::Layout::write($item, out);)*)?
                         $($($crate::codec::layout::Layout::write($field, out);)*)?
+                    })*
+                }
+            }
+            fn size_hint(&self) -> usize {
+                match self {
+                    $(Self::$variant $(($($item),*))? $({$($field),*})? => {
+                        1 $($(+ $crate::codec::layout::Layout::size_hint($item))*)?
+                        $($(+ $crate::codec::layout::Layout::size_hint($field))*)?
                     })*
                 }
             }
@@ -334,6 +376,8 @@ mod tests {
         let bytes = shape.to_bytes();
         assert_eq!(bytes[..], [7, 0, 0, 0, 2, 1, 2, 0, 0, 1, 2, 0, 0, 0, 1, b'c']);
         assert_eq!(Shape::from_bytes(bytes).unwrap(), shape);
+        let nested = vec![(Shape::Point, Some(Bytes::from("key"))), (Shape::Group(vec![]), None)];
+        assert_eq!(nested.size_hint(), nested.to_bytes().len());
     }
 
     #[test]

@@ -202,6 +202,7 @@ impl Core {
         let outcomes = outcomes.collect::<Result<_, Fault>>()?;
         assert_eq!(writer.changes, 0, "each command must end its revision");
         let Writer { touched, leases, compacted, .. } = writer;
+        self.clients.settle(&mut self.head);
         Ok(Batch {
             outcomes,
             revision: self.head.revision,
@@ -330,10 +331,11 @@ impl<'core> Writer<'core> {
     }
 
     /// The hash of the state after the entry at `index`, or `None` if no checkpoint is due at this index.
-    fn checkpoint(&self, index: u64) -> Option<HashCheckpoint> {
-        index
-            .is_multiple_of(HASH_CHECKPOINT_INTERVAL)
-            .then(|| HashCheckpoint { index, hash: self.head.state_hash() })
+    fn checkpoint(&mut self, index: u64) -> Option<HashCheckpoint> {
+        index.is_multiple_of(HASH_CHECKPOINT_INTERVAL).then(|| {
+            self.clients.settle(self.head);
+            HashCheckpoint { index, hash: self.head.state_hash() }
+        })
     }
 
     fn membership(&mut self, new: MembershipRow) {

@@ -26,12 +26,14 @@ use super::hash;
 use super::head::Head;
 use super::records::{COUNT_MAX, HASHED_ANSWER, HASHED_CLIENT, Table, TableRow};
 use crate::api::{Applied, CLIENT_TICKS, RequestOrigin};
+use crate::codec::buffers::with_scratch;
 use crate::codec::layout::{Layout, layout};
 use crate::error::{Fault, Reason};
 use crate::fault::{Bug, bug};
 use crate::types::limits;
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use smallvec::SmallVec;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The answer to a command. All members compute the same one.
 pub(crate) type Outcome = Result<Applied, Reason>;
@@ -96,52 +98,73 @@ fn cost(answer: &[u8]) -> usize {
 
 /// What a client adds to the hash of the state, not counting its kept answers.
 fn client_hash(id: u64, lowest_outstanding: u64, active_tick: u64) -> u128 {
-    let mut bytes = vec![HASHED_CLIENT];
-    id.write(&mut bytes);
-    lowest_outstanding.write(&mut bytes);
-    active_tick.write(&mut bytes);
-    hash::digest(&bytes)
+    let numbers = [id, lowest_outstanding, active_tick];
+    hash::of_row(HASHED_CLIENT, |bytes| numbers.iter().for_each(|number| number.write(bytes)))
 }
 
 /// What a kept answer adds to the hash of the state.
 fn answer_hash(client: u64, number: u64, answer: &[u8]) -> u128 {
-    let mut bytes = Vec::with_capacity(1 + 8 + 8 + answer.len());
-    HASHED_ANSWER.write(&mut bytes);
-    client.write(&mut bytes);
-    number.write(&mut bytes);
-    bytes.extend_from_slice(answer);
-    hash::digest(&bytes)
+    hash::of_row(HASHED_ANSWER, |bytes| {
+        (client, number).write(bytes);
+        bytes.extend_from_slice(answer);
+    })
 }
 
 /// A registered client, in memory.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Client {
     lowest_outstanding: u64,
     active_tick: u64,
-    answers: BTreeMap<u64, Bytes>,
+    /// What the state's hash contains for the two fields above. [`Clients::settle`] brings it up to date.
+    hash: u128,
+    /// Sorted by number.
+    answers: VecDeque<KeptAnswer>,
     bytes: usize,
 }
 
+#[derive(Debug)]
+struct KeptAnswer {
+    number: u64,
+    hash: u128,
+    bytes: AnswerBytes,
+}
+
+/// An encoded answer. That of a put, a delete or a lease command needs no allocation.
+type AnswerBytes = SmallVec<[u8; 32]>;
+
+impl KeptAnswer {
+    fn new(client: u64, number: u64, bytes: AnswerBytes) -> Self {
+        Self { number, hash: answer_hash(client, number, &bytes), bytes }
+    }
+}
+
 impl Client {
-    fn of(row: &ClientRow) -> Self {
-        // A copy, because a slice would keep the whole row in memory.
-        let copied = |(number, answer): &(u64, Bytes)| (*number, Bytes::copy_from_slice(answer));
-        let answers: BTreeMap<_, _> = row.answers.iter().map(copied).collect();
-        let bytes = answers.values().map(|it| cost(it)).sum();
+    fn of(id: u64, ClientRow { lowest_outstanding, active_tick, answers }: ClientRow) -> Self {
         Self {
-            lowest_outstanding: row.lowest_outstanding,
-            active_tick: row.active_tick,
-            answers,
-            bytes,
+            lowest_outstanding,
+            active_tick,
+            hash: client_hash(id, lowest_outstanding, active_tick),
+            answers: answers
+                .iter()
+                .map(|(number, it)| KeptAnswer::new(id, *number, it[..].into()))
+                .collect(),
+            bytes: answers.iter().map(|(_, it)| cost(it)).sum(),
         }
     }
 
-    fn row(&self) -> ClientRow {
-        let answers = self.answers.iter().map(|(number, it)| (*number, it.clone())).collect();
-        ClientRow {
-            lowest_outstanding: self.lowest_outstanding,
-            active_tick: self.active_tick,
-            answers,
+    fn row(&mut self) -> ClientRow {
+        // Free the capacity that a burst of writes has left.
+        self.answers.shrink_to(2 * self.answers.len());
+        let Self { lowest_outstanding, active_tick, .. } = *self;
+        let answers = self.answers.iter().map(|it| (it.number, Bytes::copy_from_slice(&it.bytes)));
+        ClientRow { lowest_outstanding, active_tick, answers: answers.collect() }
+    }
+
+    /// The index of an answer in `answers`, or else the index at which to insert it.
+    fn find(&self, number: u64) -> Result<usize, usize> {
+        match self.answers.back() {
+            Some(last) if last.number < number => Err(self.answers.len()),
+            _ => self.answers.binary_search_by_key(&number, |answer| answer.number),
         }
     }
 }
@@ -154,6 +177,9 @@ pub(super) type ChangedClients = Vec<(u64, Option<ClientRow>)>;
 pub(super) struct Clients {
     all: BTreeMap<u64, Client>,
     bytes: usize,
+    /// The clients that have changed since the last call of `settle`.
+    unsettled: Vec<u64>,
+    /// The clients that the next flush has to write.
     changed: BTreeSet<u64>,
 }
 
@@ -166,7 +192,7 @@ impl Clients {
         let mut clients = Self::default();
         for row in rows {
             let (id, row) = row?;
-            let client = Client::of(&row);
+            let client = Client::of(id, row);
             clients.bytes += client.bytes;
             clients.all.insert(id, client);
         }
@@ -184,13 +210,9 @@ impl Clients {
         }
         head.client_chosen += 1;
         head.clients += 1;
-        let (id, lowest_outstanding, active_tick) = (head.client_chosen, 1, head.client_ticks);
-        head.add(client_hash(id, lowest_outstanding, active_tick));
-        self.all.insert(
-            id,
-            Client { lowest_outstanding, active_tick, answers: BTreeMap::new(), bytes: 0 },
-        );
-        self.changed.insert(id);
+        let (id, active_tick) = (head.client_chosen, head.client_ticks);
+        self.all.insert(id, Client { lowest_outstanding: 1, active_tick, ..Client::default() });
+        self.unsettled.push(id);
         Ok(id)
     }
 
@@ -211,23 +233,19 @@ impl Clients {
             return refused(Reason::AlreadyAnswered);
         }
         let lowest = client.lowest_outstanding.max(lowest_outstanding);
-        if lowest > client.lowest_outstanding || client.active_tick != head.client_ticks {
-            head.subtract(client_hash(id, client.lowest_outstanding, client.active_tick));
-            (client.lowest_outstanding, client.active_tick) = (lowest, head.client_ticks);
-            head.add(client_hash(id, client.lowest_outstanding, client.active_tick));
-            self.changed.insert(id);
+        (client.lowest_outstanding, client.active_tick) = (lowest, head.client_ticks);
+        if self.unsettled.last() != Some(&id) {
+            self.unsettled.push(id);
         }
-        while let Some(first) = client.answers.first_entry().filter(|it| *it.key() < lowest) {
-            let (number, answer) = first.remove_entry();
-            head.subtract(answer_hash(id, number, &answer));
-            client.bytes -= cost(&answer);
-            self.bytes -= cost(&answer);
+        while let Some(answer) = client.answers.front().filter(|it| it.number < lowest) {
+            head.subtract(answer.hash);
+            client.bytes -= cost(&answer.bytes);
+            self.bytes -= cost(&answer.bytes);
+            client.answers.pop_front();
         }
-        if let Some(answer) =
-            client.answers.get(&sequence).filter(|_| !bug(Bug::DuplicateCarriedOut))
-        {
-            let kept = Outcome::from_bytes(answer.clone());
-            // The answer was encoded by `bytes_of`, so it can be decoded unless its row was damaged.
+        if let Some(at) = client.find(sequence).ok().filter(|_| !bug(Bug::DuplicateCarriedOut)) {
+            let kept = Outcome::from_bytes(Bytes::copy_from_slice(&client.answers[at].bytes));
+            // The answer was encoded by `keep`, so it can be decoded unless its row was damaged.
             return Ok(Some(kept.map_err(|_| Table::Dedup.corrupt(&id.to_be_bytes()))?));
         }
         // Limit how far the number of a write can be ahead of the lowest outstanding number. This also bounds the count
@@ -245,66 +263,73 @@ impl Clients {
         Ok(None)
     }
 
-    /// Keeps the answer to a request.
+    /// Keeps the answer to a request for which `known_answer` has returned `None`.
     pub(super) fn keep(&mut self, head: &mut Head, origin: &RequestOrigin, outcome: &Outcome) {
         let RequestOrigin { client: id, sequence, .. } = *origin;
         let Some(client) = self.all.get_mut(&id) else { return };
-        let mut answer = bytes_of(outcome);
+        // The write has an answer already only with a bug that a simulation test injects on purpose.
+        let Err(at) = client.find(sequence) else { return };
+        let mut answer = kept(origin, outcome);
         // Small answers are exempt from the size limits, so they are kept even if large answers have used up the space.
-        let is_small = answer.len() <= SMALL_BYTES;
-        let fits = client.bytes + cost(&answer) <= CLIENT_BYTES_MAX
-            && self.bytes + cost(&answer) <= ALL_BYTES_MAX / 2;
+        let is_small = answer.bytes.len() <= SMALL_BYTES;
+        let fits = client.bytes + cost(&answer.bytes) <= CLIENT_BYTES_MAX
+            && self.bytes + cost(&answer.bytes) <= ALL_BYTES_MAX / 2;
         if let Ok(applied) = outcome
-            && (answer.len() > ANSWER_BYTES_MAX || !is_small && !fits)
+            && (answer.bytes.len() > ANSWER_BYTES_MAX || !is_small && !fits)
         {
-            let revision = applied.revision();
-            answer = bytes_of(&Outcome::Err(Reason::AnswerNotKept { revision }));
+            answer = kept(origin, &Err(Reason::AnswerNotKept { revision: applied.revision() }));
         }
-        head.add(answer_hash(id, sequence, &answer));
-        client.bytes += cost(&answer);
-        self.bytes += cost(&answer);
-        if let Some(before) = client.answers.insert(sequence, answer) {
-            // The write already had an answer, so it was applied twice. This happens only with a bug that a simulation
-            // test injects on purpose.
-            head.subtract(answer_hash(id, sequence, &before));
-            client.bytes -= cost(&before);
-            self.bytes -= cost(&before);
+        head.add(answer.hash);
+        client.bytes += cost(&answer.bytes);
+        self.bytes += cost(&answer.bytes);
+        client.answers.insert(at, answer);
+    }
+
+    /// Updates the state's hash for the clients that have changed. Call this before the hash is used. Nearly every write
+    /// changes its client, so hashing the client at each write would be slower.
+    pub(super) fn settle(&mut self, head: &mut Head) {
+        for id in self.unsettled.drain(..) {
+            let Some(client) = self.all.get_mut(&id) else { continue };
+            head.subtract(client.hash);
+            client.hash = client_hash(id, client.lowest_outstanding, client.active_tick);
+            head.add(client.hash);
+            self.changed.insert(id);
         }
-        self.changed.insert(id);
     }
 
     /// Applies a `ClientTick` command: forgets the clients that have not written for [`CLIENT_TICKS`] ticks.
     pub(super) fn tick(&mut self, head: &mut Head) {
         head.client_ticks += 1;
-        let is_idle = |client: &Client| client.active_tick + CLIENT_TICKS < head.client_ticks;
-        let idle: Vec<u64> =
-            self.all.iter().filter(|(_, client)| is_idle(client)).map(|(id, _)| *id).collect();
-        for id in idle {
-            let Some(client) = self.all.remove(&id) else { continue };
-            self.bytes -= client.bytes;
-            head.clients -= 1;
-            head.subtract(client.row().hash(id));
-            self.changed.insert(id);
-        }
+        self.all.retain(|id, client| {
+            let is_idle = client.active_tick + CLIENT_TICKS < head.client_ticks;
+            if is_idle {
+                self.bytes -= client.bytes;
+                head.clients -= 1;
+                head.subtract(client.hash);
+                client.answers.iter().for_each(|answer| head.subtract(answer.hash));
+                self.changed.insert(*id);
+            }
+            !is_idle
+        });
     }
 
     /// The clients that have changed since the last call, in ascending order of ids.
     pub(super) fn take_changed(&mut self) -> ChangedClients {
         let changed = std::mem::take(&mut self.changed).into_iter();
-        changed.map(|id| (id, self.all.get(&id).map(Client::row))).collect()
+        changed.map(|id| (id, self.all.get_mut(&id).map(Client::row))).collect()
     }
 }
 
 /// Encodes an answer to keep it. A rejection is encoded without its message text, which can differ between versions of
 /// quorate: all members must store and hash the same bytes.
-fn bytes_of(outcome: &Outcome) -> Bytes {
-    match outcome {
-        Ok(_) => outcome.to_bytes(),
-        Err(reason) => {
-            let mut bytes = Vec::new();
-            false.write(&mut bytes);
-            reason.write_number(&mut bytes);
-            bytes.into()
+fn kept(origin: &RequestOrigin, outcome: &Outcome) -> KeptAnswer {
+    let bytes: AnswerBytes = with_scratch(|bytes| {
+        outcome.is_ok().write(bytes);
+        match outcome {
+            Ok(applied) => applied.write(bytes),
+            Err(reason) => reason.write_number(bytes),
         }
-    }
+        SmallVec::from_slice(bytes)
+    });
+    KeptAnswer::new(origin.client, origin.sequence, bytes)
 }

@@ -18,6 +18,8 @@
 //!
 //! The encoded rows are hashed. If the encoding changes, the hash changes too, and [`HASH_FORMAT`] must be increased.
 
+use crate::codec::buffers::with_scratch;
+
 /// The version of the hash. Members compare hashes only if their versions are equal. Increase it whenever a code change
 /// gives the same state a different hash. Otherwise old and new members would take their different hashes for damage
 /// during a rolling upgrade.
@@ -25,27 +27,23 @@ pub(crate) const HASH_FORMAT: u8 = 4;
 
 /// A 128-bit hash of the bytes and their length.
 pub(super) fn digest(bytes: &[u8]) -> u128 {
-    let mut state = State::NEW;
-    let (words, tail) = bytes.as_chunks::<8>();
-    for word in words {
-        state.absorb(u64::from_be_bytes(*word));
-    }
-    let mut last = [0; 8];
-    last[..tail.len()].copy_from_slice(tail);
-    // The last word has at most seven bytes of input, so its low byte can hold the length.
-    state.absorb(u64::from_be_bytes(last) | (bytes.len() as u64 & 0xff));
-    state.finish()
+    State::NEW.after(bytes).finish()
+}
+
+/// The digest of the byte `kind`, followed by the bytes that `write` appends.
+pub(super) fn of_row(kind: u8, write: impl FnOnce(&mut Vec<u8>)) -> u128 {
+    with_scratch(|bytes| {
+        bytes.push(kind);
+        write(bytes);
+        digest(bytes)
+    })
 }
 
 /// The hash of a key for in-memory hash tables. It cannot be predicted without the seed.
 pub(super) fn seeded(seed: u64, key: &[u8]) -> u64 {
     let mut state = State::NEW;
     state.0[1] ^= seed;
-    let (words, tail) = key.as_chunks::<8>();
-    words.iter().for_each(|word| state.absorb(u64::from_be_bytes(*word)));
-    let mut last = [0; 8];
-    last[..tail.len()].copy_from_slice(tail);
-    state.absorb(u64::from_be_bytes(last) | (key.len() as u64 & 0xff));
+    let mut state = state.after(key);
     state.stir(3);
     state.fold()
 }
@@ -62,6 +60,17 @@ impl State {
         0xa409_3822_299f_31d0,
         0x082e_fa98_ec4e_6c89,
     ]);
+
+    fn after(mut self, bytes: &[u8]) -> Self {
+        let (words, tail) = bytes.as_chunks::<8>();
+        for word in words {
+            self.absorb(u64::from_be_bytes(*word));
+        }
+        let last = tail.iter().rev().fold(0, |word, byte| word >> 8 | u64::from(*byte) << 56);
+        // The last word has at most seven bytes of input, so its low byte can hold the length.
+        self.absorb(last | (bytes.len() as u64 & 0xff));
+        self
+    }
 
     fn absorb(&mut self, word: u64) {
         self.0[3] ^= word;

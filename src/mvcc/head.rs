@@ -169,17 +169,17 @@ impl MetaRow for Head {
 impl Head {
     /// The hash of the state: the sum of the hashes of all rows, plus a hash of the counters and settings in this head.
     pub(super) fn state_hash(&self) -> u128 {
-        let mut bytes = vec![HASHED_SETTINGS];
-        self.revision.write(&mut bytes);
-        self.compact_revision.write(&mut bytes);
-        self.keys.write(&mut bytes);
-        self.lease_chosen.write(&mut bytes);
-        self.client_chosen.write(&mut bytes);
-        self.clients.write(&mut bytes);
-        self.client_ticks.write(&mut bytes);
-        self.history_ticks.write(&mut bytes);
-        self.is_short_of_room.write(&mut bytes);
-        write_last_level(self.level, &mut bytes);
-        self.rows_hash.wrapping_add(hash::digest(&bytes))
+        self.rows_hash.wrapping_add(hash::of_row(HASHED_SETTINGS, |bytes| {
+            self.revision.write(bytes);
+            self.compact_revision.write(bytes);
+            self.keys.write(bytes);
+            self.lease_chosen.write(bytes);
+            self.client_chosen.write(bytes);
+            self.clients.write(bytes);
+            self.client_ticks.write(bytes);
+            self.history_ticks.write(bytes);
+            self.is_short_of_room.write(bytes);
+            write_last_level(self.level, bytes);
+        }))
     }
 }

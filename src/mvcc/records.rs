@@ -32,6 +32,7 @@
 use super::hash;
 use crate::api::Position;
 use crate::api::level::Level;
+use crate::codec::buffers::with_scratch;
 use crate::codec::layout::{Input, Layout, Malformed, layout, write_length};
 use crate::error::Fault;
 use crate::types::{LeaseId, Revision};
@@ -118,10 +119,6 @@ impl Table {
     }
 }
 
-/// The initial capacity of the buffer for an encoded row. It is enough for most rows, such as a change with two inline
-/// values and a key of usual length.
-const ROW_CAPACITY: usize = 384;
-
 /// A type that is stored as a row of a table.
 pub(super) trait TableRow: Layout {
     const TABLE: Table;
@@ -132,12 +129,22 @@ pub(super) trait TableRow: Layout {
     }
 
     /// Encodes the row for `key`.
+    #[cfg(any(test, feature = "fuzz"))]
     fn encode(&self, key: &[u8]) -> Vec<u8> {
-        let mut row = Vec::with_capacity(ROW_CAPACITY);
-        row.push(self.version());
-        self.write(&mut row);
-        checksum(Self::TABLE, key, &row).write(&mut row);
-        row
+        self.with_encoded(key, <[u8]>::to_vec)
+    }
+
+    /// Encodes the row for `key`, and lends it to `work`.
+    fn with_encoded<T>(&self, key: &[u8], work: impl FnOnce(&[u8]) -> T) -> T {
+        with_scratch(|bytes| {
+            // The checksum covers the table and the key too. One call for all bytes is faster than three.
+            bytes.push(Self::TABLE as u8);
+            bytes.extend_from_slice(key);
+            bytes.push(self.version());
+            self.write(bytes);
+            crc32c::crc32c(bytes).write(bytes);
+            work(&bytes[1 + key.len()..])
+        })
     }
 
     /// Checks and decodes the row under `key`.
@@ -504,38 +511,29 @@ const HASHED_MEMBERSHIP: u8 = 4;
 pub(super) const HASHED_CLIENT: u8 = 5;
 pub(super) const HASHED_ANSWER: u8 = 6;
 
-/// The approximate encoded size of an `Image` with an inline value. `hash` reserves this much to avoid a reallocation.
-const IMAGE_BYTES: usize = 128;
-
 impl Image {
     /// What the key adds to the hash of the state.
     pub(super) fn hash(&self, key: &[u8]) -> u128 {
-        let mut bytes = Vec::with_capacity(1 + 4 + key.len() + IMAGE_BYTES);
-        HASHED_KEY.write(&mut bytes);
-        // Write the length first, so that the end of the key is unambiguous.
-        write_length(key.len(), &mut bytes);
-        bytes.extend_from_slice(key);
-        self.write(&mut bytes);
-        hash::digest(&bytes)
+        hash::of_row(HASHED_KEY, |bytes| {
+            // Write the length first, so that the end of the key is unambiguous.
+            write_length(key.len(), bytes);
+            bytes.extend_from_slice(key);
+            self.write(bytes);
+        })
     }
 }
 
 impl LeaseRow {
     /// What the lease adds to the hash of the state.
     pub(super) fn hash(&self, id: LeaseId) -> u128 {
-        let mut bytes = vec![HASHED_LEASE];
-        id.write(&mut bytes);
-        self.write(&mut bytes);
-        hash::digest(&bytes)
+        hash::of_row(HASHED_LEASE, |bytes| (id, *self).write(bytes))
     }
 }
 
 impl MembershipRow {
     /// What the members add to the hash of the state.
     pub(super) fn hash(&self) -> u128 {
-        let mut bytes = vec![HASHED_MEMBERSHIP];
-        self.write(&mut bytes);
-        hash::digest(&bytes)
+        hash::of_row(HASHED_MEMBERSHIP, |bytes| self.write(bytes))
     }
 }
 

@@ -281,7 +281,7 @@ impl Tables {
         key: &[u8],
         record: &R,
     ) -> Result<(), Fault> {
-        self.put_raw(txn, R::TABLE, key, &record.encode(key))
+        record.with_encoded(key, |row| self.put_raw(txn, R::TABLE, key, row))
     }
 
     /// Writes an encoded row, and replaces an existing one.
@@ -302,7 +302,7 @@ impl Tables {
         key: &[u8],
         record: &R,
     ) -> Result<(), Fault> {
-        self.append_raw(txn, R::TABLE, key, &record.encode(key))
+        record.with_encoded(key, |row| self.append_raw(txn, R::TABLE, key, row))
     }
 
     /// Writes an encoded row after all others of its table.

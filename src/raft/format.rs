@@ -164,6 +164,10 @@ impl Layout for AppendEntriesRequest<Types> {
         self.leader_commit.write(out);
         self.entries.write(out);
     }
+    fn size_hint(&self) -> usize {
+        const HEADER: usize = 72;
+        HEADER + self.entries.iter().map(entry_bytes).sum::<usize>()
+    }
     fn read(input: &mut Input) -> Result<Self, Malformed> {
         let request = Self {
             vote: Vote::read(input)?,

@@ -22,6 +22,7 @@ use super::connection_log::ConnectionLog;
 use super::group_level::GroupLevel;
 use super::process_exits::ProcessExits;
 use super::state_machine::{SnapshotData, SnapshotOf};
+use crate::codec::buffers::reclaimed;
 use crate::codec::layout::Layout;
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::fault::{Point, point};
@@ -218,6 +219,7 @@ impl Network {
             exits: self.exits.clone(),
             source: self.source.clone(),
             timeout_factor: 1,
+            buffer: Vec::new(),
         }
     }
 }
@@ -278,6 +280,8 @@ pub(crate) struct PeerConnection {
     source: SnapshotSource,
     /// The factor by which timeouts are extended for large messages.
     timeout_factor: u32,
+    /// The empty buffer for the next message.
+    buffer: Vec<u8>,
 }
 
 impl PeerConnection {
@@ -287,7 +291,10 @@ impl PeerConnection {
         request: &Q,
         option: &RPCOption,
     ) -> Result<A, RPCError<Types>> {
-        let body = request.to_bytes();
+        let mut body = std::mem::take(&mut self.buffer);
+        body.reserve(request.size_hint());
+        request.write(&mut body);
+        let body = Bytes::from(body);
         // Extend openraft's timeout, which is meant for heartbeats. A large message takes longer on a slow disk or
         // connection, and would otherwise time out and be sent again for ever.
         let least = option.hard_ttl().max(self.timing.election_max());
@@ -296,7 +303,8 @@ impl PeerConnection {
         let sent = Instant::now();
         point(Point::PeerCall);
         let sent_bytes = body.len() as u64;
-        let answer = self.client.call(method, body, timeout).await;
+        let answer = self.client.call(method, body.clone(), timeout).await;
+        self.buffer = reclaimed(body);
         if let Ok(answer) = &answer {
             self.source.state.meters.count(Count::PeerSent, sent_bytes);
             self.source.state.meters.count(Count::PeerReceived, answer.len() as u64);

@@ -25,10 +25,12 @@ use super::record::{self, LogRecord, Meta};
 use super::segment::{self, LogBatch, LogBatches, Segment, SegmentError, Window};
 use crate::api::Command;
 use crate::api::level::Level;
+use crate::codec::buffers::emptied;
 use crate::codec::layout::Layout;
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb;
+use crate::raft::format::entry_bytes;
 use crate::raft::{Entry, EntryPayload, LogId};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -60,6 +62,8 @@ pub(super) struct Disk {
     has_spare: bool,
     /// The highest level to which a log entry has raised the group. It decides the format number of new files.
     level: Level,
+    /// The empty buffer for the content of the next batch.
+    buffer: Vec<u8>,
 }
 
 /// The file that batches are appended to.
@@ -101,6 +105,12 @@ pub(super) struct Writing {
 }
 
 impl Writing {
+    pub(super) fn entries(&mut self, entries: &[Entry]) {
+        self.content.reserve(entries.iter().map(|entry| record::HEAD + entry_bytes(entry)).sum());
+        self.steps.reserve(entries.len() + 2);
+        entries.iter().for_each(|entry| self.entry(entry));
+    }
+
     pub(super) fn entry(&mut self, entry: &Entry) {
         if let EntryPayload::Normal(payload) = &entry.payload
             && let Command::RaiseLevel { level } = payload.proposal.command
@@ -170,11 +180,17 @@ impl Disk {
         let blocks = (segment_bytes / BLOCK_BYTES as u64).max(SEGMENT_BLOCKS_MIN);
         let segment_blocks = u32::try_from(blocks).unwrap_or(u32::MAX);
         let folder = folder.to_owned();
+        let (has_spare, buffer) = (false, Vec::new());
         let mut disk =
-            Self { folder, segment_blocks, newest, values, next, has_spare: false, level };
+            Self { folder, segment_blocks, newest, values, next, has_spare, level, buffer };
         disk.remove(index.release())?;
         let values = disk.values.clone();
         Ok((disk, OpenedLog { index, last, values, level }))
+    }
+
+    /// Begins a batch.
+    pub(super) fn batch(&mut self) -> Writing {
+        Writing { content: std::mem::take(&mut self.buffer), ..Writing::default() }
     }
 
     /// Writes a batch, and returns when it is on the disk. The caller must then apply the returned changes to the
@@ -182,8 +198,7 @@ impl Disk {
     pub(super) fn write(&mut self, writing: Writing) -> Result<Vec<IndexChange>, Fault> {
         #[cfg(test)]
         super::tests::seam::before_write(&self.folder)?;
-        let Writing { content, steps: relative, values, level } = writing;
-        let mut steps = Vec::with_capacity(relative.len() + 2);
+        let Writing { content, mut steps, values, level } = writing;
         let blocks = block::count(content.len()) as u32;
         let is_full = self.newest.block + blocks > self.segment_blocks && self.newest.batch > 2;
         // A higher level begins a new file with a higher format number. An older version of quorate refuses that file,
@@ -194,7 +209,7 @@ impl Disk {
             let (next, level) = (self.next, self.level);
             self.newest = begin(&self.folder, Some(&self.newest), next, level, &self.values)?;
             self.has_spare = false;
-            steps.push(IndexChange::Segment(Arc::clone(&self.newest.segment)));
+            steps.insert(0, IndexChange::Segment(Arc::clone(&self.newest.segment)));
         }
         let Newest { segment, block, batch, size } = &mut self.newest;
         let end = *block + blocks;
@@ -208,17 +223,12 @@ impl Disk {
         point(Point::LogBeforeSync);
         segment.sync()?;
         let begin = *block * CONTENT_BYTES as u32;
-        steps.extend(relative.into_iter().map(|step| match step {
-            IndexChange::Entry { index, position } => {
-                let position = EntryPosition {
-                    segment: segment.number(),
-                    at: begin + position.at,
-                    ..position
-                };
-                IndexChange::Entry { index, position }
+        self.buffer = emptied(content);
+        for step in &mut steps {
+            if let IndexChange::Entry { position, .. } = step {
+                (position.segment, position.at) = (segment.number(), begin + position.at);
             }
-            step => step,
-        }));
+        }
         *block += blocks;
         *batch += 1;
         steps.push(IndexChange::Blocks(*block));

@@ -11,7 +11,7 @@
 //!
 //! Records have no checksums of their own. A segment (a file of the log) stores them in blocks that have checksums.
 
-use crate::codec::layout::{Input, Layout, Malformed, write_length};
+use crate::codec::layout::{Input, Layout, Malformed};
 use crate::raft::{Entry, LogId};
 use bytes::Bytes;
 
@@ -41,7 +41,7 @@ const VALUE: u8 = 3;
 const BEGIN: u8 = 4;
 
 /// The size of a record's header, in bytes.
-const HEAD: usize = 4 + 1;
+pub(super) const HEAD: usize = 4 + 1;
 
 /// A parsed record.
 #[derive(Debug, PartialEq, Eq)]
@@ -95,9 +95,8 @@ fn write(what: u8, out: &mut Vec<u8>, content: impl FnOnce(&mut Vec<u8>)) -> (us
     content(out);
     let at = begin + HEAD;
     let length = out.len() - at;
-    let mut head = Vec::with_capacity(4);
-    write_length(length, &mut head);
-    out[begin..begin + 4].copy_from_slice(&head);
+    let head = u32::try_from(length).expect("limits keep every length below 4 GiB");
+    out[begin..begin + 4].copy_from_slice(&head.to_be_bytes());
     (at, length)
 }
 

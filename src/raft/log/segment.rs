@@ -23,6 +23,7 @@
 
 use super::block::{self, BLOCK_BYTES, Block, CONTENT_BYTES};
 use crate::api::level::Level;
+use crate::codec::buffers::with_scratch;
 use crate::error::Fault;
 use crate::fault::{Point, point};
 use crate::lmdb;
@@ -119,12 +120,12 @@ impl Segment {
         content: &[u8],
         zeros: u32,
     ) -> Result<(), Fault> {
-        let mut bytes = Vec::new();
-        block::write(self.number, batch, number, content, &mut bytes);
-        bytes.resize(bytes.len() + zeros as usize * BLOCK_BYTES, 0);
-        let begin = u64::from(number) * BLOCK_BYTES as u64;
-        let tried = lmdb::cannot("write", &self.path);
-        self.file.write_all_at(&bytes, begin).map_err(tried)
+        with_scratch(|bytes| {
+            block::write(self.number, batch, number, content, bytes);
+            bytes.resize(bytes.len() + zeros as usize * BLOCK_BYTES, 0);
+            let begin = u64::from(number) * BLOCK_BYTES as u64;
+            self.file.write_all_at(bytes, begin).map_err(lmdb::cannot("write", &self.path))
+        })
     }
 
     /// Writes blocks again with their current bytes, and returns when they are on the disk. This saves blocks that a

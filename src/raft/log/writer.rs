@@ -81,7 +81,7 @@ impl LogJob {
     fn write(&self, writing: &mut Writing) {
         match self {
             Self::Vote { vote, .. } => writing.value(Meta::Vote, vote.to_bytes()),
-            Self::Append { entries, .. } => entries.iter().for_each(|entry| writing.entry(entry)),
+            Self::Append { entries, .. } => writing.entries(entries),
             Self::Truncate { from } => writing.truncate(*from),
             Self::Purge { upto } => writing.purge(upto),
             Self::Committed { committed } => writing.value(Meta::Committed, committed.to_bytes()),
@@ -192,7 +192,7 @@ fn acknowledge_too_early(jobs: &mut [LogJob]) {
 /// that all callers get an answer.
 fn write(disk: &mut Disk, shared: &Mutex<SharedLog>, jobs: &[LogJob]) -> Result<(), Fault> {
     let write = || {
-        let (mut writing, mut begin) = (Writing::default(), 0);
+        let (mut writing, mut begin) = (disk.batch(), 0);
         for (end, job) in (1..).zip(jobs) {
             job.write(&mut writing);
             if writing.bytes() < BATCH_BYTES && end < jobs.len() {

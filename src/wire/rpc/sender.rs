@@ -3,6 +3,7 @@
 use super::lazy_connection::{LazyConnection, OpenChannel, RemoteServer};
 use super::renewals::RenewalConnections;
 use crate::api::{Call, Request, Response};
+use crate::codec::buffers::{KEPT_BYTES_MAX, reclaimed};
 use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quietly};
@@ -19,7 +20,7 @@ use futures::future::{Either, select};
 use std::future::{Future, pending};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tarpc::client::RpcError;
 use tokio::runtime::Handle;
@@ -34,6 +35,9 @@ const PROBE: Duration = Duration::from_secs(2);
 /// sent on it, the client tries once more with a new connection.
 const ATTEMPTS: usize = 2;
 
+/// How many buffers of answered writes are kept for later writes.
+const BUFFERS_MAX: usize = 2;
+
 /// Sends requests to one server. An `RpcClient` owns the sender, and shares it with tasks that end with that client.
 #[derive(Debug)]
 pub(super) struct CallSender {
@@ -45,6 +49,8 @@ pub(super) struct CallSender {
     /// Tracks the connections over which sessions are renewed. `None` if this client does not track them.
     renewals: Option<RenewalConnections>,
     is_probing: AtomicBool,
+    /// Empty buffers for the next writes.
+    buffers: Mutex<Vec<Vec<u8>>>,
 }
 
 impl CallSender {
@@ -59,7 +65,8 @@ impl CallSender {
         let server = Arc::new(RemoteServer { dialer, caller, group: OnceLock::new() });
         let calls = LazyConnection::new(server.clone(), None);
         let follows = LazyConnection::new(server.clone(), renewals.clone());
-        Self { server, runtime, calls, follows, renewals, is_probing: AtomicBool::new(false) }
+        let (is_probing, buffers) = (AtomicBool::new(false), Mutex::default());
+        Self { server, runtime, calls, follows, renewals, is_probing, buffers }
     }
 
     /// From now on, accepts only servers of this group.
@@ -112,7 +119,9 @@ impl CallSender {
         }));
         let connection = self.connection_for(&call.request);
         for _ in 0..ATTEMPTS {
-            let mut payload = encode(&call.request)?;
+            let is_write = call.request.is_write();
+            let buffer = is_write.then(|| self.buffers().pop()).flatten();
+            let mut payload = encode(&call.request, buffer.unwrap_or_default())?;
             let open = pin!(connection.channel(&self.runtime));
             let open = match unless(cancelled.as_mut(), open).await {
                 Ok(open) => open?,
@@ -121,12 +130,14 @@ impl CallSender {
             };
             let mut method = call.request.method();
             if let Some(renewal) = self.renewal_over(&open, &call.request) {
-                (method, payload) = (renewal.method(), encode(&renewal)?);
+                (method, payload) = (renewal.method(), encode(&renewal, Vec::new())?);
             }
             let left = deadline.saturating_duration_since(Instant::now());
             put_timeout(&mut payload, left);
             let received = open.received();
-            let (unsent, guard) = Unsent::new(payload.into());
+            let payload = Bytes::from(payload);
+            let kept = (is_write && payload.len() <= KEPT_BYTES_MAX).then(|| payload.clone());
+            let (unsent, guard) = Unsent::new(payload);
             let outgoing = OutgoingCall { method, unsent };
             // To keep this function's future small, pin each inner future here and pass a reference to its wrapper. A
             // future passed by value would be stored twice: once here, and once in the wrapper.
@@ -141,7 +152,10 @@ impl CallSender {
             };
             let is_unsent = !matches!(answer, Ok(Ok(_))) && guard.cancel();
             let failure = match answer {
-                Ok(Ok(answer)) => return self.decode(answer, &call.request),
+                Ok(Ok(answer)) => {
+                    kept.into_iter().for_each(|payload| self.keep(reclaimed(payload)));
+                    return self.decode(answer, &call.request);
+                }
                 Ok(Err(_)) if is_unsent => {
                     open.retire();
                     continue;
@@ -155,10 +169,21 @@ impl CallSender {
                 }
             };
             let failure = Error::from(failure);
-            let is_unknown = call.request.is_write() && !is_unsent;
+            let is_unknown = is_write && !is_unsent;
             return Err(if is_unknown { failure.unknown_outcome() } else { failure });
         }
         Err(self.server.dialer.unreachable("the connection broke"))
+    }
+
+    fn buffers(&self) -> std::sync::MutexGuard<'_, Vec<Vec<u8>>> {
+        self.buffers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn keep(&self, buffer: Vec<u8>) {
+        let mut buffers = self.buffers();
+        if buffers.len() < BUFFERS_MAX {
+            buffers.push(buffer);
+        }
     }
 
     /// If `request` is a remote client's `RenewSessions`, returns the request to send over `open` in its place. That is
@@ -194,7 +219,7 @@ impl CallSender {
     /// Sends a status request to test a connection on which no bytes arrived during a whole call. If no bytes arrive
     /// within `PROBE` either, later calls use a new connection.
     fn probe(self: &Arc<Self>, connection: &LazyConnection, open: OpenChannel) {
-        let Ok(mut payload) = encode(&Request::Status) else { return };
+        let Ok(mut payload) = encode(&Request::Status, Vec::new()) else { return };
         put_timeout(&mut payload, PROBE);
         if self.is_probing.swap(true, Ordering::AcqRel) {
             return;
@@ -254,9 +279,10 @@ async fn unless_retired<T>(
     }
 }
 
-/// The payload of a request. Its first bytes are left free for the timeout.
-fn encode(request: &Request) -> Result<Vec<u8>, Error> {
-    let mut payload = vec![0; TIMEOUT_BYTES];
+/// Encodes a request into the empty buffer `payload`. The first bytes are left free for the timeout.
+fn encode(request: &Request, mut payload: Vec<u8>) -> Result<Vec<u8>, Error> {
+    payload.reserve(TIMEOUT_BYTES + request.size_hint());
+    payload.resize(TIMEOUT_BYTES, 0);
     request.write_body(&mut payload);
     if payload.len() > RPC_REQUEST_BYTES_MAX {
         let (actual, limit) = (payload.len() as u64, RPC_REQUEST_BYTES_MAX as u64);

@@ -1,0 +1,54 @@
+//! Buffers that are used again, so that encoding a message, a row or the input of a hash allocates nothing.
+
+use bytes::Bytes;
+use std::cell::Cell;
+
+/// A buffer with a larger capacity is freed after use, so that one large value does not keep its memory.
+pub(crate) const KEPT_BYTES_MAX: usize = 256 << 10;
+
+thread_local! {
+    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// Lends an empty buffer of this thread to `work`. Calls can be nested; the inner call then gets a new buffer.
+#[inline]
+pub(crate) fn with_scratch<T>(work: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+    // `try_with` fails only while the thread ends.
+    let mut buffer = SCRATCH.try_with(Cell::take).unwrap_or_default();
+    let result = work(&mut buffer);
+    let _ = SCRATCH.try_with(|scratch| scratch.set(emptied(buffer)));
+    result
+}
+
+/// Empties a buffer for its next use.
+pub(crate) fn emptied(mut buffer: Vec<u8>) -> Vec<u8> {
+    buffer.clear();
+    if buffer.capacity() <= KEPT_BYTES_MAX { buffer } else { Vec::new() }
+}
+
+/// The emptied buffer of a message that was sent. A new buffer if a clone of `message` still exists.
+pub(crate) fn reclaimed(message: Bytes) -> Vec<u8> {
+    if message.is_unique() { emptied(message.into()) } else { Vec::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_small_buffer_is_lent_again() {
+        for (bytes, is_kept) in [(1000, true), (KEPT_BYTES_MAX + 1, false)] {
+            with_scratch(|buffer| buffer.resize(bytes, 1));
+            let (length, capacity) = with_scratch(|buffer| (buffer.len(), buffer.capacity()));
+            assert_eq!((length, capacity >= bytes), (0, is_kept));
+        }
+    }
+
+    #[test]
+    fn a_message_is_reclaimed_only_after_its_last_clone() {
+        let message = Bytes::from(vec![1; 1000]);
+        assert_eq!(reclaimed(message.clone()).capacity(), 0);
+        let buffer = reclaimed(message);
+        assert_eq!((buffer.len(), buffer.capacity()), (0, 1000));
+    }
+}

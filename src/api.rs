@@ -9,25 +9,33 @@
 //! ```
 //!
 //! Invariants
-//! - A log entry holds a [`Proposal`]. The result of applying it depends only on the proposal and on the state before
-//!   it.
+//! - A log entry holds a [`Proposal`], which is [encoded](EncodedProposal) once. The result of applying it depends only
+//!   on the proposal and on the state before it.
 //! - [`check`] refuses every command that a member could not apply. Otherwise one member could fail on an entry that
 //!   others accept.
 //! - One call can carry many writes, watches or lease renewals, so the number of calls need not grow with the load.
 
 pub(crate) mod address;
+mod applied;
+mod command;
+mod encoded;
+mod key;
 mod layout;
 pub(crate) mod level;
 pub(crate) mod member_leases;
 mod rules;
 mod status_layout;
 
-pub(crate) use rules::{check, check_command, check_key, check_range, check_txn};
+pub(crate) use applied::Applied;
+pub(crate) use command::{CLIENT_TICKS, Command, HISTORY_TICKS, Proposal, RequestOrigin};
+pub(crate) use encoded::{CommandKind, EncodedProposal};
+pub(crate) use key::check_key;
+pub(crate) use rules::{check, check_command, check_range, check_txn};
 
 use crate::error::{Error, Reason};
 use crate::types::{
     BackupInfo, Changes, Consistency, GetOp, KeyRange, LeaseId, LeaseStatus, Member, MemberProfile,
-    NodeId, Op, OpKind, Operand, RecentEvent, Revision, Status, TxnOp, TxnOutcome,
+    NodeId, Op, OpKind, RecentEvent, Revision, Status, TxnOp, TxnOutcome,
 };
 use bytes::Bytes;
 use level::Level;
@@ -39,9 +47,6 @@ pub(crate) const QUERIES_MAX: usize = 128;
 /// limit the node refuses the stream, and the client has to send all its watches again. So a client uses only half of
 /// the limit. The other half is a margin for watches that the client has closed and the node still counts.
 pub(crate) const RANGE_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
-/// The size in bytes up to which a client batches a write with other writes. Batching saves little for a larger write.
-const SMALL: usize = 16 * 1024;
-
 /// A renewal is batched with other renewals only if it has at most this many leases.
 const FEW_LEASES: usize = 16;
 
@@ -57,7 +62,7 @@ pub(crate) struct Call {
 pub(crate) enum Request {
     /// Replicate commands and apply them. A follower that forwards a batch of commands to the leader sets `forwarded`,
     /// so that the receiver does not forward them again.
-    Propose { proposals: Vec<Proposal>, forwarded: bool },
+    Propose { proposals: Vec<EncodedProposal>, forwarded: bool },
     /// Read without a log entry.
     Query(Query),
     /// Several reads of one key each. The node runs all reads with the strictest consistency that any read asks for,
@@ -268,7 +273,7 @@ impl Request {
     }
 
     /// Whether the request and its answer are small enough to be batched with other requests in one call. That is true
-    /// for a read of one key, a write that returns no keys, or a renewal of a few leases.
+    /// for a read of one key, a write that returns no values and few keys, or a renewal of a few leases.
     pub(crate) fn is_small(&self) -> bool {
         match self {
             Self::Query(query) => query.txn.as_get().is_some(),
@@ -276,14 +281,12 @@ impl Request {
             // Forwarded proposals are exempt from the limits on number and size in the next arm: the follower that
             // forwards them has already validated them.
             Self::Propose { proposals, forwarded: true } => {
-                proposals.iter().all(|proposal| proposal.command.is_small())
+                proposals.iter().all(EncodedProposal::has_small_answer)
             }
             Self::Propose { proposals, forwarded: false } => match &proposals[..] {
-                // Batch a client's request only if it is a single transaction. Other commands may fail the leader's
-                // validation (a lease with too short a time to live does), and that would fail the whole batch.
-                [Proposal { command: Command::Txn(txn), .. }] => {
-                    is_small_txn(txn) && txn_bytes(txn) <= SMALL
-                }
+                // A grant may fail the leader's validation (its time to live can be too short), and that would fail
+                // the whole batch.
+                [only] => only.is_small() && only.summary.kind != CommandKind::Grant,
                 _ => false,
             },
             _ => false,
@@ -296,11 +299,7 @@ impl Request {
             Self::Query(query) => query.txn.as_get().map_or(0, |get| get.key.len()),
             Self::KeepAlive { leases, .. } => leases.len() * size_of::<LeaseId>(),
             Self::Propose { proposals, .. } => {
-                let bytes = |it: &Proposal| match &it.command {
-                    Command::Txn(txn) => txn_bytes(txn),
-                    _ => 0,
-                };
-                proposals.iter().map(bytes).sum()
+                proposals.iter().map(EncodedProposal::call_bytes).sum()
             }
             _ => 0,
         }
@@ -333,7 +332,7 @@ impl Request {
     /// The `origin` (write id) of the proposal, if the request consists of exactly one proposal.
     pub(crate) fn origin(&self) -> Option<RequestOrigin> {
         match self {
-            Self::Propose { proposals, .. } if proposals.len() == 1 => proposals[0].origin,
+            Self::Propose { proposals, .. } if proposals.len() == 1 => proposals[0].origin(),
             _ => None,
         }
     }
@@ -391,229 +390,6 @@ impl TxnOp {
     }
 }
 
-/// A command for the log. If it has an `origin`, which identifies a client's write, the state machine applies it only
-/// once, even if the client sends it again.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Proposal {
-    pub(crate) origin: Option<RequestOrigin>,
-    pub(crate) command: Command,
-}
-
-/// Identifies a write of a client. If the client sends it again, the group recognizes it, and applies it only once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RequestOrigin {
-    /// The client's id, which the group has assigned in its answer to [`Command::Register`].
-    pub(crate) client: u64,
-    pub(crate) sequence: u64,
-    /// The client has the answers to all its writes with a `sequence` below this, so the group can discard those
-    /// answers.
-    pub(crate) lowest_outstanding: u64,
-    /// Whether an earlier attempt of this write may have been applied. If so, the leader accepts this retry even while
-    /// it refuses new writes for lack of storage space. The retry has to go through the log for the client to get the
-    /// stored answer of the earlier attempt.
-    pub(crate) again: bool,
-}
-
-impl RequestOrigin {
-    /// The largest valid `sequence`. No correct client sends this many writes.
-    const SEQUENCE_MAX: u64 = 1 << 62;
-
-    /// Whether `sequence` and `lowest_outstanding` have values that a correct client can send.
-    pub(crate) fn is_possible(&self) -> bool {
-        let Self { sequence, lowest_outstanding, .. } = *self;
-        (1..=sequence).contains(&lowest_outstanding) && sequence <= Self::SEQUENCE_MAX
-    }
-}
-
-/// Formats the id of the write for traces. Every process that handles the write prints the same id.
-impl std::fmt::Display for RequestOrigin {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}-{}", self.client, self.sequence)
-    }
-}
-
-/// A command in the log.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Command {
-    /// A write of keys. A single put is a transaction without conditions.
-    Txn(TxnOp),
-    /// Create a lease. If `id` is `None`, the group chooses the id.
-    Grant { id: Option<LeaseId>, ttl: Duration },
-    /// End a lease, and delete its keys.
-    Revoke(LeaseId),
-    /// End leases that the leader of `deciding_term` has found expired. The command has no effect if it enters the log
-    /// in another term: a leader that was paused after its decision must not end leases that its successor has renewed.
-    /// A member never forwards this command.
-    Expire { deciding_term: u64, leases: Vec<LeaseId> },
-    /// Remove the history before a revision.
-    Compact(Revision),
-    /// A clock tick for automatic compaction. The leader proposes it [`HISTORY_TICKS`] times per retention time of the
-    /// history. Applying it removes the history that is older than that many ticks.
-    ///
-    /// The tick has no effect unless it enters the log in `deciding_term`, the term of the proposing leader, because a
-    /// new leader restarts the timer. A member never forwards this command.
-    HistoryTick { deciding_term: u64 },
-    /// Assign an id to a client, so that the group can deduplicate the client's retried writes.
-    Register,
-    /// A clock tick for forgetting idle clients. The leader proposes it ten times per `limits::CLIENT_IDLE`. Applying
-    /// it removes the deduplication state of clients that have not written for more than `CLIENT_TICKS` ticks.
-    ///
-    /// The tick has no effect unless it enters the log in `deciding_term`, the term of the proposing leader. A member
-    /// never forwards this command.
-    ClientTick { deciding_term: u64 },
-    /// Raise or clear the alarm that the group has no space left. While it is raised, commands that need space are
-    /// refused. The leader raises the alarm when its stored data reaches the quota, or its disk is nearly full. A
-    /// member never forwards this command.
-    SpaceAlarm { is_raised: bool },
-    /// From this entry on, the group uses the log, storage and message formats of this [level]. The leader proposes the
-    /// command when all members support the level. A member never forwards this command.
-    RaiseLevel { level: Level },
-}
-
-/// The number of `HistoryTick` commands that the leader proposes, evenly spaced, during the history's retention time.
-pub(crate) const HISTORY_TICKS: usize = 10;
-/// The group removes the deduplication state of a client after more than this many `ClientTick`s without a write.
-pub(crate) const CLIENT_TICKS: u64 = 10;
-
-impl Command {
-    /// Whether only the leader itself may propose the command.
-    pub(crate) fn is_leader_only(&self) -> bool {
-        match self {
-            Self::Expire { .. }
-            | Self::HistoryTick { .. }
-            | Self::ClientTick { .. }
-            | Self::SpaceAlarm { .. }
-            | Self::RaiseLevel { .. } => true,
-            Self::Txn(_)
-            | Self::Grant { .. }
-            | Self::Revoke(_)
-            | Self::Compact(_)
-            | Self::Register => false,
-        }
-    }
-
-    /// Whether the command may be batched: its answer contains no keys or values, and is ready once it is applied.
-    fn is_small(&self) -> bool {
-        match self {
-            Self::Txn(txn) => is_small_txn(txn),
-            Self::Grant { .. } | Self::Revoke(_) | Self::Register => true,
-            Self::Expire { .. }
-            | Self::Compact(_)
-            | Self::HistoryTick { .. }
-            | Self::ClientTick { .. }
-            | Self::SpaceAlarm { .. }
-            | Self::RaiseLevel { .. } => false,
-        }
-    }
-
-    /// Whether the command may put a key or create a lease. The group refuses such commands while it has no space.
-    pub(crate) fn needs_space(&self) -> bool {
-        match self {
-            Self::Txn(txn) => may_put(txn),
-            Self::Grant { .. } => true,
-            Self::Revoke(_)
-            | Self::Expire { .. }
-            | Self::Compact(_)
-            | Self::Register
-            | Self::HistoryTick { .. }
-            | Self::ClientTick { .. }
-            | Self::SpaceAlarm { .. }
-            | Self::RaiseLevel { .. } => false,
-        }
-    }
-}
-
-/// Whether a branch of the transaction puts a key.
-fn may_put(txn: &TxnOp) -> bool {
-    txn.operations().any(|op| match &op.0 {
-        OpKind::Put(_) => true,
-        OpKind::Txn(nested) => may_put(nested),
-        OpKind::Get(_) | OpKind::Delete(_) | OpKind::Range(_) => false,
-    })
-}
-
-/// Whether a transaction may be batched: it returns no keys or values, and attaches no key to a lease.
-fn is_small_txn(txn: &TxnOp) -> bool {
-    txn.operations().all(|op| match &op.0 {
-        OpKind::Put(put) => !put.prev && put.lease.is_none(),
-        OpKind::Delete(delete) => !delete.prev,
-        OpKind::Get(_) | OpKind::Range(_) => false,
-        OpKind::Txn(nested) => is_small_txn(nested),
-    })
-}
-
-/// An upper bound for the encoded size of one operation or comparison, not counting its keys and values.
-const OPERATION: usize = 64;
-
-/// The size of a transaction in a message. This is an estimate that is never too low.
-fn txn_bytes(txn: &TxnOp) -> usize {
-    let compared = txn.when.iter().map(|compare| match &compare.operand {
-        Operand::Value(value) => KeyRange::bytes(&compare.range) + value.len(),
-        _ => KeyRange::bytes(&compare.range),
-    });
-    let done = txn.operations().map(|op| match &op.0 {
-        OpKind::Put(put) => put.key.len() + put.value.len(),
-        OpKind::Get(get) => get.key.len(),
-        OpKind::Delete(delete) => KeyRange::bytes(&delete.range),
-        OpKind::Range(read) => KeyRange::bytes(&read.range),
-        OpKind::Txn(nested) => txn_bytes(nested),
-    });
-    compared.chain(done).map(|bytes| OPERATION + bytes).sum()
-}
-
-/// The result of applying a [`Command`] successfully. If the state machine rejects the command, the result is a
-/// [`Reason`] instead.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Applied {
-    Txn(TxnOutcome),
-    Granted {
-        id: LeaseId,
-        ttl: Duration,
-        revision: Revision,
-    },
-    Revoked {
-        revision: Revision,
-    },
-    /// The result of [`Command::Expire`]: the leases that still existed, and were ended.
-    Expired {
-        leases: Vec<LeaseId>,
-        revision: Revision,
-    },
-    /// The result of `HistoryTick`, `ClientTick`, `SpaceAlarm` and `RaiseLevel`.
-    Acknowledged {
-        revision: Revision,
-    },
-    Compacted {
-        revision: Revision,
-    },
-    /// The result of [`Command::Register`]: the new id of the client.
-    Registered {
-        client: u64,
-        revision: Revision,
-    },
-}
-
-impl Applied {
-    /// The revision after the command.
-    pub(crate) fn revision(&self) -> Revision {
-        match self {
-            Self::Txn(outcome) => outcome.revision,
-            Self::Granted { revision, .. }
-            | Self::Revoked { revision }
-            | Self::Expired { revision, .. }
-            | Self::Acknowledged { revision }
-            | Self::Registered { revision, .. }
-            | Self::Compacted { revision } => *revision,
-        }
-    }
-}
-
-impl From<Command> for Proposal {
-    fn from(command: Command) -> Self {
-        Self { origin: None, command }
-    }
-}
-
 /// The request of a node to join the group.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Join {
@@ -645,7 +421,7 @@ mod tests {
     use crate::types::{LeaseId, Op, Revision};
 
     #[test]
-    fn requests_with_large_or_late_answers_are_not_small() {
+    fn requests_with_large_answers_are_not_small() {
         let propose = |command: Command, forwarded| {
             let proposals = vec![command.clone().into(); if forwarded { 3 } else { 1 }];
             Request::Propose { proposals, forwarded }.is_small()
@@ -653,10 +429,10 @@ mod tests {
         for forwarded in [false, true] {
             let small = |op: Op| propose(Command::Txn(TxnOp::single(op.0)), forwarded);
             assert!(small(Op::put("k", "v")) && small(Op::delete("k")));
-            assert_eq!(small(Op::put("k", vec![0; SMALL + 1])), forwarded);
+            assert_eq!(small(Op::put("k", vec![0; 16 << 10])), forwarded);
             assert!(!small(Op::put("k", "v").prev()) && !small(Op::delete("k").prev()));
             assert!(!small(Op::get("k")) && !small(Op::range("a".."b")));
-            assert!(!small(Op::put("k", "v").lease(LeaseId::from(7))));
+            assert!(small(Op::put("k", "v").lease(LeaseId::from(7))));
             assert!(!small(Op::txn([], [Op::get("k")], [])) && small(Op::txn([], [], [])));
             assert!(!propose(Command::Compact(Revision::from(1)), forwarded));
         }

@@ -273,8 +273,18 @@ pub(crate) mod tests {
             Figure::Bytes,
             Figure::CorePercent,
             Figure::Factor,
+            Figure::Microseconds,
+            Figure::Count,
         ];
-        let names = ["per_second", "milliseconds", "bytes", "core_percent", "factor"];
+        let names = [
+            "per_second",
+            "milliseconds",
+            "bytes",
+            "core_percent",
+            "factor",
+            "microseconds",
+            "count",
+        ];
         assert_eq!(serde_json::to_value(all).unwrap(), json!(names));
     }
 }

@@ -6,8 +6,9 @@
 //! A log entry with an unknown command does not decode, and stops the node. If the node skipped the entry instead, its
 //! state would differ from that of the other members.
 
+use super::command::PROPOSAL_VERSION;
 use super::{
-    Applied, Command, Cursor, CursorId, CursorUpdate, Join, MembershipChange, Position, Proposal,
+    Command, Cursor, CursorId, CursorUpdate, Join, MembershipChange, Position, Proposal,
     QUERIES_MAX, Query, Request, RequestOrigin, Response, SessionRenewal, WatchRequest,
     WatchResponse,
 };
@@ -98,11 +99,6 @@ layout!(enum Command {
     5 => Compact(revision), 6 => HistoryTick { deciding_term }, 7 => SpaceAlarm { is_raised }, 8 => Register,
     9 => ClientTick { deciding_term }, 10 => RaiseLevel { level },
 });
-layout!(enum Applied {
-    1 => Txn(outcome), 2 => Granted { id, ttl, revision }, 3 => Revoked { revision },
-    4 => Expired { leases, revision }, 5 => Compacted { revision }, 6 => Acknowledged { revision },
-    7 => Registered { client, revision },
-});
 layout!(struct Query { txn, consistency, revision_min });
 layout!(struct Position { revision, sub });
 layout!(struct Cursor { range, next, puts, deletes, prev });
@@ -137,9 +133,6 @@ layout!(enum CursorUpdate { 1 => Changes { changes, next, fragment }, 2 => Ended
 layout!(struct Member { id, address, is_voter, is_leader, behind, silent_for });
 layout!(struct Join { address, incarnation, name, heartbeat });
 layout!(enum MembershipChange { 1 => Promote(node), 2 => Remove(node), 3 => Replace { old, new } });
-
-/// The version of the encoding of [`Proposal`]. To add a field, append it to the encoding and increase this number.
-const PROPOSAL_VERSION: u8 = 1;
 
 impl Layout for Proposal {
     fn write(&self, out: &mut Vec<u8>) {

@@ -1,7 +1,8 @@
 //! Validates requests. A member refuses an invalid request before it reaches the log.
 
+use super::key::check_key;
 use super::level::Level;
-use super::{Command, Join, Proposal, QUERIES_MAX, Request, address};
+use super::{Command, CommandKind, EncodedProposal, Join, QUERIES_MAX, Request, address};
 use crate::error::Reason;
 use crate::types::{KeyRange, Op, OpKind, Operand, PutOp, RangeOp, TxnOp, limits};
 use bytes::Bytes;
@@ -63,11 +64,16 @@ fn check_batch(length: usize) -> Result<(), Reason> {
     within(length, limits::BATCH_MAX, |actual, limit| Reason::TooManyOperations { actual, limit })
 }
 
-fn check_proposal(proposal: &Proposal, ttl_floor: Duration) -> Result<(), Reason> {
-    if proposal.origin.is_some_and(|origin| !origin.is_possible()) {
-        return Err(Reason::Malformed { what: "number of a write".to_owned() });
+fn check_proposal(proposal: &EncodedProposal, ttl_floor: Duration) -> Result<(), Reason> {
+    let malformed = |what: &str| Reason::Malformed { what: what.to_owned() };
+    if proposal.origin().is_some_and(|origin| !origin.is_possible()) {
+        return Err(malformed("number of a write"));
     }
-    check_command(&proposal.command, ttl_floor)
+    match proposal.summary.kind {
+        // Only a valid put has this kind.
+        CommandKind::PlainPut => Ok(()),
+        _ => check_command(&proposal.command().map_err(|_| malformed("command"))?, ttl_floor),
+    }
 }
 
 pub(crate) fn check_command(command: &Command, ttl_floor: Duration) -> Result<(), Reason> {
@@ -172,20 +178,6 @@ fn check_put(put: &PutOp) -> Result<usize, Reason> {
         Reason::ValueTooLarge { actual, limit }
     })?;
     Ok(put.key.len() + put.value.len())
-}
-
-/// Checks one key.
-pub(crate) fn check_key(key: &[u8]) -> Result<(), Reason> {
-    let too_long = |actual, limit| Reason::KeyTooLong { actual, limit };
-    match key.first() {
-        None => Err(Reason::EmptyKey),
-        Some(&limits::RESERVED_FIRST_BYTE) => Err(Reason::ReservedKey),
-        Some(_) => {
-            within(key.len(), limits::KEY_BYTES_MAX, too_long)?;
-            let zeros = key.iter().filter(|byte| **byte == 0).count();
-            within(key.len() + zeros, limits::ESCAPED_KEY_BYTES_MAX, too_long)
-        }
-    }
 }
 
 /// Checks a range. A range of a single key must name a valid key. The bounds of other ranges need not be valid keys:

@@ -26,7 +26,7 @@ use super::backoff::{Backoff, jitter};
 use super::namespace::Namespace;
 use super::request_ids::{RequestId, RequestIds};
 use super::runtime::{RuntimeHandle, yield_now};
-use crate::api::{self, Applied, Call, Command, Proposal, Query, Request, Response};
+use crate::api::{self, Applied, Call, Command, EncodedProposal, Query, Request, Response};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{Consistency, OpResult, Revision, TxnOp, TxnOutcome, limits};
@@ -199,7 +199,7 @@ impl RequestSender {
     /// Carries out a transaction through the log.
     pub(crate) async fn write(&self, txn: TxnOp, timeout: Option<Duration>) -> Result<TxnOutcome> {
         let command = Command::Txn(self.namespace.txn(txn)?);
-        match self.propose(command, timeout).await? {
+        match self.propose(command, timeout).await?.expanded() {
             Applied::Txn(outcome) => Ok(self.namespace.outcome(outcome)),
             _ => Err(malformed("outcome of a transaction").unknown_outcome()),
         }
@@ -220,6 +220,7 @@ impl RequestSender {
         // Validate the command first, so that an invalid write does not make the client ask the group for a client id.
         // `call` validates it too, but only after that request.
         api::check_command(&command, Duration::ZERO)?;
+        let mut proposal = EncodedProposal::of_client(command);
         if self.has_ended() {
             return Err(self.closed());
         }
@@ -233,11 +234,11 @@ impl RequestSender {
         let mut id = self.request_id(deadline).await?;
         loop {
             let origin = id.as_ref().map(|id| id.origin(is_unknown));
-            let proposal = Proposal { origin, command: command.clone() };
+            proposal = proposal.with_origin(origin);
             // Without a request id the group cannot detect duplicates, so the client must not resend the write after a
             // timeout. Such an attempt therefore gets all the remaining time.
             let wait = origin.map_or(time_left(deadline), |_| attempt_timeout(deadline, total));
-            let error = match self.propose_one(proposal, wait).await {
+            let error = match self.propose_one(proposal.clone(), wait).await {
                 Ok(Ok(applied)) => return Ok(applied),
                 // The group stores this result under the request id, so a retry would get the same error.
                 Ok(Err(error)) if is_result_of_apply(&error) => {
@@ -321,7 +322,7 @@ impl RequestSender {
     /// time to live after that instant.
     pub(super) async fn propose_idempotent(
         &self,
-        proposal: Proposal,
+        proposal: EncodedProposal,
         timeout: Duration,
     ) -> Result<(Applied, Instant)> {
         let total = self.timeout_or_default(Some(timeout));
@@ -342,7 +343,11 @@ impl RequestSender {
     }
 
     /// Sends one proposal once. The outer error means that the call failed; the inner result is the proposal's outcome.
-    async fn propose_one(&self, proposal: Proposal, timeout: Duration) -> Result<Result<Applied>> {
+    async fn propose_one(
+        &self,
+        proposal: EncodedProposal,
+        timeout: Duration,
+    ) -> Result<Result<Applied>> {
         let mut outcomes = self.propose_all(vec![proposal], Some(timeout)).await?;
         outcomes.pop().ok_or_else(|| malformed("number of outcomes").unknown_outcome())
     }
@@ -350,7 +355,7 @@ impl RequestSender {
     /// Sends several proposals in one call. Returns their outcomes in the same order.
     pub(crate) async fn propose_all(
         &self,
-        proposals: Vec<Proposal>,
+        proposals: Vec<EncodedProposal>,
         timeout: Option<Duration>,
     ) -> Result<Vec<Result<Applied>>> {
         let expected = proposals.len();

@@ -51,6 +51,11 @@ impl Input {
         self.bytes.len()
     }
 
+    /// The remaining bytes, without taking them.
+    pub(crate) fn peek(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// Takes the next `length` bytes. They share memory with the input.
     pub(crate) fn take(&mut self, length: usize) -> Result<Bytes, Malformed> {
         if length > self.bytes.len() {

@@ -35,16 +35,14 @@ use super::records::{
 use super::store::{Flush, StateVersion, Store};
 use super::tables::{self, Tables};
 use crate::api::level::Level;
-use crate::api::{Applied, Command, Position, Proposal, RequestOrigin, check_txn};
+use crate::api::{Applied, Command, EncodedProposal, Position, check_txn};
 use crate::codec::layout::layout;
 use crate::error::{Fault, Reason};
 use crate::fault::{Point, point};
 use crate::lmdb::ReadTxn;
-use crate::types::{
-    DeleteOp, KeyRange, LeaseId, OpKind, OpResult, PutOp, Revision, TxnOp, TxnOutcome,
-};
+use crate::types::{DeleteOp, KeyRange, LeaseId, OpResult, PutOp, Revision, TxnOp, TxnOutcome};
 use bytes::Bytes;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,23 +57,8 @@ impl CommittedEntry {
     /// Whether the entry can change many more keys than its size suggests: it deletes a range or the keys of
     /// leases.
     pub(crate) fn is_wide(&self) -> bool {
-        match &self.body {
-            EntryBody::Command(proposal) => match &proposal.command {
-                Command::Txn(txn) => deletes_ranges(txn),
-                Command::Revoke(_) | Command::Expire { .. } => true,
-                _ => false,
-            },
-            EntryBody::Blank | EntryBody::Membership(_) => false,
-        }
+        matches!(&self.body, EntryBody::Command(proposal) if proposal.summary.is_wide)
     }
-}
-
-fn deletes_ranges(txn: &TxnOp) -> bool {
-    txn.then.iter().chain(&txn.otherwise).any(|op| match &op.0 {
-        OpKind::Delete(delete) => delete.range.as_key().is_none(),
-        OpKind::Txn(nested) => deletes_ranges(nested),
-        OpKind::Put(_) | OpKind::Get(_) | OpKind::Range(_) => false,
-    })
 }
 
 /// The payload of a [`CommittedEntry`].
@@ -83,7 +66,7 @@ fn deletes_ranges(txn: &TxnOp) -> bool {
 pub(crate) enum EntryBody {
     /// The empty entry that a new leader writes first.
     Blank,
-    Command(Arc<Proposal>),
+    Command(EncodedProposal),
     /// The members of the group, encoded by the consensus layer.
     Membership(Bytes),
 }
@@ -95,14 +78,23 @@ pub(crate) struct Batch {
     pub(crate) outcomes: Vec<Option<Outcome>>,
     /// The newest revision.
     pub(crate) revision: Revision,
-    /// Every changed key, in order. The watches of these keys are woken.
-    pub(crate) touched: Vec<(Revision, Bytes)>,
+    /// The memtable with the changes of keys, and the numbers of these changes in it.
+    changes: (Arc<Memtable>, Range<u32>),
     /// The changes of leases, in order. The leader needs them to track the deadlines of leases.
     pub(crate) leases: Vec<LeaseChange>,
     /// The new compact revision, if the entries changed it.
     pub(crate) compacted: Option<Revision>,
     /// The hash after each entry whose index is a multiple of [`HASH_CHECKPOINT_INTERVAL`].
     pub(crate) checkpoints: Vec<HashCheckpoint>,
+}
+
+impl Batch {
+    /// Every changed key, in order. The watches of these keys are woken.
+    pub(crate) fn touched(&self) -> impl Iterator<Item = (Revision, &Bytes)> {
+        let (memtable, numbers) = &self.changes;
+        let entries = numbers.clone().filter_map(|number| memtable.changes.entry(number));
+        entries.map(|entry| (entry.value.at.revision, &entry.key))
+    }
 }
 
 /// The number of log entries between two hash checkpoints. Members compare their checkpoints to detect divergence. A
@@ -174,8 +166,12 @@ impl Core {
     }
 
     /// Applies the entries that follow the last applied one. After an `Err` the `Core` must be dropped.
-    pub(crate) fn apply(&mut self, entries: &[CommittedEntry]) -> Result<Batch, Fault> {
-        let txn = self.store.writers_txn()?;
+    pub(crate) fn apply<'a>(
+        &mut self,
+        entries: impl IntoIterator<Item = &'a CommittedEntry, IntoIter: Clone>,
+    ) -> Result<Batch, Fault> {
+        let (txn, entries) = (self.store.writers_txn()?, entries.into_iter());
+        let first_change = self.active.changes.len();
         let mut writer = Writer {
             txn: &txn,
             tables: self.store.tables,
@@ -187,26 +183,25 @@ impl Core {
             head: &mut self.head,
             membership: &mut self.membership,
             changes: 0,
-            touched: Vec::new(),
             leases: Vec::new(),
             compacted: None,
         };
-        let mut checkpoints = Vec::new();
-        let outcomes = entries.iter().map(|entry| {
-            let outcome = writer.entry(entry);
+        let (mut outcomes, mut checkpoints) =
+            (Vec::with_capacity(entries.clone().count()), Vec::new());
+        for entry in entries {
+            outcomes.push(writer.entry(entry)?);
             // Take checkpoints at fixed log indexes and not at the end of a batch. Members compare their checkpoints,
             // and each member splits the log into batches differently.
             checkpoints.extend(writer.checkpoint(entry.position.index));
-            outcome
-        });
-        let outcomes = outcomes.collect::<Result<_, Fault>>()?;
+        }
         assert_eq!(writer.changes, 0, "each command must end its revision");
-        let Writer { touched, leases, compacted, .. } = writer;
+        let Writer { leases, compacted, .. } = writer;
         self.clients.settle(&mut self.head);
+        let changes = (Arc::clone(&self.active), first_change..self.active.changes.len());
         Ok(Batch {
             outcomes,
             revision: self.head.revision,
-            touched,
+            changes,
             leases,
             compacted,
             checkpoints,
@@ -290,7 +285,6 @@ pub(super) struct Writer<'core> {
     membership: &'core mut Option<MembershipRow>,
     /// The number of changes in the revision that is being created.
     changes: u32,
-    touched: Vec<(Revision, Bytes)>,
     pub(super) leases: Vec<LeaseChange>,
     pub(super) compacted: Option<Revision>,
 }
@@ -307,26 +301,20 @@ impl<'core> Writer<'core> {
                 self.membership(MembershipRow { position, members: members.clone() });
                 Ok(None)
             }
-            EntryBody::Command(proposal) => {
-                let Proposal { origin, command } = &**proposal;
-                self.command_once(origin.as_ref(), command, position.term).map(Some)
-            }
+            EntryBody::Command(proposal) => self.command_once(proposal, position.term).map(Some),
         }
     }
 
     /// Applies a command. If the client's request was applied before, returns its kept answer instead.
-    fn command_once(
-        &mut self,
-        origin: Option<&RequestOrigin>,
-        command: &Command,
-        term: u64,
-    ) -> Result<Outcome, Fault> {
-        let Some(origin) = origin else { return split_rejection(self.command(command, term)) };
-        if let Some(answer) = self.clients.known_answer(self.head, origin)? {
+    fn command_once(&mut self, proposal: &EncodedProposal, term: u64) -> Result<Outcome, Fault> {
+        let Some(origin) = proposal.origin() else {
+            return split_rejection(self.command(proposal, term));
+        };
+        if let Some(answer) = self.clients.known_answer(self.head, &origin)? {
             return Ok(answer);
         }
-        let outcome = split_rejection(self.command(command, term))?;
-        self.clients.keep(self.head, origin, &outcome);
+        let outcome = split_rejection(self.command(proposal, term))?;
+        self.clients.keep(self.head, &origin, &outcome);
         Ok(outcome)
     }
 
@@ -348,13 +336,19 @@ impl<'core> Writer<'core> {
         *self.membership = Some(new);
     }
 
-    fn command(&mut self, command: &Command, term: u64) -> Result<Applied, OpError> {
+    fn command(&mut self, proposal: &EncodedProposal, term: u64) -> Result<Applied, OpError> {
         // Use the replicated flag that the leader sets with a `SpaceAlarm` command, and not the free space of this
         // member's disk. Free space differs between members, but all of them must give the same answer.
-        if self.head.is_short_of_room && command.needs_space() {
+        if self.head.is_short_of_room && proposal.summary.needs_space {
             return Err(Reason::NoSpace.into());
         }
-        match command {
+        // No rule can reject a plain put, so it needs no plan.
+        if let Some(put) = proposal.plain_put() {
+            self.put(&put)?;
+            self.end_revision();
+            return Ok(Applied::Put { revision: self.head.revision });
+        }
+        match &proposal.command().map_err(|_| Fault::format("a command cannot be decoded"))? {
             Command::Txn(txn) => self.transaction(txn).map(Applied::Txn),
             Command::Grant { id, ttl } => self.grant(*id, *ttl),
             Command::Revoke(id) => self.revoke(*id),
@@ -524,7 +518,6 @@ impl<'core> Writer<'core> {
         }
         let lease = |image: &Option<Image>| image.as_ref().and_then(|image| image.lease);
         self.attach(&key, lease(&change.prev), lease(&change.new));
-        self.touched.push((change.at.revision, key.clone()));
         self.active.put_change(key, change);
         point(Point::CoreChange);
         self.changes += 1;

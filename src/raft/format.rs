@@ -10,7 +10,8 @@
 //! entry       version u8 | log id | kind u8 | body        kind: 1 blank, 2 command, 3 membership
 //! ```
 
-use super::{Entry, EntryPayload, LogId, Membership, Payload, Peer, StoredMembership, Types, Vote};
+use super::{Entry, EntryPayload, LogId, Membership, Peer, StoredMembership, Types, Vote};
+use crate::api::EncodedProposal;
 use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::mvcc::LogPosition;
 use bytes::Bytes;
@@ -120,7 +121,7 @@ impl Layout for Entry {
             EntryPayload::Blank => out.push(1),
             EntryPayload::Normal(payload) => {
                 out.push(2);
-                payload.bytes.write(out);
+                payload.proposal.bytes().write(out);
             }
             EntryPayload::Membership(membership) => {
                 out.push(3);
@@ -133,7 +134,7 @@ impl Layout for Entry {
         let log_id = LogId::read(input)?;
         let payload = match u8::read(input)? {
             1 => EntryPayload::Blank,
-            2 => EntryPayload::Normal(Payload::from_bytes(Bytes::read(input)?)?),
+            2 => EntryPayload::Normal(EncodedProposal::from_bytes(Bytes::read(input)?)?.into()),
             3 => EntryPayload::Membership(Membership::read(input)?),
             _ => return Err(Malformed),
         };
@@ -146,15 +147,14 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     const HEADER: usize = 32;
     match &entry.payload {
         EntryPayload::Blank => HEADER,
-        EntryPayload::Normal(payload) => HEADER + payload.bytes.len(),
+        EntryPayload::Normal(payload) => HEADER + payload.proposal.bytes().len(),
         EntryPayload::Membership(membership) => HEADER + 64 * membership.nodes().count(),
     }
 }
 
-/// The approximate size of an entry in memory: its encoded bytes, plus a fixed amount for its decoded form.
+/// The approximate size of an entry in memory: its encoded bytes, and the struct that refers to them.
 pub(crate) fn memory_bytes(entry: &Entry) -> usize {
-    const DECODED: usize = 448;
-    DECODED + entry_bytes(entry)
+    size_of::<Entry>() + entry_bytes(entry)
 }
 
 impl Layout for AppendEntriesRequest<Types> {
@@ -274,8 +274,8 @@ mod tests {
         assert_eq!(Entry::from_bytes(golden.into()).unwrap(), command);
     }
 
-    /// `memory_bytes` must cover the decoded form of an entry. If it counted only the encoded bytes, small entries
-    /// would take twice as much memory as the log's limit allows.
+    /// If `memory_bytes` counted only the encoded bytes, small entries would take more memory than the log's limit
+    /// allows.
     #[test]
     fn the_memory_of_a_small_entry_is_not_underestimated() {
         let put = crate::types::Op::put("a-key-of-usual-length", vec![7; 100]);

@@ -53,16 +53,13 @@ pub(crate) mod requests;
 pub(crate) mod state;
 pub(crate) mod trace;
 
-use crate::api::{Applied, Proposal};
-use crate::codec::layout::{Layout, Malformed};
+use crate::api::{Applied, EncodedProposal, Proposal};
 use crate::error::{Error, Fault, Reason};
-use bytes::Bytes;
 use consensus::runtime::{Panic, Runtime};
 use openraft::StorageError;
 use openraft::errors::{ErrorSource, Fatal};
 use std::error::Error as _;
 use std::panic::resume_unwind;
-use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 use trace::WriteTrace;
@@ -215,50 +212,38 @@ pub(crate) fn random_part_of(time: Duration) -> Duration {
     time / 1024 * part
 }
 
-/// A proposal together with its bytes, so that it is encoded once and decoded once on each member, however often it is
-/// appended, replicated and applied. Cloning copies only pointers.
+/// The content of a log entry with a command. Cloning copies only pointers.
 #[derive(Clone)]
 pub(crate) struct Payload {
-    pub(crate) proposal: Arc<Proposal>,
-    pub(crate) bytes: Bytes,
+    pub(crate) proposal: EncodedProposal,
     pub(crate) trace: WriteTrace,
 }
 
 impl PartialEq for Payload {
     fn eq(&self, other: &Self) -> bool {
-        self.bytes == other.bytes
+        self.proposal == other.proposal
     }
 }
 
-/// Begins a tracing span for each entry whose write request is traced. The callback `span` creates it from the id of
-/// the parent span and the entry's log index.
-pub(crate) fn trace_entries<'a>(
-    entries: impl Iterator<Item = &'a Entry>,
+/// Begins a tracing span if the write request of the entry is traced. The callback `span` creates it from the id of the
+/// parent span and the entry's log index.
+pub(crate) fn trace_entry(
+    entry: &Entry,
     span: impl Fn(tracing::Id, u64) -> tracing::Span,
-) -> Vec<trace::PortableSpan> {
-    let traced = |entry: &Entry| match &entry.payload {
-        EntryPayload::Normal(payload) => {
-            payload.trace.begin(|parent| span(parent, entry.log_id.index))
-        }
-        _ => None,
-    };
-    entries.filter_map(traced).collect()
+) -> Option<trace::PortableSpan> {
+    let EntryPayload::Normal(payload) = &entry.payload else { return None };
+    payload.trace.begin(|parent| span(parent, entry.log_id.index))
+}
+
+impl From<EncodedProposal> for Payload {
+    fn from(proposal: EncodedProposal) -> Self {
+        Self { proposal, trace: WriteTrace::default() }
+    }
 }
 
 impl From<Proposal> for Payload {
     fn from(proposal: Proposal) -> Self {
-        Self {
-            bytes: proposal.to_bytes(),
-            proposal: Arc::new(proposal),
-            trace: WriteTrace::default(),
-        }
-    }
-}
-
-impl Payload {
-    pub(crate) fn from_bytes(bytes: Bytes) -> Result<Self, Malformed> {
-        let proposal = Arc::new(Proposal::from_bytes(bytes.clone())?);
-        Ok(Self { proposal, bytes, trace: WriteTrace::default() })
+        EncodedProposal::from(proposal).into()
     }
 }
 
@@ -270,6 +255,6 @@ impl fmt::Debug for Payload {
 
 impl fmt::Display for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.bytes.len())
+        write!(f, "{} bytes", self.proposal.bytes().len())
     }
 }

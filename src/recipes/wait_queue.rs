@@ -109,13 +109,13 @@ impl WaitQueue {
             entry.created = Some(outcome.revision);
             return entry.if_alive().map(Some);
         }
-        match outcome.results.first() {
+        match existing(outcome.results.first()) {
             // An earlier attempt was applied, and its answer was lost.
-            Some(OpResult::Get(Some(kv))) => {
+            Ok(kv) => {
                 entry.created = Some(kv.create_revision);
                 entry.if_alive().map(Some)
             }
-            _ => {
+            Err(_) => {
                 // The key was not written, so `drop` has nothing to delete, unless an unanswered earlier attempt may
                 // still write the key.
                 entry.removed.store(!entry.in_doubt, Ordering::Relaxed);
@@ -235,12 +235,14 @@ impl QueueEntry {
         let client = self.session.client().clone();
         let mut backoff = Backoff::outage();
         let mut in_doubt = false;
+        // Read the key without its value. The answer then has a known small size, so the client can batch the write.
+        let own_key = Op::range(&self.key).keys_only().limit(1);
         loop {
             let mut txn = client.txn().when(condition.clone()).when(Compare::absent(&self.key));
             for op in &then {
                 txn = txn.then(op.clone());
             }
-            let outcome = self.session.run(txn.otherwise(Op::get(&self.key)).into_future()).await?;
+            let outcome = self.session.run(txn.otherwise(own_key.clone()).into_future()).await?;
             match outcome {
                 Ok(outcome) => {
                     self.in_doubt = in_doubt;
@@ -314,13 +316,15 @@ fn range(op: RangeOp) -> Op {
     Op(OpKind::Range(op))
 }
 
-/// Extracts a contender's own key-value from the result of a get. The key exists as long as the contender's session
+/// Extracts a contender's own key-value from the result of reading it. The key exists as long as the contender's session
 /// lives, so a missing key is reported as `SessionLost`.
 fn existing(result: Option<&OpResult>) -> Result<&KeyValue> {
     match result {
-        Some(OpResult::Get(Some(kv))) => Ok(kv),
-        _ => Err(Error::new(Reason::SessionLost)),
+        Some(OpResult::Get(kv)) => kv.as_ref(),
+        Some(OpResult::Range(page)) => page.entries.first(),
+        _ => None,
     }
+    .ok_or_else(|| Error::new(Reason::SessionLost))
 }
 
 /// Turns a name into a part of a key: readable, without a slash, and different for different names.

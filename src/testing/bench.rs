@@ -59,7 +59,7 @@ impl State {
         let entry = |(key, value)| {
             let index = self.index.fetch_add(1, Ordering::Relaxed) + 1;
             let position = LogPosition { term: 1, node: 1, index };
-            mvcc::CommittedEntry { position, body: EntryBody::Command(Arc::new(put(key, value))) }
+            mvcc::CommittedEntry { position, body: EntryBody::Command(put(key, value).into()) }
         };
         Batch(puts.into_iter().map(entry).collect())
     }
@@ -174,7 +174,7 @@ impl Request {
     /// Creates a request with one put.
     #[must_use]
     pub fn put(key: Bytes, value: Bytes) -> Self {
-        Self(api::Request::Propose { proposals: vec![put(key, value)], forwarded: false })
+        Self(api::Request::Propose { proposals: vec![put(key, value).into()], forwarded: false })
     }
 
     /// Encodes the request.

@@ -4,7 +4,7 @@
 //! which repeats the cleanup until it is done or not needed any more.
 
 use super::state::SessionState;
-use crate::api::{Applied, Command, Proposal};
+use crate::api::{Applied, Command, EncodedProposal};
 use crate::client::backoff::Backoff;
 use crate::client::sender::is_result_of_apply;
 use crate::error::Result;
@@ -84,8 +84,8 @@ impl Cleanup {
         }
     }
 
-    pub(super) fn proposal(&self) -> Proposal {
-        Proposal::from(match &self.action {
+    pub(super) fn proposal(&self) -> EncodedProposal {
+        EncodedProposal::from(match &self.action {
             Action::Revoke { .. } => Command::Revoke(self.session.lease()),
             Action::Delete { key, created } => Command::Txn(TxnOp {
                 when: created

@@ -64,7 +64,7 @@ fn later_commands_of_a_batch_see_earlier_ones() {
     assert!(shown[5].contains("revision: Revision(5)"), "{shown:?}");
     assert!(shown[6].contains("Revoked { revision: Revision(6) }"), "{shown:?}");
     assert!(shown[8].contains("Compacted"), "{shown:?}");
-    let touched: Vec<_> = batch.touched.iter().map(|(revision, _)| revision.get()).collect();
+    let touched: Vec<_> = batch.touched().map(|(revision, _)| revision.get()).collect();
     assert_eq!(touched, [2, 3, 4, 5, 6]);
     assert_eq!(batch.compacted, Some(Revision::from(5)));
     lab.view().verify().unwrap();

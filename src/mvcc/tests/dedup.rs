@@ -10,7 +10,6 @@ use crate::error::Reason;
 use crate::mvcc::dedup::Outcome;
 use crate::mvcc::{CommittedEntry, EntryBody};
 use crate::types::{Op, OpResult, TxnOp, limits};
-use std::sync::Arc;
 
 fn register(lab: &mut Lab) -> u64 {
     match lab.apply(Command::Register) {
@@ -21,13 +20,13 @@ fn register(lab: &mut Lab) -> u64 {
 
 fn send(lab: &mut Lab, id: (u64, u64, u64), op: Op) -> Outcome {
     let entry = request(lab, id, op);
-    lab.store().apply(&[entry]).unwrap().outcomes.remove(0).unwrap()
+    lab.store().apply(&[entry]).unwrap().outcomes.remove(0).unwrap().map(Applied::expanded)
 }
 
 fn request(lab: &mut Lab, (client, sequence, lowest): (u64, u64, u64), op: Op) -> CommittedEntry {
     let origin = RequestOrigin { client, sequence, lowest_outstanding: lowest, again: false };
     let proposal = Proposal { origin: Some(origin), command: Command::Txn(TxnOp::single(op.0)) };
-    lab.entry(EntryBody::Command(Arc::new(proposal)))
+    lab.entry(EntryBody::Command(proposal.into()))
 }
 
 fn age(lab: &mut Lab, ticks: u64) {

@@ -1,6 +1,6 @@
 //! A state in a temporary folder, with short methods for tests.
 
-use crate::api::{Applied, Command, Cursor, Position, Proposal};
+use crate::api::{Applied, Command, Cursor, Position};
 use crate::error::Reason;
 use crate::lmdb;
 use crate::mvcc::apply::Batch;
@@ -14,7 +14,6 @@ use crate::types::{
 };
 use bytes::Bytes;
 use std::ops::Bound;
-use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -69,7 +68,7 @@ impl Lab {
     }
 
     pub(in crate::mvcc) fn apply(&mut self, command: Command) -> Outcome {
-        self.batch([command]).outcomes.remove(0).unwrap()
+        self.batch([command]).outcomes.remove(0).unwrap().map(Applied::expanded)
     }
 
     pub(super) fn txn(
@@ -156,7 +155,7 @@ pub(super) fn rows(store: &Store) -> Vec<(Table, Vec<u8>, Vec<u8>)> {
 }
 
 pub(super) fn body(command: Command) -> EntryBody {
-    EntryBody::Command(Arc::new(Proposal::from(command)))
+    EntryBody::Command(command.into())
 }
 
 pub(super) fn txn(

@@ -23,7 +23,6 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 type Keys = BTreeMap<Bytes, KeyValue>;
@@ -480,22 +479,27 @@ impl Pair {
         let (revision, compacted) = (self.model.revision(), self.model.compact_revision);
         self.model.lease_changes.clear();
         let blank = self.lab.entry(EntryBody::Blank);
-        let body = |proposal: &Proposal| EntryBody::Command(Arc::new(proposal.clone()));
+        let body = |proposal: &Proposal| EntryBody::Command(proposal.clone().into());
         let entries = proposals.iter().map(|proposal| self.lab.entry(body(proposal)));
         let entries: Vec<_> = std::iter::once(blank).chain(entries).collect();
         let batch = self.lab.store().apply(&entries).unwrap();
         let lazy = self.lazy.core.apply(&entries).unwrap();
-        assert_eq!(format!("{lazy:?}"), format!("{batch:?}"));
+        let shown = |it: &super::super::apply::Batch| {
+            let touched: Vec<_> = it.touched().collect();
+            format!("{:?}", (&it.outcomes, touched, &it.leases, it.compacted, &it.checkpoints))
+        };
+        assert_eq!(shown(&lazy), shown(&batch));
         self.log.extend(entries);
         assert_eq!(batch.outcomes[0], None);
         for (proposal, outcome) in proposals.iter().zip(&batch.outcomes[1..]) {
             let expected = self.model.propose(proposal);
-            assert_eq!(outcome.as_ref(), Some(&expected), "{proposal:?}");
+            let outcome = outcome.clone().map(|outcome| outcome.map(Applied::expanded));
+            assert_eq!(outcome, Some(expected), "{proposal:?}");
         }
         assert_eq!(batch.revision.get(), self.model.revision());
         let new = &self.model.events[revision as usize + 1..];
         let touched = new.iter().flatten().map(|event| (event.revision(), event.key().clone()));
-        assert_eq!(batch.touched, touched.collect::<Vec<_>>());
+        assert!(batch.touched().map(|(revision, key)| (revision, key.clone())).eq(touched));
         assert_eq!(batch.leases, self.model.lease_changes);
         let moved = Some(self.model.compact_revision).filter(|now| *now != compacted);
         assert_eq!(batch.compacted.map(Revision::get), moved);

@@ -11,7 +11,7 @@
 //! - If a proposal was sent and not answered, its outcome is unknown. The gateway never sends it a second time.
 
 use super::leadership::{LeaderTracker, LeadershipTerm};
-use crate::api::{Applied, Call, Proposal, Request, Response};
+use crate::api::{Applied, Call, Request, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Point, point};
 use crate::raft::Payload;
@@ -41,7 +41,7 @@ pub(crate) async fn forward(
     batch: &[&Payload],
     deadline: Instant,
 ) -> Vec<Attempt> {
-    let proposals = batch.iter().map(|payload| Proposal::clone(&payload.proposal)).collect();
+    let proposals = batch.iter().map(|payload| payload.proposal.clone()).collect();
     let started = Instant::now();
     let timeout = deadline.saturating_duration_since(started);
     let request = Request::Propose { proposals, forwarded: true };
@@ -137,7 +137,7 @@ impl Admission {
 
 /// The capacity that a write takes: its size in kilobytes, but at most the whole limit.
 fn units(payloads: &[Payload]) -> u32 {
-    let bytes: usize = payloads.iter().map(|payload| payload.bytes.len()).sum();
+    let bytes: usize = payloads.iter().map(|payload| payload.proposal.bytes().len()).sum();
     u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX).min(ADMISSION_UNITS)
 }
 

@@ -26,8 +26,9 @@ use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{self, EntryBody, SnapshotReader, View};
 use crate::raft::format::{entry_bytes, log_id, position};
 use crate::raft::log::{LogStore, io_error};
-use crate::raft::state::State;
 use crate::raft::state::draft::Loaded;
+use crate::raft::state::{Responders, State};
+use crate::raft::trace::PortableSpan;
 use crate::raft::{Entry, EntryPayload, LogId, StoredMembership, Types};
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, TryStreamExt};
@@ -97,17 +98,16 @@ impl StateMachine {
         self.state.sending.is_any() && self.log.as_ref().is_some_and(is_within_limit)
     }
 
-    async fn submit(&mut self, batch: Vec<EntryResponder<Types>>) -> Result<(), Fault> {
-        let Some((last, _)) = batch.last() else { return Ok(()) };
-        let last = last.log_id.index;
+    async fn submit(
+        &mut self,
+        entries: Vec<mvcc::CommittedEntry>,
+        responders: Responders,
+        (bytes, spans): (usize, Vec<PortableSpan>),
+    ) -> Result<(), Fault> {
+        let Some(last) = entries.last().map(|last| last.position.index) else { return Ok(()) };
         point(Point::ApplyCalled);
-        self.check_gapless(&batch)?;
-        let bytes = batch.iter().map(|(entry, _)| entry_bytes(entry)).sum();
+        self.check_gapless(&entries)?;
         self.state.note_committed(last);
-        let span = |parent, index: u64| tracing::debug_span!(parent: parent, "apply", index);
-        let spans = crate::raft::trace_entries(batch.iter().map(|(entry, _)| entry), span);
-        let (entries, responders) =
-            batch.into_iter().map(|(entry, responder)| (plain(&entry), responder)).unzip();
         self.state.submit(entries, responders, bytes).await?;
         self.state.end_when_applied(spans);
         point(Point::ApplyHandedIn);
@@ -116,15 +116,13 @@ impl StateMachine {
     }
 
     /// Checks that entries are applied without gaps.
-    fn check_gapless(&self, batch: &[EntryResponder<Types>]) -> Result<(), Fault> {
+    fn check_gapless(&self, entries: &[mvcc::CommittedEntry]) -> Result<(), Fault> {
         let before = self.submitted;
-        let first = before.map_or(0, |index| index + 1);
-        let mut expected = first..;
-        let gap = batch.iter().find(|(entry, _)| expected.next() != Some(entry.log_id.index));
-        match (gap, &self.log) {
-            (Some((entry, _)), Some(_)) => Err(Fault::assertion(format!(
-                "log entry {} cannot be applied after {before:?}",
-                entry.log_id.index
+        let mut expected = before.map_or(0, |index| index + 1)..;
+        let mut indexes = entries.iter().map(|entry| entry.position.index);
+        match (indexes.find(|index| expected.next() != Some(*index)), &self.log) {
+            (Some(index), Some(_)) => Err(Fault::assertion(format!(
+                "log entry {index} cannot be applied after {before:?}"
             ))),
             _ => Ok(()),
         }
@@ -177,10 +175,10 @@ pub(crate) fn copy(state: &State, view: View) -> Result<Loaded, Fault> {
 }
 
 /// Converts an entry for the `mvcc` module.
-pub(crate) fn plain(entry: &Entry) -> mvcc::CommittedEntry {
-    let body = match &entry.payload {
+pub(crate) fn plain(entry: Entry) -> mvcc::CommittedEntry {
+    let body = match entry.payload {
         EntryPayload::Blank => EntryBody::Blank,
-        EntryPayload::Normal(payload) => EntryBody::Command(Arc::clone(&payload.proposal)),
+        EntryPayload::Normal(payload) => EntryBody::Command(payload.proposal),
         EntryPayload::Membership(membership) => EntryBody::Membership(membership.to_bytes()),
     };
     mvcc::CommittedEntry { position: position(&entry.log_id), body }
@@ -195,12 +193,23 @@ impl RaftStateMachine<Types> for StateMachine {
         view.and_then(|view| applied(&view)).map_err(|fault| self.stop(fault))
     }
 
-    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
+    async fn apply<S>(&mut self, mut committed: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
-        let batch = entries.try_collect().await?;
-        self.submit(batch).await.map_err(|fault| self.stop(fault))
+        let mut entries = Vec::with_capacity(committed.size_hint().0);
+        let (mut responders, mut bytes, mut spans) = (Responders::new(), 0, Vec::new());
+        let span = |parent, index: u64| tracing::debug_span!(parent: parent, "apply", index);
+        while let Some((entry, responder)) = committed.try_next().await? {
+            if let Some(responder) = responder {
+                responders.reserve(committed.size_hint().0 + 1);
+                responders.push((entry.log_id.index, responder));
+            }
+            bytes += entry_bytes(&entry);
+            spans.extend(crate::raft::trace_entry(&entry, span));
+            entries.push(plain(entry));
+        }
+        self.submit(entries, responders, (bytes, spans)).await.map_err(|fault| self.stop(fault))
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {

@@ -231,7 +231,7 @@ mod tests {
                 let put = Op::put(format!("k{index}"), vec![7; 500]);
                 let position = LogPosition { term: 1, node: 1, index };
                 let command = Command::Txn(TxnOp::single(put.0));
-                CommittedEntry { position, body: EntryBody::Command(Arc::new(command.into())) }
+                CommittedEntry { position, body: EntryBody::Command(command.into()) }
             })
             .collect();
         state.apply_for_test(&entries);

@@ -23,7 +23,6 @@ use super::block::{self, BLOCK_BYTES, CONTENT_BYTES};
 use super::index::{EntryPosition, IndexChange, LocatedEntry, LogIndex};
 use super::record::{self, LogRecord, Meta};
 use super::segment::{self, LogBatch, LogBatches, Segment, SegmentError, Window};
-use crate::api::Command;
 use crate::api::level::Level;
 use crate::codec::buffers::emptied;
 use crate::codec::layout::Layout;
@@ -112,10 +111,8 @@ impl Writing {
     }
 
     pub(super) fn entry(&mut self, entry: &Entry) {
-        if let EntryPayload::Normal(payload) = &entry.payload
-            && let Command::RaiseLevel { level } = payload.proposal.command
-        {
-            self.level = self.level.max(Some(level));
+        if let EntryPayload::Normal(payload) = &entry.payload {
+            self.level = self.level.max(payload.proposal.raised_level());
         }
         let (at, length) = record::write_entry(entry, &mut self.content);
         // The position is relative to the batch until the batch is written.

@@ -37,7 +37,7 @@ mod writer;
 use super::format::{entry_bytes, memory_bytes};
 use super::meters::Meters;
 use super::trace::Timeline;
-use super::{Entry, LogId, Types, Vote, trace_entries};
+use super::{Entry, LogId, Types, Vote, trace_entry};
 use crate::api::level::Level;
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
@@ -380,7 +380,7 @@ impl LogStore {
             let memory = shared.tail_start().clamp(start, end.max(start));
             let skipped = usize::try_from(memory - shared.tail_start().min(memory));
             let in_memory = shared.tail.iter().skip(skipped.unwrap_or(usize::MAX));
-            let in_memory = in_memory.take_while(|entry| entry.log_id.index < end).cloned();
+            let in_memory = in_memory.take(end.saturating_sub(memory) as usize);
             // Look up the positions of the entries before the tail, which are read from the disk. The lock is held
             // until the tail is copied too, and each position keeps its file open. So a concurrent truncation or purge
             // cannot leave a gap between the entries from the disk and those from memory.
@@ -388,14 +388,18 @@ impl LogStore {
             // If `bytes_max` has cut the entries from the disk short, leave the tail out, or the result would have a
             // gap.
             let follows = on_disk.len() as u64 == memory.saturating_sub(start);
-            (on_disk, in_memory.filter(|_| follows).collect::<Vec<_>>())
+            // Clone no more than can be returned: a follower that is behind asks for the tail again and again.
+            let sizes = in_memory
+                .clone()
+                .scan(0, |sum, it| Some(mem::replace(sum, *sum + entry_bytes(it))));
+            let count = sizes.take_while(|before| follows && *before <= bytes_max).count();
+            (on_disk, in_memory.take(count).cloned().collect::<Vec<_>>())
         };
         point(Point::LogRead);
         #[cfg(test)]
         tests::seam::before_read(&self.inner.folder);
         disk::read(&on_disk, |entry| batch.take(entry))?;
-        let _ = in_memory.into_iter().all(|entry| batch.take(entry));
-        Ok(batch.entries)
+        Ok(batch.followed_by(in_memory))
     }
 }
 
@@ -407,17 +411,26 @@ struct ReadBatch {
 }
 
 impl ReadBatch {
-    /// Adds an entry if it fits; the first entry always fits. Returns whether to go on.
+    /// Adds an entry if it fits. Returns whether to go on.
     fn take(&mut self, entry: Entry) -> bool {
-        self.bytes = self.bytes.saturating_add(entry_bytes(&entry));
-        let fits = self.bytes <= self.bytes_max || self.entries.is_empty();
-        if fits {
-            self.entries.push(entry);
-        } else {
-            // Reject all later entries too, even smaller ones, because the result must not have a gap.
-            self.bytes = usize::MAX;
-        }
+        let fits = self.count(&entry);
+        self.entries.extend(fits.then_some(entry));
         fits
+    }
+
+    /// Returns the collected entries, followed by as many of `later` as fit.
+    fn followed_by(mut self, mut later: Vec<Entry>) -> Vec<Entry> {
+        later.truncate(later.iter().take_while(|entry| self.count(entry)).count());
+        later.splice(..0, self.entries);
+        later
+    }
+
+    /// Counts the bytes of an entry, and returns whether it fits. The first entry always fits. After an entry that does
+    /// not fit, no smaller one does either, so the result has no gap.
+    fn count(&mut self, entry: &Entry) -> bool {
+        let is_first = self.bytes == 0;
+        self.bytes = self.bytes.saturating_add(entry_bytes(entry));
+        is_first || self.bytes <= self.bytes_max
     }
 }
 
@@ -636,7 +649,7 @@ impl RaftLogStorage<Types> for LogStore {
         point(Point::LogAppend);
         let entries: Vec<Entry> = entries.into_iter().collect();
         let span = |parent, index: u64| tracing::debug_span!(parent: parent, "log", index);
-        let _spans = trace_entries(entries.iter(), span);
+        let _spans = entries.iter().filter_map(|entry| trace_entry(entry, span)).collect();
         // A stalled disk must not fill the memory.
         let below_limit = self.wait_until(|_, shared| shared.staged_bytes < STAGED_BYTES_MAX).await;
         below_limit.map_err(io_error)?;

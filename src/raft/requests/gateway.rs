@@ -26,7 +26,9 @@ use super::record::{
     RequestRecord, RequestTimes, WriteProgress, WriteRecord, kind_at_leader, kind_of_txn,
     record_immediate, record_invalid,
 };
-use crate::api::{self, Applied, Call, Command, Proposal, Request, Response, WatchRequest};
+use crate::api::{
+    self, Applied, Call, CommandKind, EncodedProposal, Request, Response, WatchRequest,
+};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::{Library, quietly};
@@ -39,7 +41,7 @@ use crate::raft::member::raise_level::wait_for_large_values;
 use crate::raft::member::{hand_over, membership};
 use crate::raft::meters::names::RequestKind;
 use crate::raft::state::watches::WatchStreams;
-use crate::types::{Consistency, LeaseId, NodeId, OpKind, TxnOp, limits};
+use crate::types::{Consistency, LeaseId, NodeId, limits};
 use crate::wire::SilentEnd;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, StreamExt};
@@ -230,23 +232,20 @@ impl Gateway {
     /// Writes proposals, here or through the leader. Returns one outcome for each, in order.
     async fn propose(
         &self,
-        proposals: Vec<Proposal>,
+        proposals: Vec<EncodedProposal>,
         forwarded: bool,
         times: RequestTimes,
     ) -> Result<Vec<Result<Applied, Error>>, Error> {
         // The leader issues commands such as `Expire` by its own clock and in its own term, so no client may send them.
-        if proposals.iter().any(|it| it.command.is_leader_only()) && !bug(Bug::ExpireOutlivesTerm) {
+        let is_of_leader = |it: &EncodedProposal| it.summary.kind == CommandKind::OfLeader;
+        if proposals.iter().any(is_of_leader) && !bug(Bug::ExpireOutlivesTerm) {
             return Err(Reason::Malformed {
                 what: "proposal: only the leader may expire leases, clients and history".into(),
             }
             .into());
         }
-        let largest = proposals.iter().map(|proposal| match &proposal.command {
-            Command::Txn(txn) => txn.largest_value(),
-            _ => 0,
-        });
         // Check forwarded proposals too, because any caller can mark its request as forwarded.
-        if let Some(bytes) = largest.max().filter(|it| *it > limits::VALUE_BYTES_MAX) {
+        if let Some(bytes) = proposals.iter().filter_map(EncodedProposal::large_value).max() {
             Box::pin(wait_for_large_values(&self.context, bytes, times.deadline)).await?;
         }
         let mut writes = WriteRecord::begin(Arc::clone(&self.context), proposals, forwarded, times);
@@ -273,49 +272,65 @@ impl Gateway {
         let (payloads, progress) = (&writes.payloads, &mut writes.progress);
         let (forwarded, RequestTimes { arrived: started, deadline }) =
             (writes.forwarded, writes.times);
-        let mut outcomes = self.refuse_without_space(payloads);
-        let mut waiting: Vec<usize> = (0..payloads.len()).collect();
-        waiting.retain(|index| outcomes[*index].is_none());
-        while !waiting.is_empty() {
+        // The latest attempt of each proposal. Empty as long as no proposal was tried or refused.
+        let mut attempts = self.refuse_without_space(payloads);
+        let is_open = |attempt: &Attempt| matches!(attempt, Attempt::NotAppended(_));
+        let mut batch = Vec::with_capacity(payloads.len());
+        let mut is_late = false;
+        loop {
+            let all = payloads.iter().enumerate();
+            batch
+                .extend(all.filter(|(at, _)| attempts.get(*at).is_none_or(is_open)).map(|it| it.1));
+            if batch.is_empty() {
+                break;
+            }
             let leadership = self.context.leader.current();
-            let batch: Vec<&Payload> = waiting.iter().map(|index| &payloads[*index]).collect();
             (progress.attempt, progress.is_at_leader) = (Some(Instant::now()), !leadership.is_me);
             let tried = self.try_once(&leadership, &batch, forwarded, deadline, progress).await;
-            let mut not_appended = None;
-            let mut retried = Vec::new();
-            for (index, tried) in waiting.into_iter().zip(tried) {
-                match tried {
-                    Attempt::Answered(outcome) => outcomes[index] = Some(outcome),
-                    Attempt::NotAppended(error) => {
-                        retried.push(index);
-                        not_appended.get_or_insert(error);
-                    }
-                }
+            batch.clear();
+            if attempts.is_empty() {
+                attempts = tried;
+            } else {
+                attempts
+                    .iter_mut()
+                    .filter(|it| is_open(it))
+                    .zip(tried)
+                    .for_each(|(old, new)| *old = new);
             }
-            waiting = retried;
-            let Some(error) = not_appended else { break };
+            if !attempts.iter().any(is_open) {
+                break;
+            }
             progress.attempt = None;
-            if forwarded || !self.wait_for_change(&leadership, deadline).await {
-                // None of the waiting proposals was appended, so the error does not say that the outcome is unknown.
-                let error = if forwarded { error } else { out_of_time(&error, started) };
-                waiting.iter().for_each(|index| outcomes[*index] = Some(Err(error.clone())));
+            is_late = !forwarded && !Box::pin(self.wait_for_change(&leadership, deadline)).await;
+            if forwarded || is_late {
                 break;
             }
         }
-        outcomes.into_iter().map(|it| it.expect("each has an outcome or an error")).collect()
+        let outcome = |attempt| match attempt {
+            Attempt::Answered(outcome) => outcome,
+            // The proposal was not appended, so the error does not say that the outcome is unknown.
+            Attempt::NotAppended(error) if is_late => Err(out_of_time(&error, started)),
+            Attempt::NotAppended(error) => Err(error),
+        };
+        attempts.into_iter().map(outcome).collect()
     }
 
-    /// While the quota or the leader's disk is exhausted, refuses the proposals that need space. Returns an error for
-    /// each refused proposal, and `None` for each other one.
-    fn refuse_without_space(&self, payloads: &[Payload]) -> Vec<Option<Result<Applied, Error>>> {
-        let is_short = self.context.is_short_of_room();
-        let refused = |it: &Payload| {
+    /// While the quota or the leader's disk is exhausted, refuses the proposals that need space. The other proposals
+    /// count as not appended. Returns an empty list if there is enough space.
+    fn refuse_without_space(&self, payloads: &[Payload]) -> Vec<Attempt> {
+        if !self.context.is_short_of_room() {
+            return Vec::new();
+        }
+        let attempt = |Payload { proposal, .. }: &Payload| {
             // Let a retried proposal through, because its first attempt may have been applied before the space ran out.
             // The state then recognizes the duplicate and returns the stored response.
-            let may_be_applied = it.proposal.origin.is_some_and(|origin| origin.again);
-            is_short && !may_be_applied && it.proposal.command.needs_space()
+            let may_be_applied = proposal.origin().is_some_and(|origin| origin.again);
+            match proposal.summary.needs_space && !may_be_applied {
+                true => Attempt::Answered(Err(Reason::NoSpace.into())),
+                false => Attempt::NotAppended(Reason::NoLeader.into()),
+            }
         };
-        payloads.iter().map(|it| refused(it).then(|| Err(Reason::NoSpace.into()))).collect()
+        payloads.iter().map(attempt).collect()
     }
 
     async fn try_once(
@@ -365,10 +380,11 @@ impl Gateway {
         progress: &mut WriteProgress,
     ) -> Vec<Attempt> {
         let started = Instant::now();
-        for payload in batch {
-            self.wait_for_expiry(&payload.proposal, deadline).await;
+        let leases: Vec<_> = batch.iter().flat_map(|it| it.proposal.named_leases()).collect();
+        if !leases.is_empty() && self.context.state.lessor.any_due(&leases) {
+            Box::pin(self.wait_for_expiry(&leases, deadline)).await;
         }
-        let payloads: Vec<Payload> = batch.iter().map(|payload| (*payload).clone()).collect();
+        let payloads = (0..batch.len()).map(|at| batch[at].clone());
         let late = || {
             let waited = started.elapsed();
             let error = Error::from(Reason::DeadlinePassed { waited });
@@ -396,33 +412,35 @@ impl Gateway {
             Err(_) => return batch.iter().map(|_| late()).collect(),
         };
         let mut tried = Vec::with_capacity(batch.len());
-        for _ in batch {
-            point(Point::ProposalApplied);
-            tried.push(match timeout_at(deadline, answers.next()).await {
-                Ok(Some(Ok(Ok(written)))) => {
-                    progress.index = Some(written.log_id.index);
-                    Attempt::Answered(written.response.map_or_else(
-                        || Err(Reason::Malformed { what: "command".to_owned() }.into()),
-                        |outcome| outcome.map_err(Error::from),
-                    ))
-                }
-                Ok(Some(Ok(Err(error)))) => refused(&self.context, &error),
-                Ok(Some(Err(_)) | None) => stopped(),
-                Err(_) => late(),
-            });
+        let receive = async {
+            for _ in batch {
+                point(Point::ProposalApplied);
+                tried.push(match answers.next().await {
+                    Some(Ok(Ok(written))) => {
+                        progress.index = Some(written.log_id.index);
+                        Attempt::Answered(written.response.map_or_else(
+                            || Err(Reason::Malformed { what: "command".to_owned() }.into()),
+                            |outcome| outcome.map_err(Error::from),
+                        ))
+                    }
+                    Some(Ok(Err(error))) => refused(&self.context, &error),
+                    // The stream ends after its first error, and must not be polled again.
+                    Some(Err(_)) | None => return,
+                });
+            }
+        };
+        match timeout_at(deadline, receive).await {
+            Ok(()) => tried.resize_with(batch.len(), stopped),
+            Err(_) => tried.resize_with(batch.len(), late),
         }
         tried
     }
 
-    /// If the proposal uses leases whose deadline has passed, waits until their expiry is applied. Without this wait, a
-    /// write could use a lease after its deadline.
-    async fn wait_for_expiry(&self, proposal: &Proposal, deadline: Instant) {
-        let leases = named_leases(&proposal.command);
-        if leases.is_empty() {
-            return;
-        }
+    /// Waits until the expiry is applied of those `leases` whose deadline has passed. Without this wait, a write could
+    /// use a lease after its deadline.
+    async fn wait_for_expiry(&self, leases: &[LeaseId], deadline: Instant) {
         let mut progress = self.context.state.progress_changes();
-        while self.context.state.lessor.any_due(&leases) {
+        while self.context.state.lessor.any_due(leases) {
             if !matches!(timeout_at(deadline, progress.changed()).await, Ok(Ok(()))) {
                 return;
             }
@@ -530,25 +548,4 @@ pub(super) fn out_of_time(error: &Error, started: Instant) -> Error {
         Reason::DeadlinePassed { .. } => late(started),
         _ => error.clone(),
     }
-}
-
-/// The leases that a command would attach keys to, or would grant under a given id.
-fn named_leases(command: &Command) -> Vec<LeaseId> {
-    fn collect(txn: &TxnOp, leases: &mut Vec<LeaseId>) {
-        for op in txn.operations() {
-            match &op.0 {
-                OpKind::Put(put) => leases.extend(put.lease),
-                OpKind::Txn(nested) => collect(nested, leases),
-                OpKind::Get(_) | OpKind::Delete(_) | OpKind::Range(_) => {}
-            }
-        }
-    }
-    let mut leases = Vec::new();
-    match command {
-        Command::Txn(txn) => collect(txn, &mut leases),
-        // If an expired lease is granted again with the same id, its old expiry must not end the new lease.
-        Command::Grant { id: Some(id), .. } => leases.push(*id),
-        _ => {}
-    }
-    leases
 }

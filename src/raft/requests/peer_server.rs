@@ -12,7 +12,6 @@
 //! installation anyway, nor before the accepted entries are written.
 
 use super::incoming_snapshots::{self, IncomingSnapshot, IncomingSnapshots};
-use crate::api::Command;
 use crate::codec::layout::{Input, Layout};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
@@ -169,7 +168,7 @@ impl PeerServer {
         let highest = self.context.level.highest();
         for entry in &request.entries {
             if let EntryPayload::Normal(payload) = &entry.payload
-                && let Command::RaiseLevel { level } = payload.proposal.command
+                && let Some(level) = payload.proposal.raised_level()
                 && level > highest
             {
                 let detail = format!(

@@ -9,7 +9,7 @@
 //!
 //! Invariant: a request is counted once, by the member that the client has sent it to, also if its future is dropped.
 
-use crate::api::{Applied, Command, Proposal, Request, Response};
+use crate::api::{Applied, CommandKind, EncodedProposal, Request, Response};
 use crate::error::Error;
 use crate::raft::Payload;
 use crate::raft::consensus::context::MemberContext;
@@ -220,17 +220,17 @@ pub(super) struct WriteRecord {
 impl WriteRecord {
     pub(super) fn begin(
         context: Arc<MemberContext>,
-        proposals: Vec<Proposal>,
+        proposals: Vec<EncodedProposal>,
         forwarded: bool,
         times: RequestTimes,
     ) -> Self {
         let mut _spans = Vec::new();
-        let traced = |proposal: Proposal| {
+        let traced = |proposal: EncodedProposal| {
             let span = tracing::debug_span!(
                 "gateway",
                 node = context.identity.node,
                 kind = kind_of_write(&proposal).name(),
-                write = proposal.origin.map(display),
+                write = proposal.origin().map(display),
             );
             let mut payload = Payload::from(proposal);
             if let Some(span) = PortableSpan::new(span).map(Arc::new) {
@@ -320,17 +320,16 @@ pub(super) fn kind_of_txn(txn: &TxnOp) -> RequestKind {
     }
 }
 
-fn kind_of_write(proposal: &Proposal) -> RequestKind {
-    match &proposal.command {
-        Command::Txn(txn) => kind_of_txn(txn),
-        Command::Grant { .. } => RequestKind::LeaseGrant,
-        Command::Revoke(_) | Command::Expire { .. } => RequestKind::LeaseRevoke,
-        Command::Compact(_) | Command::HistoryTick { .. } => RequestKind::Compact,
-        // Clients may send only `Register`, so the other commands need no kind of their own.
-        Command::Register
-        | Command::ClientTick { .. }
-        | Command::SpaceAlarm { .. }
-        | Command::RaiseLevel { .. } => RequestKind::Register,
+fn kind_of_write(proposal: &EncodedProposal) -> RequestKind {
+    match proposal.summary.kind {
+        CommandKind::PlainPut | CommandKind::Put => RequestKind::Put,
+        CommandKind::Delete => RequestKind::Delete,
+        CommandKind::Txn => RequestKind::Txn,
+        CommandKind::Grant => RequestKind::LeaseGrant,
+        CommandKind::Revoke => RequestKind::LeaseRevoke,
+        CommandKind::Compact => RequestKind::Compact,
+        // The gateway refuses the leader's own commands, so they need no kind of their own.
+        CommandKind::Register | CommandKind::OfLeader => RequestKind::Register,
     }
 }
 

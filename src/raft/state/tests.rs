@@ -20,7 +20,7 @@ fn entry(index: u64) -> mvcc::CommittedEntry {
     let put = crate::types::Op::put(format!("k{index}"), "v");
     let command = Command::Txn(TxnOp::single(put.0));
     let position = mvcc::LogPosition { term: 1, node: 1, index };
-    mvcc::CommittedEntry { position, body: EntryBody::Command(Arc::new(command.into())) }
+    mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) }
 }
 
 impl State {
@@ -64,8 +64,7 @@ fn hold_flushing(state: &Arc<State>) -> mpsc::Sender<()> {
 async fn submit(state: &Arc<State>, indexes: std::ops::Range<u64>) {
     let last = indexes.end - 1;
     let entries: Vec<_> = indexes.map(entry).collect();
-    let responders = entries.iter().map(|_| None).collect();
-    state.submit(entries, responders, 100).await.unwrap();
+    state.submit(entries, Vec::new(), 100).await.unwrap();
     state.progress_changes().wait_for(|head| head.applied >= Some(last)).await.unwrap();
 }
 
@@ -144,7 +143,7 @@ async fn the_scan_marker_exists_until_the_log_of_the_start_is_applied() {
     assert!(!walk.exists());
     for index in 0..40 {
         let put = Op::put(format!("k{index}"), vec![7; 1 << 20]);
-        let body = EntryBody::Command(Arc::new(Command::Txn(TxnOp::single(put.0)).into()));
+        let body = EntryBody::Command(Command::Txn(TxnOp::single(put.0)).into());
         let position = mvcc::LogPosition { term: 1, node: 1, index };
         state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);
     }
@@ -192,7 +191,7 @@ fn a_crash_while_a_start_verifies_makes_the_next_start_scan_all_pages() {
     state.rewrite_for_test(20);
     let command = Command::Txn(TxnOp::single(Op::put("k", vec![7; 1 << 20]).0));
     let position = mvcc::LogPosition { term: 1, node: 1, index: 20 };
-    let body = EntryBody::Command(Arc::new(command.into()));
+    let body = EntryBody::Command(command.into());
     state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);
     state.rewrite_for_test(1);
     assert!(state.close(CLOSING));
@@ -213,7 +212,7 @@ async fn memory_is_bounded_however_slow_the_disk_is() {
     let large = |index: u64| {
         let command = Command::Txn(TxnOp::single(Op::put("k", value.clone()).0));
         let position = mvcc::LogPosition { term: 1, node: 1, index };
-        mvcc::CommittedEntry { position, body: EntryBody::Command(Arc::new(command.into())) }
+        mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) }
     };
     // `most` is how many entries of 1 MiB fit into memory: two memtables and a full queue. Each memtable can exceed
     // `FLUSH_BYTES` by the size of the queue, because the apply thread can apply the whole queue at once.
@@ -224,7 +223,7 @@ async fn memory_is_bounded_however_slow_the_disk_is() {
     let held = hold_flushing(&state);
     let handing_in = async {
         for index in 0..ENTRIES {
-            state.submit(vec![large(index)], vec![None], value.len()).await.unwrap();
+            state.submit(vec![large(index)], Vec::new(), value.len()).await.unwrap();
         }
     };
     let full = async {
@@ -252,12 +251,11 @@ async fn a_compaction_is_visible_at_once_and_removes_rows_soon() {
     state.flush().await.unwrap();
     let position = mvcc::LogPosition { term: 1, node: 1, index: 5 };
     let command = Command::Compact(Revision::from(4));
-    let compaction =
-        mvcc::CommittedEntry { position, body: EntryBody::Command(Arc::new(command.into())) };
+    let compaction = mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) };
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(compact_in_steps(Arc::clone(&state)));
     let before = commits(&state);
-    state.submit(vec![compaction], vec![None], 100).await.unwrap();
+    state.submit(vec![compaction], Vec::new(), 100).await.unwrap();
     state.progress_changes().wait_for(|head| head.applied == Some(5)).await.unwrap();
     assert_eq!(state.view().unwrap().compact_revision(), Revision::from(4));
     while commits(&state) < before + 2 {
@@ -321,10 +319,10 @@ async fn other_jobs_see_the_entries_that_were_submitted_before_them() {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
     let held = hold_applying(&state);
-    state.submit(vec![entry(0)], vec![None], 100).await.unwrap();
+    state.submit(vec![entry(0)], Vec::new(), 100).await.unwrap();
     let mut between = pin!(state.view_in_order());
     assert!(futures::poll!(&mut between).is_pending());
-    state.submit(vec![entry(1)], vec![None], 100).await.unwrap();
+    state.submit(vec![entry(1)], Vec::new(), 100).await.unwrap();
     drop(held);
     assert_eq!(between.await.unwrap().applied().map(|at| at.index), Some(0));
     let after = state.view_in_order().await.unwrap();
@@ -347,9 +345,8 @@ async fn a_read_returns_the_newest_value_before_and_after_a_flush() {
     for (index, op) in ops.into_iter().enumerate() {
         let command = Command::Txn(TxnOp::single(op.0));
         let position = mvcc::LogPosition { term: 1, node: 1, index: index as u64 };
-        let entry =
-            mvcc::CommittedEntry { position, body: EntryBody::Command(Arc::new(command.into())) };
-        state.submit(vec![entry], vec![None], 100).await.unwrap();
+        let entry = mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) };
+        state.submit(vec![entry], Vec::new(), 100).await.unwrap();
         state.progress_changes().wait_for(|head| head.applied == Some(index as u64)).await.unwrap();
         let shown = read(&state, Op::get("k"));
         state.flush().await.unwrap();
@@ -381,13 +378,13 @@ async fn a_full_queue_makes_submitters_wait() {
     let state = State::open_unsynced(folder.path());
     let held = hold_applying(&state);
     let half = QUEUE_UNITS as usize * 1024 / 2;
-    state.submit(vec![entry(0)], vec![None], half).await.unwrap();
-    let mut next = pin!(state.submit(vec![entry(1)], vec![None], half));
+    state.submit(vec![entry(0)], Vec::new(), half).await.unwrap();
+    let mut next = pin!(state.submit(vec![entry(1)], Vec::new(), half));
     assert!(futures::poll!(&mut next).is_pending());
     drop(held);
     next.await.unwrap();
     // A batch that is larger than the queue is accepted when the queue is empty.
-    state.submit(vec![entry(2)], vec![None], usize::MAX / 2).await.unwrap();
+    state.submit(vec![entry(2)], Vec::new(), usize::MAX / 2).await.unwrap();
     state.progress_changes().wait_for(|head| head.applied == Some(2)).await.unwrap();
 }
 
@@ -396,11 +393,11 @@ async fn a_full_queue_makes_submitters_wait() {
 async fn after_a_failure_nothing_is_applied() {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
-    state.submit(vec![entry(3)], vec![None], 100).await.unwrap();
+    state.submit(vec![entry(3)], Vec::new(), 100).await.unwrap();
     state.progress_changes().wait_for(|head| head.applied == Some(3)).await.unwrap();
-    state.submit(vec![entry(1)], vec![None], 100).await.unwrap();
+    state.submit(vec![entry(1)], Vec::new(), 100).await.unwrap();
     state.fault().wait_for(Option::is_some).await.unwrap();
-    state.submit(vec![entry(4)], vec![None], 100).await.unwrap();
+    state.submit(vec![entry(4)], Vec::new(), 100).await.unwrap();
     assert!(state.flush().await.is_err() && state.view_in_order().await.is_err());
     assert_eq!(state.progress().applied, Some(3), "answered entries stay visible");
     assert_eq!(

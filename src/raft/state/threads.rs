@@ -88,11 +88,14 @@ pub(super) enum FlushJob {
 /// A callback that runs on one of the two threads.
 pub(super) type StateCallback = Box<dyn FnOnce(&Arc<State>) + Send>;
 
-/// Committed entries, with the responders of those that were proposed on this member.
+/// The responders of entries that were proposed on this member, each with the log index of its entry, in order.
+pub(crate) type Responders = Vec<(u64, ApplyResponder<Types>)>;
+
+/// Committed entries, with their responders.
 pub(super) struct ApplyBatch {
     pub(super) state: Arc<State>,
     pub(super) entries: Vec<mvcc::CommittedEntry>,
-    pub(super) responders: Vec<Option<ApplyResponder<Types>>>,
+    pub(super) responders: Responders,
     /// The size of all entries. If a batch is split, its first part keeps the whole size.
     pub(super) bytes: usize,
     /// Reserves the batch's space in the queue. If a batch is split, its last part keeps the permit.
@@ -116,13 +119,10 @@ impl ApplyJob {
 impl ApplyBatch {
     /// Splits off the entries after the first `count`.
     fn split_off(&mut self, count: usize) -> Self {
-        Self {
-            state: Arc::clone(&self.state),
-            entries: self.entries.split_off(count),
-            responders: self.responders.split_off(count),
-            bytes: 0,
-            permit: self.permit.take(),
-        }
+        let entries = self.entries.split_off(count);
+        let kept = self.responders.partition_point(|(index, _)| *index < entries[0].position.index);
+        let (responders, permit) = (self.responders.split_off(kept), self.permit.take());
+        Self { state: Arc::clone(&self.state), entries, responders, bytes: 0, permit }
     }
 }
 
@@ -213,20 +213,13 @@ impl State {
     pub(crate) async fn submit(
         self: &Arc<Self>,
         entries: Vec<mvcc::CommittedEntry>,
-        responders: Vec<Option<ApplyResponder<Types>>>,
+        responders: Responders,
         bytes: usize,
     ) -> Result<(), Fault> {
         let units = u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX).min(QUEUE_UNITS);
         let permit = Arc::clone(&self.queue_permits).acquire_many_owned(units).await;
-        let permit = permit.map_err(|_| self.cause())?;
-        let state = Arc::clone(self);
-        self.send(ApplyJob::Apply(ApplyBatch {
-            state,
-            entries,
-            responders,
-            bytes,
-            permit: Some(permit),
-        }))
+        let (state, permit) = (Arc::clone(self), Some(permit.map_err(|_| self.cause())?));
+        self.send(ApplyJob::Apply(ApplyBatch { state, entries, responders, bytes, permit }))
     }
 
     /// Ends the tracing spans after all entries that were submitted before are applied.
@@ -241,15 +234,8 @@ impl State {
     #[cfg(test)]
     pub(crate) fn apply_for_test(self: &Arc<Self>, entries: &[mvcc::CommittedEntry]) {
         let (state, entries) = (Arc::clone(self), entries.to_vec());
-        let responders = entries.iter().map(|_| None).collect();
-        self.send(ApplyJob::Apply(ApplyBatch {
-            state,
-            entries,
-            responders,
-            bytes: 0,
-            permit: None,
-        }))
-        .unwrap();
+        let batch = ApplyBatch { state, entries, responders: Vec::new(), bytes: 0, permit: None };
+        self.send(ApplyJob::Apply(batch)).unwrap();
         let (done, applied) = std::sync::mpsc::channel();
         let tell = move |_: &Arc<Self>| done.send(()).unwrap();
         self.send(ApplyJob::Look(Arc::clone(self), Box::new(tell))).unwrap();
@@ -418,13 +404,11 @@ impl Applier {
         state: &Arc<State>,
         batches: &mut Vec<ApplyBatch>,
     ) -> Result<(), Fault> {
-        let mut entries = Vec::new();
-        for batch in batches.iter_mut() {
-            entries.append(&mut batch.entries);
-            self.core.charge(std::mem::take(&mut batch.bytes));
-        }
+        self.core.charge(batches.iter().map(|batch| batch.bytes).sum());
         point(Point::StateBegins);
-        let batch = self.core.apply(&entries)?;
+        let entries = || batches.iter().flat_map(|batch| &batch.entries);
+        let first = entries().next().map_or(0, |entry| entry.position.index);
+        let mut batch = self.core.apply(entries())?;
         point(Point::StateApplied);
         state.lessor.note(&batch.leases);
         count_leases(&state.meters, &batch.leases, &batch.outcomes);
@@ -432,14 +416,13 @@ impl Applier {
         state.show(self.core.state_version());
         point(Point::StateShown);
         point(Point::WatchWake);
-        state.watches.wake(&batch.touched, batch.revision);
-        let responders = batches.drain(..).flat_map(|batch| batch.responders);
+        state.watches.wake(batch.touched(), batch.revision);
+        // Answer the last entry first. A caller that waits for several answers in order is then woken only once.
+        let responders = batches.drain(..).flat_map(|batch| batch.responders).rev();
         // Silence openraft, which would log a warning for each response that its proposer no longer waits for.
         quiet(Library::Openraft, || {
-            for (responder, outcome) in responders.zip(batch.outcomes) {
-                if let Some(responder) = responder {
-                    responder.send(outcome);
-                }
+            for (index, responder) in responders {
+                responder.send(batch.outcomes[(index - first) as usize].take());
             }
         });
         point(Point::StateAnswered);

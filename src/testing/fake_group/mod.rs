@@ -11,8 +11,8 @@ use super::Client;
 use super::runtime::RuntimeHandle;
 use super::sender::Service;
 use crate::api::{
-    Applied, Call, Command, Cursor, CursorId, Proposal, Query, Request, Response, SessionRenewal,
-    WatchRequest, WatchResponse,
+    Applied, Call, Command, Cursor, CursorId, EncodedProposal, Query, Request, Response,
+    SessionRenewal, WatchRequest, WatchResponse,
 };
 use crate::error::{Error, Reason, Result};
 use crate::types::{
@@ -364,7 +364,7 @@ impl Fake {
             Request::Propose { proposals, .. } => {
                 let answers = {
                     let mut world = self.world();
-                    let apply = |proposal| world.propose(proposal).map_err(Error::new);
+                    let apply = |proposal| world.propose(&proposal).map_err(Error::new);
                     proposals.into_iter().map(apply).collect()
                 };
                 self.committed.notify_waiters();
@@ -463,7 +463,7 @@ impl Fake {
 }
 
 fn describe(request: &Request) -> (Kind, usize) {
-    let registers = |it: &Proposal| it.command == Command::Register;
+    let registers = |it: &EncodedProposal| it.command() == Ok(Command::Register);
     match request {
         Request::Propose { proposals, .. } if proposals.iter().any(registers) => {
             (Kind::Register, proposals.len())
@@ -481,7 +481,8 @@ fn describe(request: &Request) -> (Kind, usize) {
 
 impl World {
     /// Applies a proposal, or returns the stored answer to a repeated request. Stored answers are never dropped.
-    fn propose(&mut self, Proposal { origin, command }: Proposal) -> Result<Applied, Reason> {
+    fn propose(&mut self, proposal: &EncodedProposal) -> Result<Applied, Reason> {
+        let (origin, command) = (proposal.origin(), proposal.command().unwrap());
         let Some(origin) = origin else { return self.apply(command) };
         if origin.client <= self.forgotten {
             return Err(Reason::ClientForgotten);

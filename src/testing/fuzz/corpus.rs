@@ -263,7 +263,13 @@ fn requests() -> Seeds {
     };
     let change = |change| Request::ChangeMembers { change, forwarded: true };
     let all = [
-        ("propose", Request::Propose { proposals: each_command(), forwarded: true }),
+        (
+            "propose",
+            Request::Propose {
+                proposals: each_command().into_iter().map(Into::into).collect(),
+                forwarded: true,
+            },
+        ),
         ("query", Request::Query(query)),
         (
             "queries",

@@ -157,9 +157,12 @@ fn response(input: &[u8]) {
 /// Decodes the input as a proposal (a command with its request id, as in the log), and as the outcome of a transaction.
 fn command(input: &[u8]) {
     let bytes = Bytes::copy_from_slice(input);
-    if let Ok(proposal) = Proposal::from_bytes(bytes.clone()) {
+    let (encoded, decoded) =
+        (api::EncodedProposal::from_bytes(bytes.clone()), Proposal::from_bytes(bytes.clone()));
+    assert_eq!(encoded.is_ok(), decoded.is_ok(), "only one form of a proposal is refused");
+    if let (Ok(encoded), Ok(proposal)) = (encoded, decoded) {
         assert_eq!(proposal.to_bytes(), bytes, "the encoded proposal differs: {proposal:?}");
-        let proposals = vec![proposal];
+        let proposals = vec![encoded];
         let _ = api::check(&Request::Propose { proposals, forwarded: false }, Duration::ZERO);
     }
     if let Ok(outcome) = TxnOutcome::from_bytes(bytes.clone()) {

@@ -1,7 +1,7 @@
 //! Small requests of many callers share calls. Each caller gets its own answer, and none delays another.
 
 use super::*;
-use crate::api::{Applied, Command, Proposal, Query};
+use crate::api::{Applied, Command, EncodedProposal, Query};
 use crate::types::{Consistency, KeyValue, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome};
 use futures::future::join_all;
 
@@ -38,7 +38,7 @@ impl Echo {
         Ok(TxnOutcome { succeeded: true, revision: 5.into(), results })
     }
 
-    async fn propose(&self, proposals: &[Proposal]) -> Result<Response, Error> {
+    async fn propose(&self, proposals: &[EncodedProposal]) -> Result<Response, Error> {
         let numbers: Vec<u64> = proposals.iter().map(number).collect();
         self.writes.fetch_add(numbers.len() as u64, Ordering::SeqCst);
         if numbers.contains(&REFUSED) {
@@ -79,8 +79,8 @@ impl Echo {
 /// The handler refuses the write with this number, and with it all writes of the same call.
 const REFUSED: u64 = 666;
 
-fn number(proposal: &Proposal) -> u64 {
-    match &proposal.command {
+fn number(proposal: &EncodedProposal) -> u64 {
+    match &proposal.command().unwrap() {
         Command::Txn(txn) => match &txn.then[..] {
             [Op(OpKind::Put(put))] => std::str::from_utf8(&put.key).unwrap().parse().unwrap(),
             other => panic!("{other:?}"),

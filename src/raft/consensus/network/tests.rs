@@ -179,7 +179,7 @@ fn filled(folder: &std::path::Path) -> Arc<State> {
             let command =
                 crate::api::Command::Txn(TxnOp::single(Op::put(format!("k{index}"), value).0));
             let position = LogPosition { term: 1, node: 1, index };
-            mvcc::CommittedEntry { position, body: EntryBody::Command(Arc::new(command.into())) }
+            mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) }
         })
         .collect();
     state.apply_for_test(&entries);

@@ -29,7 +29,7 @@ const FAST: DefragmentLimits = DefragmentLimits {
 
 fn entry(index: u64, command: Command) -> mvcc::CommittedEntry {
     let position = mvcc::LogPosition { term: 1, node: 1, index };
-    mvcc::CommittedEntry { position, body: EntryBody::Command(Arc::new(command.into())) }
+    mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) }
 }
 
 /// Generates the log entry at an index. The entries put small and large values, delete keys, and compact the history.

@@ -9,7 +9,7 @@ use crate::types::{LeaseId, Op, OpKind, TxnOp};
 fn an_entry_that_can_change_any_number_of_keys_is_the_last_of_its_group() {
     let entry = |command: Command| {
         let position = LogPosition { term: 1, node: 1, index: 1 };
-        CommittedEntry { position, body: EntryBody::Command(Arc::new(command.into())) }
+        CommittedEntry { position, body: EntryBody::Command(command.into()) }
     };
     let one = |op: Op| entry(Command::Txn(TxnOp::single(op.0)));
     let put = || one(Op::put("k", "v"));

@@ -126,12 +126,13 @@ impl WatchRegistry {
     }
 
     /// Wakes the cursors whose ranges contain a touched key. The apply thread calls this after the commit is visible.
-    pub(crate) fn wake(&self, touched: &[(Revision, Bytes)], head: Revision) {
-        if !touched.is_empty() {
-            let ranges = self.ranges();
-            if !ranges.streams.is_empty() {
-                touched.iter().for_each(|(revision, key)| ranges.wake(*revision, key));
-            }
+    pub(crate) fn wake<'a>(
+        &self,
+        keys: impl Iterator<Item = (Revision, &'a Bytes)>,
+        head: Revision,
+    ) {
+        if let Some(ranges) = Some(self.ranges()).filter(|ranges| !ranges.streams.is_empty()) {
+            keys.for_each(|(revision, key)| ranges.wake(revision, key));
         }
         self.woken.store(head.get(), Ordering::Release);
     }

@@ -14,7 +14,7 @@ fn commit(state: &Arc<State>, indexes: std::ops::Range<u64>, key: impl Fn(u64) -
     for index in indexes {
         let put = Op::put(key(index), "v");
         let command = Command::Txn(TxnOp::single(put.0));
-        let body = EntryBody::Command(Arc::new(Proposal::from(command)));
+        let body = EntryBody::Command(command.into());
         let position = LogPosition { term: 1, node: 1, index };
         state.apply_for_test(&[CommittedEntry { position, body }]);
     }
@@ -110,9 +110,9 @@ async fn a_cursor_is_woken_without_a_flush() {
     let before = state.store().unwrap().commits();
     let submit = async |index, key: &str| {
         let command = Command::Txn(TxnOp::single(Op::put(key, "v").0));
-        let body = EntryBody::Command(Arc::new(Proposal::from(command)));
+        let body = EntryBody::Command(command.into());
         let position = LogPosition { term: 1, node: 1, index };
-        state.submit(vec![CommittedEntry { position, body }], vec![None], 100).await.unwrap();
+        state.submit(vec![CommittedEntry { position, body }], Vec::new(), 100).await.unwrap();
         state.progress_changes().wait_for(|head| head.applied == Some(index)).await.unwrap();
     };
     submit(0, "other").await;
@@ -281,7 +281,7 @@ async fn an_untouched_cursor_moves_on_and_is_not_compacted() {
     taken(watch_streams.follow(step(0, added, NOW)).await.unwrap());
     commit(&state, 0..10, |_| "loud".into());
     let compact = Command::Compact(Revision::from(8));
-    let body = EntryBody::Command(Arc::new(Proposal::from(compact)));
+    let body = EntryBody::Command(Proposal::from(compact).into());
     let position = LogPosition { term: 1, node: 1, index: 10 };
     state.apply_for_test(&[CommittedEntry { position, body }]);
     let (number, progress, _) = taken(watch_streams.follow(step(1, vec![], NOW)).await.unwrap());
@@ -400,7 +400,7 @@ async fn ends_of_cursors_count_towards_the_size_of_an_answer() {
     let watch_streams = state.watch_streams();
     commit(&state, 0..10, |_| "k".into());
     let compact = Command::Compact(Revision::from(8));
-    let body = EntryBody::Command(Arc::new(Proposal::from(compact)));
+    let body = EntryBody::Command(Proposal::from(compact).into());
     state.apply_for_test(&[CommittedEntry {
         position: LogPosition { term: 1, node: 1, index: 10 },
         body,

@@ -11,7 +11,6 @@ use crate::codec::layout::{Input, Layout};
 use crate::types::{Revision, TxnOp};
 use bytes::Bytes;
 use std::path::Path;
-use std::sync::Arc;
 
 /// The maximum number of log entries per input. A longer log would find no further bugs.
 const ENTRIES_MAX: usize = 256;
@@ -76,7 +75,7 @@ impl Log {
     fn entry(&mut self, proposal: &Proposal) -> CommittedEntry {
         self.index += 1;
         let position = LogPosition { term: TERM, node: 1, index: self.index };
-        CommittedEntry { position, body: EntryBody::Command(Arc::new(proposal.clone())) }
+        CommittedEntry { position, body: EntryBody::Command(proposal.clone().into()) }
     }
 
     fn ask(&self, tape: &mut Tape<'_>) {

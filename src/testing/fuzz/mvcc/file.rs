@@ -5,13 +5,13 @@
 
 use super::super::{CommittedEntry, EntryBody, LogPosition, SnapshotReader, Store};
 use super::{MAP_BYTES, close, emptied, open};
-use crate::api::{Command, Proposal};
+use crate::api::Command;
 use crate::lmdb::Sync;
 use crate::types::{KeyRange, LeaseId, Op, TxnOp};
 use bytes::Bytes;
 use std::fs;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 /// The input is a list of patches to a valid file. This is the size of a patch's header: a kind byte and an offset of
@@ -55,7 +55,7 @@ fn use_it(store: &Store) -> bool {
     drop(reader);
     let mut is_written = false;
     for (op, index) in changes().into_iter().zip(applied.map_or(1, |last| last.index + 1)..) {
-        let body = EntryBody::Command(Arc::new(Command::Txn(TxnOp::single(op.0)).into()));
+        let body = EntryBody::Command(Command::Txn(TxnOp::single(op.0)).into());
         let position = LogPosition { term: 1, node: 1, index };
         is_written |= store.apply(&[CommittedEntry { position, body }]).is_ok();
     }
@@ -123,7 +123,7 @@ fn image(folder: &Path, keys: u64) -> Vec<u8> {
         let position = LogPosition { term: 1, node: 1, index };
         store.apply(&[CommittedEntry { position, body }]).expect("an image can be made");
     };
-    let command = |command: Command| EntryBody::Command(Arc::new(Proposal::from(command)));
+    let command = |command: Command| EntryBody::Command(command.into());
     apply(EntryBody::Membership(Bytes::from_static(b"one and two")));
     let lease = LeaseId::from(1);
     apply(command(Command::Grant { id: Some(lease), ttl: Duration::from_secs(60) }));

@@ -12,12 +12,11 @@ use super::super::records::{
 use super::super::snapshot::{LoadError, SnapshotLoader, SnapshotReader, TRAILER};
 use super::super::{CommittedEntry, EntryBody, LogPosition, Store, View, tables};
 use super::{MAP_BYTES, close, emptied, view};
-use crate::api::{Command, Proposal};
+use crate::api::Command;
 use crate::lmdb::Sync;
 use crate::types::{KeyRange, Op, TxnOp};
 use bytes::Bytes;
 use std::path::Path;
-use std::sync::Arc;
 
 /// Loads a snapshot stream. The first input byte says whether to correct its checksums, and into how many pieces to
 /// split it.
@@ -79,7 +78,7 @@ pub(super) fn apply_more(store: &Store) {
         txns.into_iter().chain([Command::Grant { id: None, ttl }, Command::Compact(revision)]);
     for (command, index) in commands.zip(last.map_or(1, |last| last.index + 1)..) {
         let position = LogPosition { term: 1, node: 1, index };
-        let body = EntryBody::Command(Arc::new(Proposal::from(command)));
+        let body = EntryBody::Command(command.into());
         store.apply(&[CommittedEntry { position, body }]).expect("a state that was taken goes on");
     }
     while !store.compact_step(100).expect("history that was taken can be forgotten") {}

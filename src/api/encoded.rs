@@ -1,0 +1,356 @@
+//! A proposal in its encoded form, in which it travels from the client to the state machine.
+//!
+//! ```text
+//! client: encodes once ─▶ request ─▶ leader ─▶ log entry ─▶ followers ─▶ state machine: decodes
+//!                                     └ each process keeps a slice of the message that has brought the bytes
+//! ```
+//!
+//! The parts in between only copy the bytes. What they have to know about the command is in its [`Summary`]. The most
+//! frequent command, a *plain put*, is recognized and read in place, without an allocation: a transaction that consists
+//! of one valid put without a lease and without options.
+
+use super::command::{Command, PROPOSAL_VERSION, Proposal, RequestOrigin};
+use super::key::check_key;
+use super::level::Level;
+use crate::codec::buffers::with_scratch;
+use crate::codec::layout::{Input, Layout, Malformed};
+use crate::types::{LeaseId, OpKind, PutOp, Shows, TxnOp, limits};
+use bytes::Bytes;
+use std::ops::Range;
+
+/// The size of a proposal up to which a client batches it with other writes. Batching saves little for a larger one.
+const SMALL_BYTES: usize = 16 << 10;
+/// A command is batched only if the keys in its answer cannot have more bytes than this.
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+
+/// The encoding of a plain put before its key: a transaction without comparisons, with one operation, a put.
+const BEFORE_PUT: [u8; 10] = [1, 0, 0, 0, 0, 0, 0, 0, 1, 1];
+/// The encoding of a plain put after its value: no lease, three options that are off, and no other branch.
+const AFTER_PUT: [u8; 8] = [0; 8];
+/// The size of an encoded [`RequestOrigin`].
+const ORIGIN_BYTES: usize = 3 * 8 + 1;
+/// The origin that reserves the space for the real one, which [`EncodedProposal::with_origin`] writes later.
+const PLACEHOLDER: RequestOrigin =
+    RequestOrigin { client: 0, sequence: 1, lowest_outstanding: 1, again: false };
+
+/// An encoded [`Proposal`]. Clones share the bytes.
+#[derive(Clone)]
+pub(crate) struct EncodedProposal {
+    bytes: Bytes,
+    pub(crate) summary: Summary,
+}
+
+/// The properties of a command that are needed before it is applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Summary {
+    pub(crate) kind: CommandKind,
+    /// See [`Command::needs_space`].
+    pub(crate) needs_space: bool,
+    /// Whether [`EncodedProposal::named_leases`] returns any.
+    pub(crate) names_leases: bool,
+    /// Whether the command can change many more keys than its size suggests: it deletes a range or the keys of leases.
+    pub(crate) is_wide: bool,
+    /// An upper bound for the keys in the answer, in kilobytes. `None` if the answer can be large or late: the command
+    /// is then not batched with the commands of other callers.
+    answer_kib: Option<u8>,
+}
+
+/// The kind of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CommandKind {
+    PlainPut,
+    /// Any other transaction that consists of one put.
+    Put,
+    /// A transaction that consists of one delete.
+    Delete,
+    Txn,
+    Grant,
+    Revoke,
+    Compact,
+    Register,
+    /// A command that only the leader itself may propose.
+    OfLeader,
+}
+
+impl Summary {
+    const PLAIN_PUT: Self = Self {
+        kind: CommandKind::PlainPut,
+        needs_space: true,
+        names_leases: false,
+        is_wide: false,
+        answer_kib: Some(0),
+    };
+
+    fn of(command: &Command) -> Self {
+        let (kind, is_wide, answer) = match command {
+            Command::Txn(txn) => (kind_of_txn(txn), deletes_ranges(txn), answer_bytes(txn)),
+            Command::Grant { .. } => (CommandKind::Grant, false, Some(0)),
+            Command::Revoke(_) => (CommandKind::Revoke, true, Some(0)),
+            Command::Register => (CommandKind::Register, false, Some(0)),
+            Command::Compact(_) => (CommandKind::Compact, false, None),
+            Command::Expire { .. } => (CommandKind::OfLeader, true, None),
+            Command::HistoryTick { .. }
+            | Command::ClientTick { .. }
+            | Command::SpaceAlarm { .. }
+            | Command::RaiseLevel { .. } => (CommandKind::OfLeader, false, None),
+        };
+        let answer = answer.filter(|bytes| *bytes <= ANSWER_BYTES_MAX);
+        let mut names_leases = false;
+        command.each_named_lease(&mut |_| names_leases = true);
+        Self {
+            kind,
+            needs_space: command.needs_space(),
+            names_leases,
+            is_wide,
+            answer_kib: answer.map(|bytes| bytes.div_ceil(1024) as u8),
+        }
+    }
+}
+
+impl EncodedProposal {
+    /// Encodes a command, with space for an origin. Call [`Self::with_origin`] before the proposal is sent.
+    pub(crate) fn of_client(command: Command) -> Self {
+        Proposal { origin: Some(PLACEHOLDER), command }.into()
+    }
+
+    /// Like [`Self::of_client`] for a transaction with this put. `None` if that would not be a plain put.
+    pub(crate) fn of_plain_put(put: &PutOp) -> Option<Self> {
+        let PutOp {
+            key,
+            value,
+            lease: None,
+            ignore_value: false,
+            ignore_lease: false,
+            prev: false,
+        } = put
+        else {
+            return None;
+        };
+        if !is_valid_put(key, value) {
+            return None;
+        }
+        let fixed = 2 + ORIGIN_BYTES + BEFORE_PUT.len() + AFTER_PUT.len();
+        let mut bytes = Vec::with_capacity(fixed + key.size_hint() + value.size_hint());
+        (PROPOSAL_VERSION, Some(PLACEHOLDER)).write(&mut bytes);
+        bytes.extend_from_slice(&BEFORE_PUT);
+        key.write(&mut bytes);
+        value.write(&mut bytes);
+        bytes.extend_from_slice(&AFTER_PUT);
+        Some(Self { bytes: bytes.into(), summary: Summary::PLAIN_PUT })
+    }
+
+    /// Replaces the origin. The bytes are changed in place, unless a clone still refers to them.
+    pub(crate) fn with_origin(self, origin: Option<RequestOrigin>) -> Self {
+        let old = 1..command_start(&self.bytes);
+        let mut bytes = Vec::from(self.bytes);
+        with_scratch(|new| {
+            origin.write(new);
+            match new.len() == old.len() {
+                true => bytes[old].copy_from_slice(new),
+                false => drop(bytes.splice(old, new.iter().copied())),
+            }
+        });
+        Self { bytes: bytes.into(), ..self }
+    }
+
+    pub(crate) fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    pub(crate) fn origin(&self) -> Option<RequestOrigin> {
+        let [_version, 1, rest @ ..] = &self.bytes[..] else { return None };
+        let ([client, sequence, lowest], [again]) = rest.get(..ORIGIN_BYTES)?.as_chunks() else {
+            return None;
+        };
+        let [client, sequence, lowest_outstanding] =
+            [*client, *sequence, *lowest].map(u64::from_be_bytes);
+        Some(RequestOrigin { client, sequence, lowest_outstanding, again: *again != 0 })
+    }
+
+    /// The operation of a plain put. Its key and value are slices of this proposal.
+    pub(crate) fn plain_put(&self) -> Option<PutOp> {
+        let is_plain = self.summary.kind == CommandKind::PlainPut;
+        let (key, value) = is_plain.then(|| find_put(&self.bytes))??;
+        let (key, value) = (self.bytes.slice(key), self.bytes.slice(value));
+        Some(PutOp {
+            key,
+            value,
+            lease: None,
+            ignore_value: false,
+            ignore_lease: false,
+            prev: false,
+        })
+    }
+
+    /// Decodes the command. This fails only for a command that this process has encoded without checking its limits.
+    pub(crate) fn command(&self) -> Result<Command, Malformed> {
+        Proposal::from_bytes(self.bytes.clone()).map(|proposal| proposal.command)
+    }
+
+    /// The level to which the command raises the formats of the group, if it does.
+    pub(crate) fn raised_level(&self) -> Option<Level> {
+        match (self.summary.kind == CommandKind::OfLeader).then(|| self.command())? {
+            Ok(Command::RaiseLevel { level }) => Some(level),
+            _ => None,
+        }
+    }
+
+    /// The leases that the command would attach keys to, or would grant under a given id.
+    pub(crate) fn named_leases(&self) -> Vec<LeaseId> {
+        let mut leases = Vec::new();
+        if let Some(Ok(command)) = self.summary.names_leases.then(|| self.command()) {
+            command.each_named_lease(&mut |lease| leases.push(lease));
+        }
+        leases
+    }
+
+    /// The size of the largest value that the command can put, if that is above [`limits::VALUE_BYTES_MAX`].
+    pub(crate) fn large_value(&self) -> Option<usize> {
+        match (self.bytes.len() > limits::VALUE_BYTES_MAX).then(|| self.command())? {
+            Ok(Command::Txn(txn)) => Some(txn.largest_value()),
+            _ => None,
+        }
+        .filter(|bytes| *bytes > limits::VALUE_BYTES_MAX)
+    }
+
+    /// Whether the answer is small, and ready once the command is applied.
+    pub(crate) fn has_small_answer(&self) -> bool {
+        self.summary.answer_kib.is_some()
+    }
+
+    /// Whether a client may send this proposal in one call with the writes of other callers.
+    pub(crate) fn is_small(&self) -> bool {
+        self.has_small_answer() && self.bytes.len() <= SMALL_BYTES
+    }
+
+    /// What the proposal and the keys in its small answer add to the size of a call.
+    pub(crate) fn call_bytes(&self) -> usize {
+        self.bytes.len() + 1024 * usize::from(self.summary.answer_kib.unwrap_or(0))
+    }
+}
+
+impl From<Proposal> for EncodedProposal {
+    fn from(proposal: Proposal) -> Self {
+        let bytes = proposal.to_bytes();
+        let summary = match plain_put_length(&bytes) {
+            Some(_) => Summary::PLAIN_PUT,
+            None => Summary::of(&proposal.command),
+        };
+        Self { bytes, summary }
+    }
+}
+
+impl From<Command> for EncodedProposal {
+    fn from(command: Command) -> Self {
+        Proposal::from(command).into()
+    }
+}
+
+/// The same bytes as for a [`Proposal`]. Reading refuses what `Proposal` refuses.
+impl Layout for EncodedProposal {
+    fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.bytes);
+    }
+
+    fn size_hint(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        let (length, summary) = match plain_put_length(input.peek()) {
+            Some(length) => (length, Summary::PLAIN_PUT),
+            None => {
+                let mut rest = input.clone();
+                let command = Proposal::read(&mut rest)?.command;
+                (input.remaining() - rest.remaining(), Summary::of(&command))
+            }
+        };
+        Ok(Self { bytes: input.take(length)?, summary })
+    }
+}
+
+impl PartialEq for EncodedProposal {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+impl std::fmt::Debug for EncodedProposal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.command() {
+            Ok(command) => Proposal { origin: self.origin(), command }.fmt(f),
+            Err(Malformed) => write!(f, "{} bytes", self.bytes.len()),
+        }
+    }
+}
+
+/// The position of the command in an encoded proposal, after the version and the origin.
+fn command_start(bytes: &[u8]) -> usize {
+    if bytes.get(1) == Some(&1) { 2 + ORIGIN_BYTES } else { 2 }
+}
+
+/// The positions of key and value, if `bytes` begins with a proposal that has the form of a plain put.
+fn find_put(bytes: &[u8]) -> Option<(Range<usize>, Range<usize>)> {
+    let start = command_start(bytes);
+    // The byte before the command is a flag: `again`, or that there is no origin.
+    let has_head = bytes.first() == Some(&PROPOSAL_VERSION) && *bytes.get(start - 1)? <= 1;
+    if !has_head || *bytes.get(start..)?.first_chunk()? != BEFORE_PUT {
+        return None;
+    }
+    let field_at = |at: usize| {
+        let length = u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?);
+        Some(at + 4..(at + 4).checked_add(length as usize)?)
+    };
+    let key = field_at(start + BEFORE_PUT.len())?;
+    let value = field_at(key.end)?;
+    (*bytes.get(value.end..)?.first_chunk()? == AFTER_PUT).then_some((key, value))
+}
+
+/// The length of the proposal at the beginning of `bytes`, if it is a plain put.
+fn plain_put_length(bytes: &[u8]) -> Option<usize> {
+    let (key, value) = find_put(bytes)?;
+    let length = value.end + AFTER_PUT.len();
+    is_valid_put(&bytes[key], &bytes[value]).then_some(length)
+}
+
+/// Whether a put of this key and value is within the limits at every format level.
+fn is_valid_put(key: &[u8], value: &[u8]) -> bool {
+    value.len() <= limits::VALUE_BYTES_MAX && check_key(key).is_ok()
+}
+
+fn kind_of_txn(txn: &TxnOp) -> CommandKind {
+    match (&txn.when[..], &txn.then[..], &txn.otherwise[..]) {
+        ([], [only], []) if matches!(only.0, OpKind::Put(_)) => CommandKind::Put,
+        ([], [only], []) if matches!(only.0, OpKind::Delete(_)) => CommandKind::Delete,
+        _ => CommandKind::Txn,
+    }
+}
+
+fn deletes_ranges(txn: &TxnOp) -> bool {
+    txn.operations().any(|op| match &op.0 {
+        OpKind::Delete(delete) => delete.range.as_key().is_none(),
+        OpKind::Txn(nested) => deletes_ranges(nested),
+        OpKind::Put(_) | OpKind::Get(_) | OpKind::Range(_) => false,
+    })
+}
+
+/// An upper bound for the size of the keys in the answer. `None` if the answer can have values, or any number of keys.
+fn answer_bytes(txn: &TxnOp) -> Option<usize> {
+    /// The largest key, with its revisions.
+    const ENTRY_BYTES: usize = limits::KEY_BYTES_MAX + 64;
+    txn.operations().try_fold(0, |sum: usize, op| {
+        sum.checked_add(match &op.0 {
+            OpKind::Put(put) => (!put.prev).then_some(0)?,
+            OpKind::Delete(delete) => (!delete.prev).then_some(0)?,
+            OpKind::Range(range) if range.shows == Shows::Count => 0,
+            OpKind::Range(range) if range.keys_only && range.limit > 0 => {
+                ENTRY_BYTES.checked_mul(range.limit as usize)?
+            }
+            OpKind::Get(_) | OpKind::Range(_) => return None,
+            OpKind::Txn(nested) => answer_bytes(nested)?,
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests;

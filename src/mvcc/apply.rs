@@ -144,7 +144,7 @@ impl Core {
     /// clients cannot choose keys that collide.
     pub(crate) fn new(store: Store, seed: u64) -> Result<Self, Fault> {
         let (head, membership) = store.read_head()?;
-        let active = Arc::new(Memtable::new(seed));
+        let active = Arc::new(Memtable::new(seed, 0));
         let recent = RecentFlushes::default();
         let txn = store.writers_txn()?;
         let clients = Clients::read(store.tables.clients(&txn)?, &head)?;
@@ -239,7 +239,8 @@ impl Core {
             return None;
         }
         let from = std::mem::replace(&mut self.frozen_at, self.head);
-        let frozen = std::mem::replace(&mut self.active, Arc::new(Memtable::new(self.seed)));
+        let next = Arc::new(Memtable::new(self.seed, self.active.changes.keys()));
+        let frozen = std::mem::replace(&mut self.active, next);
         self.frozen = Some(Arc::clone(&frozen));
         let (head, membership) = (self.head, self.membership.clone());
         let (store, recent) = (self.store.clone(), self.recent.clone());

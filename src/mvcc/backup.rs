@@ -429,7 +429,7 @@ fn of_large(key: &[u8], image: &Image) -> u128 {
 /// can refer to such a row, so its hash keeps `BackupTotals::large` from reaching 0 and the backup is refused.
 fn of_value(key: &[u8], at: Position, value: &StoredValue) -> u128 {
     let digest = match value {
-        StoredValue::Large { digest, .. } => *digest,
+        StoredValue::Large { digest, .. } => u128::from_be_bytes(*digest),
         StoredValue::Inline(_) => 0,
     };
     let mut bytes = tables::position_key(at).to_vec();

@@ -47,7 +47,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering as Memory};
 
 /// The approximate memory that each memtable entry takes in addition to the bytes of its key and its values.
-const ENTRY_BYTES: usize = 384;
+const ENTRY_BYTES: usize = size_of::<MapEntry<MemtableChange>>() + 32;
 
 /// The changes that were applied since the last memtable was frozen.
 #[derive(Debug)]
@@ -95,16 +95,12 @@ impl MemtableLengths {
 }
 
 impl Memtable {
-    pub(super) fn new(seed: u64) -> Self {
-        Self::with_capacity(seed, 0)
-    }
-
-    /// Like [`new`](Self::new), with capacity for changes of `keys` keys.
-    pub(super) fn with_capacity(seed: u64, keys: usize) -> Self {
+    /// Creates a memtable whose hash table has room for changes of `keys` keys.
+    pub(super) fn new(seed: u64, keys: usize) -> Self {
         Self {
-            changes: VersionedMap::with_capacity(seed, keys),
-            leases: VersionedMap::new(seed),
-            attachments: VersionedMap::new(seed),
+            changes: VersionedMap::new(seed, keys),
+            leases: VersionedMap::new(seed, 0),
+            attachments: VersionedMap::new(seed, 0),
             bytes: AtomicUsize::new(0),
         }
     }
@@ -278,38 +274,29 @@ impl<'a> Memtables<'a> {
     }
 
     /// The newest change of each changed key of a range, in key order.
-    pub(super) fn changes(
-        self,
-        start: Bound<&[u8]>,
-        end: Bound<&[u8]>,
-    ) -> MergedRange<'a, MemtableChange> {
-        self.merge(|memtable, lengths| {
-            memtable.changes.range(start, end, lengths.changes.min(memtable.changes.len()))
-        })
+    pub(super) fn changes(self, bounds: Bounds<'_>) -> MergedRange<'a, MemtableChange> {
+        self.merge(|it, lengths| it.changes.range(bounds, lengths.changes, |_, _| false))
+    }
+
+    /// Like `changes`, but without keys that were created and deleted within one memtable, as those of locks are. They
+    /// hide no older state of the key, so a read of the newest revision does not need them.
+    pub(super) fn lasting_changes(self, bounds: Bounds<'_>) -> MergedRange<'a, MemtableChange> {
+        let skips = |first: &MemtableChange, newest: &MemtableChange| {
+            newest.new.is_none() && first.prev.is_none()
+        };
+        self.merge(|it, lengths| it.changes.range(bounds, lengths.changes, skips))
     }
 
     /// All changed leases, in ascending order.
     pub(super) fn leases(self) -> MergedRange<'a, Option<LeaseRow>> {
-        let all = Bound::Unbounded;
-        self.merge(|memtable, lengths| {
-            memtable.leases.range(all, all, lengths.leases.min(memtable.leases.len()))
-        })
+        let all = (Bound::Unbounded, Bound::Unbounded);
+        self.merge(|it, lengths| it.leases.range(all, lengths.leases, |_, _| false))
     }
 
     /// The pairs of lease and key that were attached (true) or detached (false), within a range of row keys of the
     /// table `lease_keys`, in order.
-    pub(super) fn attachments(
-        self,
-        start: Bound<&[u8]>,
-        end: Bound<&[u8]>,
-    ) -> MergedRange<'a, bool> {
-        self.merge(|memtable, lengths| {
-            memtable.attachments.range(
-                start,
-                end,
-                lengths.attachments.min(memtable.attachments.len()),
-            )
-        })
+    pub(super) fn attachments(self, bounds: Bounds<'_>) -> MergedRange<'a, bool> {
+        self.merge(|it, lengths| it.attachments.range(bounds, lengths.attachments, |_, _| false))
     }
 
     fn merge<V>(
@@ -322,6 +309,8 @@ impl<'a> Memtables<'a> {
         MergedRange([of(0), of(1)])
     }
 }
+
+type Bounds<'key> = (Bound<&'key [u8]>, Bound<&'key [u8]>);
 
 /// The entries of both memtables in key order. If both contain a key, the newer entry is returned.
 pub(super) struct MergedRange<'a, V>([Option<Peekable<Range<'a, V>>>; 2]);
@@ -547,7 +536,7 @@ fn merged(parts: &[&Arc<Memtable>]) -> Memtable {
     let seed = parts.first().map_or(0, |it| it.changes.seed());
     // Reserve capacity for the keys of the largest part, which is the oldest. The result rarely has many more keys.
     let keys = parts.iter().map(|it| it.changes.keys()).max().unwrap_or(0);
-    let merged = Memtable::with_capacity(seed, keys);
+    let merged = Memtable::new(seed, keys);
     for part in parts {
         let newest_first = (0..part.changes.len()).rev();
         for entry in newest_first.filter_map(|number| part.changes.entry(number)) {

@@ -210,7 +210,7 @@ impl<'a> Reader<'a> {
     fn scan_latest(&self, range: &KeyRange, visit: &mut Visit<'_>) -> Result<(), Fault> {
         let (start, end) = tables::bounds(range);
         let mut rows = RowCursor::new(self.tables.range(self.txn, Table::Latest, start, end)?)?;
-        for (key, made) in self.memtables.changes(start, end) {
+        for (key, made) in self.memtables.lasting_changes((start, end)) {
             while let Some((row_key, row)) = rows.take_below(key)? {
                 if visit(row_key, Scanned::RawRow(row))?.is_break() {
                     return Ok(());
@@ -263,7 +263,7 @@ impl<'a> Reader<'a> {
         let mut now = RowCursor::new(self.tables.range(self.txn, Table::Latest, start, end)?)?;
         let mut tombstones =
             RowCursor::new(self.tables.range(self.txn, Table::Tombstones, start, end)?)?;
-        let mut here = self.memtables.changes(start, end).map(|(key, _)| key).peekable();
+        let mut here = self.memtables.changes((start, end)).map(|(key, _)| key).peekable();
         loop {
             let heads = [now.key(), tombstones.key(), here.peek().map(|key| &***key)];
             let Some(key) = heads.into_iter().flatten().min().map(Bytes::copy_from_slice) else {
@@ -492,7 +492,7 @@ impl Reader<'_> {
             visit(key);
             Ok::<_, Fault>(())
         };
-        for (row_key, is_attached) in self.memtables.attachments(start, end) {
+        for (row_key, is_attached) in self.memtables.attachments((start, end)) {
             while let Some((below, _)) = rows.take_below(row_key)? {
                 add(below)?;
             }

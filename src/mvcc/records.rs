@@ -214,7 +214,8 @@ pub(super) enum StoredValue {
     /// detect a wrong value in `val`, and to update the hash of the state without reading the value.
     Large {
         length: u32,
-        digest: u128,
+        /// Bytes and not a `u128`, whose alignment would make each change in a memtable larger.
+        digest: [u8; 16],
     },
 }
 
@@ -225,7 +226,7 @@ impl StoredValue {
             return Self::Inline(value.clone());
         }
         let length = u32::try_from(value.len()).expect("limits keep values below 4 GiB");
-        Self::Large { length, digest: hash::digest(value) }
+        Self::Large { length, digest: hash::digest(value).to_be_bytes() }
     }
 
     /// The length of the value.
@@ -251,7 +252,7 @@ impl Layout for Image {
         write_length(self.value.len(), out);
         match &self.value {
             StoredValue::Inline(value) => out.extend_from_slice(value),
-            StoredValue::Large { digest, .. } => digest.write(out),
+            StoredValue::Large { digest, .. } => out.extend_from_slice(digest),
         }
     }
 
@@ -266,7 +267,7 @@ impl Layout for Image {
                 length if length as usize <= INLINE_BYTES_MAX => {
                     StoredValue::Inline(input.take(length as usize)?)
                 }
-                length => StoredValue::Large { length, digest: u128::read(input)? },
+                length => StoredValue::Large { length, digest: u128::read(input)?.to_be_bytes() },
             },
         })
     }

@@ -29,7 +29,6 @@ use crate::fault::{Point, point};
 use crate::lmdb::{self, OwnedReadTxn};
 use bytes::Bytes;
 use heed::RwTxn;
-use std::ops::Bound;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -387,14 +386,8 @@ fn key_change(key: Bytes, change: &MemtableChange) -> KeyChange {
 }
 
 fn write_latest(txn: &mut RwTxn<'_>, tables: Tables, memtable: &Memtable) -> Result<(), Fault> {
-    let changes = &memtable.changes;
-    let all = Bound::Unbounded;
-    for (newest, entry) in changes.range(all, all, changes.len()) {
-        let (key, change) = (&entry.key, &entry.value);
-        let was_there = changes
-            .oldest(newest, |_, _| true)
-            .and_then(|first| changes.entry(first))
-            .is_some_and(|first| first.value.prev.is_some());
+    for (first, entry) in memtable.changes.all() {
+        let (key, change, was_there) = (&entry.key, &entry.value, first.prev.is_some());
         match &change.new {
             Some(image) => tables.put(txn, key, image)?,
             None if was_there => tables.remove(txn, Table::Latest, key)?,
@@ -413,16 +406,14 @@ fn write_latest(txn: &mut RwTxn<'_>, tables: Tables, memtable: &Memtable) -> Res
 }
 
 fn write_leases(txn: &mut RwTxn<'_>, tables: Tables, memtable: &Memtable) -> Result<(), Fault> {
-    let all = Bound::Unbounded;
-    let (leases, attachments) = (&memtable.leases, &memtable.attachments);
-    for (_, entry) in leases.range(all, all, leases.len()) {
+    for (_, entry) in memtable.leases.all() {
         match &entry.value {
             Some(lease) => tables.put(txn, &entry.key, lease)?,
             // The lease may have been granted after the last flush, and then it has no row.
             None => tables.remove_if_exists(txn, Table::Leases, &entry.key)?,
         }
     }
-    for (_, entry) in attachments.range(all, all, attachments.len()) {
+    for (_, entry) in memtable.attachments.all() {
         match entry.value {
             true => tables.put_raw(txn, Table::Attachments, &entry.key, &[])?,
             false => tables.remove_if_exists(txn, Table::Attachments, &entry.key)?,

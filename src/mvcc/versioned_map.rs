@@ -23,18 +23,15 @@
 use super::hash;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use std::cmp::Ordering;
+use std::num::NonZeroU32;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering as Memory};
 use std::sync::{Arc, OnceLock};
 
-/// The base size of the chunks of `ChunkedList`. The first chunk holds at least this many entries, the second exactly
-/// this many, and each further chunk twice as many as the previous one.
-///
-/// This is also the minimum number of slots in a hash table.
-const FIRST_CHUNK: u64 = 64;
-/// Enough chunks for all entry numbers.
-const CHUNKS: usize = 26;
+/// The number of entries in a chunk of `ChunkedList`, and the minimum number of slots in a hash table.
+const CHUNK: usize = 64;
+/// How often a size can double: enough for all entry numbers.
+const DOUBLINGS: usize = 27;
 
 /// The map. A newer entry of a key hides the older ones.
 #[derive(Debug)]
@@ -49,33 +46,28 @@ pub(super) struct MapEntry<V> {
     pub(super) key: Bytes,
     pub(super) value: V,
     back: Option<BackLinks>,
+    /// In the first entry of a key: the number of the key's newest entry. A range finds it here without a lookup.
+    newest: AtomicU32,
 }
 
 /// Links from an entry to older entries of the same key.
 #[derive(Clone, Copy, Debug)]
 struct BackLinks {
-    /// The number of the previous entry of the key.
+    /// The numbers of the key's first entry, and of its previous one.
+    first: u32,
     before: u32,
     /// The number of an older entry of the key. A search follows this link to skip the entries in between.
     far: u32,
     /// How many older entries the key has.
-    count: u32,
+    count: NonZeroU32,
 }
 
 impl<V> VersionedMap<V> {
-    /// Creates an empty map. The seed randomizes the hash table, so that clients cannot choose keys that collide.
-    pub(super) fn new(seed: u64) -> Self {
-        Self::with_capacity(seed, 0)
-    }
-
-    /// Creates an empty map with capacity for `keys` keys. It wastes less memory than a map that grows to this size.
-    pub(super) fn with_capacity(seed: u64, keys: usize) -> Self {
-        let order = ArcSwap::from_pointee(KeyOrder::default());
-        Self {
-            entries: ChunkedList::with_capacity(keys),
-            index: HashIndex::with_capacity(seed, keys),
-            order,
-        }
+    /// Creates an empty map, whose hash table has room for `keys` keys. The seed randomizes the hash table, so that
+    /// clients cannot choose keys that collide.
+    pub(super) fn new(seed: u64, keys: usize) -> Self {
+        let (entries, index) = (ChunkedList::new(), HashIndex::with_capacity(seed, keys));
+        Self { entries, index, order: ArcSwap::default() }
     }
 
     /// The seed that the map was created with.
@@ -94,17 +86,18 @@ impl<V> VersionedMap<V> {
         let key_hash = self.index.key_hash(&key);
         let (slot, before) = self.index.slot(&self.entries, key_hash, &key);
         let back = before.map(|before| self.back_to(before));
-        self.entries.push(MapEntry { key, value, back });
+        self.entries.push(MapEntry { key, value, back, newest: number.into() });
         slot.store(pack_slot(key_hash, number), Memory::Release);
-        if back.is_none() {
-            self.index.grow();
+        match back.and_then(|back| self.entry(back.first)) {
+            Some(first) => first.newest.store(number, Memory::Release),
+            None => self.index.grow(),
         }
     }
 
     /// The links of a new entry. `before` is the previous entry of its key.
     fn back_to(&self, before: u32) -> BackLinks {
         let back = |number: u32| self.entry(number).and_then(|entry| entry.back);
-        let count = |number: u32| back(number).map_or(0, |back| back.count);
+        let count = |number: u32| back(number).map_or(0, |back| back.count.get());
         // Follow the `far` link of `before`, and then the `far` link of the entry that it leads to. If both links skip
         // equally many entries, the new `far` link leads to where the second one ends. Otherwise it leads to `before`.
         let long_links = back(before).and_then(|first| Some((first.far, back(first.far)?.far)));
@@ -112,7 +105,8 @@ impl<V> VersionedMap<V> {
             count(before) - count(*first) == count(*first) - count(*second)
         };
         let far = long_links.filter(have_equal_length).map_or(before, |(_, second)| second);
-        BackLinks { before, far, count: count(before) + 1 }
+        let first = back(before).map_or(before, |back| back.first);
+        BackLinks { first, before, far, count: NonZeroU32::MIN.saturating_add(count(before)) }
     }
 
     /// The entry with this number. Entries are numbered from 0 in the order in which they were added.
@@ -143,11 +137,13 @@ impl<V> VersionedMap<V> {
 
     /// The number of the newest entry of a key in a version.
     pub(super) fn newest(&self, key: &[u8], version: u32) -> Option<u32> {
-        let newest = self.newest_hashed(self.key_hash(key), key);
-        match newest.and_then(|newest| self.oldest(newest, |number, _| number >= version)) {
-            Some(later) => self.before(later),
-            None => newest,
-        }
+        self.in_version(self.newest_hashed(self.key_hash(key), key)?, version)
+    }
+
+    /// Goes back from the `newest` entry of a key to the newest one that exists in a version.
+    fn in_version(&self, newest: u32, version: u32) -> Option<u32> {
+        let later = self.oldest(newest, |number, _| number >= version);
+        later.map_or(Some(newest), |later| self.before(later))
     }
 
     /// The previous entry of the same key.
@@ -174,22 +170,28 @@ impl<V> VersionedMap<V> {
         Some(&self.entry(self.newest(key, version)?)?.value)
     }
 
-    /// The keys between two bounds in a version, in order, each with its newest entry.
+    /// The keys between two bounds in a version, in order. Leaves out each key for whose first and newest value `skips`
+    /// is true.
     pub(super) fn range(
         &self,
-        start: Bound<&[u8]>,
-        end: Bound<&[u8]>,
+        (start, end): (Bound<&[u8]>, Bound<&[u8]>),
         version: u32,
+        skips: fn(&V, &V) -> bool,
     ) -> Range<'_, V> {
-        let order = self.ordered(version);
-        let within = |run: &Arc<[u32]>| {
+        let version = version.min(self.len());
+        let mut range = Range { map: self, version, skips, runs: Vec::new() };
+        for run in &self.ordered(version).runs {
             let key = |number: &u32| &*self.entries.get(*number).expect("it was sorted").key;
             let begin = run.partition_point(|number| is_before(key(number), start));
             let length = run[begin..].partition_point(|number| !is_behind(key(number), end));
-            (Arc::clone(run), begin..begin + length)
-        };
-        let runs = order.runs.iter().map(within).filter(|(_, run)| !run.is_empty()).collect();
-        Range { map: self, version, runs }
+            range.add(Arc::clone(run), begin..begin + length);
+        }
+        range
+    }
+
+    /// All keys in order.
+    pub(super) fn all(&self) -> Range<'_, V> {
+        self.range((Bound::Unbounded, Bound::Unbounded), u32::MAX, |_, _| false)
     }
 
     /// Returns the sorted keys of `version`, and sorts new keys first if needed. Keys of later versions can be
@@ -222,40 +224,41 @@ fn is_behind(key: &[u8], end: Bound<&[u8]>) -> bool {
     }
 }
 
-/// The entries of a range in key order.
+/// The keys of a range in order. Each comes as its first value and its newest entry.
 pub(super) struct Range<'a, V> {
     map: &'a VersionedMap<V>,
     version: u32,
-    runs: Vec<(Arc<[u32]>, std::ops::Range<usize>)>,
+    skips: fn(&V, &V) -> bool,
+    /// The sorted runs that have keys left: the next key, the run, and the positions of the keys after that one.
+    runs: Vec<(RangeItem<'a, V>, Arc<[u32]>, Positions)>,
+}
+
+type Positions = std::ops::Range<usize>;
+type RangeItem<'a, V> = (&'a V, &'a MapEntry<V>);
+
+impl<V> Range<'_, V> {
+    /// Adds the keys at the positions `left` of a run.
+    fn add(&mut self, run: Arc<[u32]>, mut left: Positions) {
+        let Self { map, version, skips, .. } = *self;
+        let next = left.find_map(|at| {
+            let first = map.entry(run[at])?;
+            // A key that was added after `version` has no entry in it.
+            let newest = map.entry(map.in_version(first.newest.load(Memory::Acquire), version)?)?;
+            (!skips(&first.value, &newest.value)).then_some((&first.value, newest))
+        });
+        self.runs.extend(next.map(|next| (next, run, left)));
+    }
 }
 
 impl<'a, V> Iterator for Range<'a, V> {
-    /// The number of the newest entry of a key, and the entry.
-    type Item = (u32, &'a MapEntry<V>);
+    type Item = RangeItem<'a, V>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            let key = |(run, left): &(Arc<[u32]>, std::ops::Range<usize>)| {
-                let first = left.clone().next().and_then(|at| run.get(at).copied());
-                first.and_then(|number| self.map.entry(number)).map(|entry| &entry.key)
-            };
-            let least = (0..self.runs.len()).reduce(|least, other| {
-                match (key(&self.runs[least]), key(&self.runs[other])) {
-                    (_, None) => least,
-                    (Some(one), Some(two)) if one <= two => least,
-                    _ => other,
-                }
-            })?;
-            let (run, left) = &mut self.runs[least];
-            let first = *run.get(left.next()?)?;
-            // No other run contains this key, so there are no duplicates to skip. But the key may have been added after
-            // `self.version`: then it has no visible entry and is left out.
-            let newest =
-                self.map.entry(first).and_then(|it| self.map.newest(&it.key, self.version));
-            if let Some(newest) = newest {
-                return Some((newest, self.map.entry(newest)?));
-            }
-        }
+        // Each key is in only one run, so there are no duplicates to skip.
+        let least = (0..self.runs.len()).min_by_key(|at| &self.runs[*at].0.1.key)?;
+        let (item, run, left) = self.runs.swap_remove(least);
+        self.add(run, left);
+        Some(item)
     }
 }
 
@@ -270,13 +273,14 @@ struct KeyOrder {
 
 impl KeyOrder {
     fn extended<V>(&self, map: &VersionedMap<V>, upto: u32) -> Self {
-        let key = |number: &u32| map.entries.get(*number).map(|entry| &entry.key);
-        let is_first = |number: &u32| map.before(*number).is_none();
-        let mut new: Vec<u32> = (self.upto..upto).filter(is_first).collect();
-        new.sort_unstable_by(|one, two| key(one).cmp(&key(two)));
+        let key = |number: &u32| map.entries.get(*number).map(|entry| &*entry.key);
+        let mut new: Vec<u32> = (self.upto..upto).filter(|it| map.before(*it).is_none()).collect();
+        new.sort_by_cached_key(key);
         let mut runs = self.runs.clone();
         while let Some(last) = runs.pop_if(|last| last.len() <= 2 * new.len()) {
-            new = merged(&last, &new, |one, two| key(one).cmp(&key(two)));
+            // The stable sort finds the two sorted parts, and merges them in linear time.
+            new.extend_from_slice(&last);
+            new.sort_by_key(key);
         }
         if !new.is_empty() {
             runs.push(new.into());
@@ -285,66 +289,44 @@ impl KeyOrder {
     }
 }
 
-fn merged(one: &[u32], two: &[u32], compare: impl Fn(&u32, &u32) -> Ordering) -> Vec<u32> {
-    let mut merged = Vec::with_capacity(one.len() + two.len());
-    let (mut one, mut two) = (one.iter().copied().peekable(), two.iter().copied().peekable());
-    loop {
-        let next = match (one.peek(), two.peek()) {
-            (Some(first), Some(second)) if compare(first, second).is_lt() => one.next(),
-            (_, Some(_)) => two.next(),
-            (_, None) => one.next(),
-        };
-        match next {
-            Some(next) => merged.push(next),
-            None => return merged,
-        }
-    }
-}
-
-/// A list that grows in chunks. Entries never move.
+/// A list that grows in chunks of [`CHUNK`] entries. Entries never move.
 #[derive(Debug)]
 struct ChunkedList<T> {
-    /// The capacity of the first chunk. The second chunk holds [`FIRST_CHUNK`] entries.
-    first_chunk: u32,
-    chunks: [OnceLock<Box<[OnceLock<T>]>>; CHUNKS + 1],
+    /// Group n has 2^n chunks.
+    groups: [Slots<Slots<OnceLock<T>>>; DOUBLINGS],
     length: AtomicU32,
 }
 
+/// A slice that is allocated at its first use.
+type Slots<T> = OnceLock<Box<[T]>>;
+
+fn allocated<T: Default>(slots: &Slots<T>, length: usize) -> &[T] {
+    slots.get_or_init(|| std::iter::repeat_with(T::default).take(length).collect())
+}
+
 impl<T> ChunkedList<T> {
-    fn with_capacity(entries: usize) -> Self {
-        let first_chunk = u32::try_from(entries).unwrap_or(u32::MAX).max(FIRST_CHUNK as u32);
-        Self {
-            first_chunk,
-            chunks: [const { OnceLock::new() }; CHUNKS + 1],
-            length: AtomicU32::new(0),
-        }
+    fn new() -> Self {
+        Self { groups: [const { OnceLock::new() }; DOUBLINGS], length: AtomicU32::new(0) }
     }
 
-    /// The chunk of an entry and the index in it.
-    fn locate(&self, number: u32) -> (usize, usize) {
-        let Some(behind) = number.checked_sub(self.first_chunk) else {
-            return (0, number as usize);
-        };
-        let number = u64::from(behind) + FIRST_CHUNK;
-        let chunk = number.ilog2() - FIRST_CHUNK.ilog2();
-        (1 + chunk as usize, (number - (FIRST_CHUNK << chunk)) as usize)
+    /// The group of an entry, its chunk in the group, and its index in the chunk.
+    fn locate(number: u32) -> (usize, usize, usize) {
+        let chunk = number as usize / CHUNK + 1;
+        let group = chunk.ilog2() as usize;
+        (group, chunk - (1 << group), number as usize % CHUNK)
     }
 
     fn get(&self, number: u32) -> Option<&T> {
-        let (chunk, at) = self.locate(number);
-        self.chunks.get(chunk)?.get()?.get(at)?.get()
+        let (group, chunk, at) = Self::locate(number);
+        self.groups[group].get()?[chunk].get()?[at].get()
     }
 
     /// Adds an entry. Only one thread may call this.
     fn push(&self, item: T) {
         let number = self.length.load(Memory::Relaxed);
-        let (chunk, at) = self.locate(number);
-        let length = chunk
-            .checked_sub(1)
-            .map_or(self.first_chunk as usize, |chunk| (FIRST_CHUNK << chunk) as usize);
-        let empty = || std::iter::repeat_with(OnceLock::new).take(length).collect();
-        let is_set = self.chunks[chunk].get_or_init(empty)[at].set(item).is_ok();
-        assert!(is_set, "only one puts");
+        let (group, chunk, at) = Self::locate(number);
+        let chunk = &allocated(&self.groups[group], 1 << group)[chunk];
+        assert!(allocated(chunk, CHUNK)[at].set(item).is_ok(), "the map has one writer");
         self.length.store(number + 1, Memory::Release);
     }
 }
@@ -358,7 +340,7 @@ impl<T> ChunkedList<T> {
 struct HashIndex {
     seed: u64,
     /// Each table is twice as large as the previous one and replaces it.
-    tables: [OnceLock<Box<[AtomicU64]>>; CHUNKS],
+    tables: [Slots<AtomicU64>; DOUBLINGS],
     current: AtomicUsize,
     keys: AtomicU32,
 }
@@ -376,18 +358,13 @@ pub(super) fn unpack_slot(slot: u64) -> Option<(u32, u32)> {
 
 impl HashIndex {
     fn with_capacity(seed: u64, keys: usize) -> Self {
-        let slots = (2 * keys as u64 + 1).next_power_of_two().max(FIRST_CHUNK);
-        let first = (slots.ilog2() - FIRST_CHUNK.ilog2()) as usize;
-        let tables = [const { OnceLock::new() }; CHUNKS];
-        let index = Self { seed, tables, current: first.into(), keys: AtomicU32::new(0) };
-        index.table(first);
-        index
+        let first = ((2 * keys + 1).next_power_of_two().max(CHUNK) / CHUNK).ilog2() as usize;
+        let tables = [const { OnceLock::new() }; DOUBLINGS];
+        Self { seed, tables, current: first.into(), keys: AtomicU32::new(0) }
     }
 
     fn table(&self, number: usize) -> &[AtomicU64] {
-        let length = (FIRST_CHUNK << number) as usize;
-        let empty = || std::iter::repeat_with(|| AtomicU64::new(0)).take(length).collect();
-        self.tables[number].get_or_init(empty)
+        allocated(&self.tables[number], CHUNK << number)
     }
 
     /// The hash of a key. It does not depend on the size of the table, so `grow` does not have to hash keys again.
@@ -444,8 +421,10 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
+    const ALL: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Unbounded, Bound::Unbounded);
+
     fn all(map: &VersionedMap<u32>, version: u32) -> Vec<(Bytes, u32)> {
-        let all = map.range(Bound::Unbounded, Bound::Unbounded, version);
+        let all = map.range(ALL, version, |_, _| false);
         all.map(|(_, entry)| (entry.key.clone(), entry.value)).collect()
     }
 
@@ -459,7 +438,7 @@ mod tests {
             looks in vec((any::<prop::sample::Index>(), 0u8..40, 0u8..40), 0..20),
             capacity in 0usize..300,
         ) {
-            let map = VersionedMap::with_capacity(7, capacity);
+            let map = VersionedMap::new(7, capacity);
             let mut models = vec![BTreeMap::new()];
             for (key, value) in &puts {
                 let key = Bytes::from(vec![*key]);
@@ -474,7 +453,7 @@ mod tests {
                 let version = version as u32;
                 let range = [one.min(two)].to_vec()..[one.max(two)].to_vec();
                 let (start, end) = (Bound::Included(&*range.start), Bound::Excluded(&*range.end));
-                let found = map.range(start, end, version);
+                let found = map.range((start, end), version, |_, _| false);
                 let found: Vec<_> = found.map(|(_, it)| (it.key.clone(), it.value)).collect();
                 let expected = model.iter().filter(|(key, _)| range.contains(&key.to_vec()));
                 let expected: Vec<_> = expected.map(|(key, value)| (key.clone(), *value)).collect();
@@ -490,7 +469,7 @@ mod tests {
     #[test]
     fn an_old_entry_among_many_is_found_in_few_steps() {
         const PUTS: u32 = 100_000;
-        let map = VersionedMap::new(1);
+        let map = VersionedMap::new(1, 0);
         (0..PUTS).for_each(|number| map.put(Bytes::from_static(b"hot"), number));
         for wanted in [0, 1, 2, 3, 4711, PUTS / 2, PUTS - 2, PUTS - 1] {
             let steps = std::cell::Cell::new(0);
@@ -508,7 +487,7 @@ mod tests {
     #[test]
     fn readers_see_consistent_versions_while_the_map_grows() {
         const PUTS: u32 = 20_000;
-        let map = VersionedMap::new(1);
+        let map = VersionedMap::new(1, 0);
         let told = AtomicU32::new(0);
         std::thread::scope(|scope| {
             for _ in 0..2 {
@@ -521,7 +500,7 @@ mod tests {
                                 (0..version).rev().find(|put| put % 5000 == number % 5000);
                             assert_eq!(map.get(&key, version).copied(), expected);
                         }
-                        let first = map.range(Bound::Unbounded, Bound::Unbounded, version).count();
+                        let first = map.range(ALL, version, |_, _| false).count();
                         assert_eq!(first as u32, version.min(5000));
                         if version == PUTS {
                             return;

@@ -24,7 +24,7 @@ fn change(revision: u64, value: Option<&[u8]>) -> MemtableChange {
 type FlushedChange<'a> = (&'a str, u64, Option<&'a [u8]>);
 
 fn flushed(changes: &[FlushedChange<'_>]) -> Arc<Memtable> {
-    let memtable = Memtable::new(7);
+    let memtable = Memtable::new(7, 0);
     for (key, revision, value) in changes {
         memtable.add_bytes(value.map_or(0, <[u8]>::len));
         memtable.put_change(Bytes::copy_from_slice(key.as_bytes()), change(*revision, *value));

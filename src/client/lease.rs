@@ -5,7 +5,8 @@
 //! background and reports its loss.
 
 use super::Client;
-use super::sender::{malformed, request, unexpected};
+use super::answers::{malformed, unexpected};
+use super::sender::request;
 use crate::api::{Applied, Command, Request, Response};
 use crate::error::Result;
 use crate::types::{LeaseId, LeaseStatus};

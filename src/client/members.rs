@@ -15,8 +15,9 @@
 //! timeout, and its error tells how many entries are missing.
 
 use super::Client;
+use super::answers::{is_transient, unexpected, with_total_wait};
 use super::backoff::Backoff;
-use super::sender::{is_transient, request, unexpected, with_total_wait};
+use super::sender::request;
 use crate::api::{MembershipChange, Request, Response};
 use crate::error::{Reason, Result};
 use crate::types::{Member, NodeId, limits};

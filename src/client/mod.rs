@@ -22,6 +22,11 @@
 //! # Ok(()) }
 //! ```
 //!
+//! # Order
+//!
+//! Writes that are in flight at the same time can be applied in any order. If the order matters, await one write before
+//! the next, or put both into a transaction.
+//!
 //! # Cancel safety
 //!
 //! If the future of a request is dropped, the client no longer waits for the answer. The request itself may still be
@@ -33,6 +38,7 @@
 //! - If an answer is lost, the request is sent again until its timeout. That is safe, because reads change nothing, and
 //!   the group recognizes a write by its request id. If a member fails, a remote client continues with another one.
 
+pub(crate) mod answers;
 pub(crate) mod backoff;
 #[cfg(test)]
 #[path = "../testing/fake_group/mod.rs"]
@@ -52,6 +58,7 @@ pub(crate) mod sender;
 mod session;
 mod value;
 mod watch;
+mod write_batcher;
 mod writes;
 
 pub use lease::{
@@ -62,7 +69,7 @@ pub use members::{MemberList, PromoteMember, RemoveMember, ReplaceMember};
 pub use operator::{MoveLeader, RecentEvents};
 pub use reads::{Get, RangeRead, StatusRead};
 pub use remote::ClientBuilder;
-pub(crate) use request_ids::RequestIds;
+pub(crate) use sender::SharedWrites;
 pub use session::Session;
 pub(crate) use session::may_open_later;
 pub(crate) use session::state::WorkOutcome;
@@ -130,15 +137,16 @@ impl Client {
         service: Service,
         runtime: RuntimeHandle,
         timeout: Duration,
-        request_ids: Arc<RequestIds>,
+        writes: Arc<SharedWrites>,
     ) -> Self {
-        Self::on(RequestSender::new(service, runtime, timeout, request_ids))
+        Self::on(RequestSender::new(service, runtime, timeout, writes))
     }
 
     /// Creates a client that sends its requests to remote members. It retries a request after a transient failure,
     /// because the next attempt may go to another member.
     fn remote(service: Service, runtime: RuntimeHandle, timeout: Duration) -> Self {
-        Self::on(RequestSender::new(service, runtime, timeout, Arc::default()).remote())
+        let writes = SharedWrites::batching(service.clone(), runtime.clone(), true);
+        Self::on(RequestSender::new(service, runtime, timeout, writes).remote())
     }
 
     fn on(sender: RequestSender) -> Self {

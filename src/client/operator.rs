@@ -1,8 +1,9 @@
 //! Requests of an operator: the events of a member, a change of the leader, and a backup.
 
 use super::Client;
+use super::answers::{malformed, unexpected};
 use super::backoff::random;
-use super::sender::{malformed, request, unexpected};
+use super::sender::request;
 use crate::api::{Request, Response};
 use crate::error::{Error, Reason, Result};
 use crate::types::{BackupInfo, NodeId, RecentEvent};

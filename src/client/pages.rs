@@ -12,7 +12,8 @@
 //! Each page begins after the last key of the page before, so entries come in ascending or descending order of their
 //! keys. For any other order the client reads all entries first, and then sorts them.
 
-use super::sender::{Freshness, RequestSender, malformed, with_total_wait};
+use super::answers::{malformed, with_total_wait};
+use super::sender::{Freshness, RequestSender};
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::{
     Consistency, KeyValue, OpKind, OpResult, Page, RangeOp, Revision, Shows, SortBy, TxnOp,

@@ -4,8 +4,9 @@
 //! what the client has seen.
 
 use super::Client;
+use super::answers::{malformed, single_result, unexpected};
 use super::pages::Pages;
-use super::sender::{Freshness, malformed, request, single_result, unexpected};
+use super::sender::{Freshness, request};
 use crate::api::{Request, Response};
 use crate::error::Result;
 use crate::types::{

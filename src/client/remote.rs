@@ -4,10 +4,11 @@
 //! first one that answers, which is probably the nearest, until that one fails ([`router`](super::router)).
 
 use super::Client;
+use super::answers::{malformed, unexpected};
 use super::backoff::Backoff;
 use super::router::{Router, describe_failure};
 use super::runtime::RuntimeHandle;
-use super::sender::{Service, TIMEOUT_DEFAULT, malformed, unexpected};
+use super::sender::{Service, TIMEOUT_DEFAULT};
 use crate::api::{Call, Request, Response, address};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{Status, limits};

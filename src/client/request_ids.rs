@@ -117,12 +117,12 @@ impl Sequences {
     /// Checks whether the next number would be too far above the lowest outstanding one. If so, the write with the
     /// lowest number blocks new writes. The result is then the time at which it began to block them, and its deadline.
     fn blocked_by(&mut self) -> Option<(Instant, Instant)> {
-        let now = Instant::now();
         while let Some(lowest) = self.outstanding.first_entry() {
             let span = self.last + 1 - lowest.key();
             if span < limits::OUTSTANDING_MAX as u64 {
                 break;
             }
+            let now = Instant::now();
             if *lowest.get() > now {
                 let (sequence, deadline) = (*lowest.key(), *lowest.get());
                 let known = self.blocking.filter(|(known, _)| *known == sequence);
@@ -180,10 +180,6 @@ impl RequestIds {
             // Let the waiting writes run first. A task that writes in a loop would otherwise take each free number
             // before them.
             yield_now().await;
-        } else if let ClientId::Known(client) = *self.client_id.borrow()
-            && let Ok(id) = self.take(client, deadline)
-        {
-            return Ok(Some(id));
         }
         let (mut changes, mut has_registered, mut backoff) = (None, false, Backoff::retry());
         let mut counted = None;
@@ -239,6 +235,13 @@ impl RequestIds {
                 }
             }
         }
+    }
+
+    /// Returns an id if that needs no waiting, and no other write waits for one.
+    pub(super) fn try_next(&self, deadline: Instant) -> Option<RequestId> {
+        let ClientId::Known(client) = *self.client_id.borrow() else { return None };
+        let is_first = self.waiters.count.load(Ordering::Relaxed) == 0;
+        is_first.then(|| self.take(client, deadline).ok()).flatten()
     }
 
     /// Why the latest registration failed, if it did.

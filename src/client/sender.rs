@@ -10,7 +10,8 @@
 //!
 //! Every request goes through [`RequestSender::call`]. That is the only place that checks requests and enforces
 //! deadlines. If the application has limited the [concurrency](crate::Client::concurrency), a read or write waits for a
-//! permit first, and fails with `TooManyRequests` if it gets none in time.
+//! permit first, and fails with `TooManyRequests` if it gets none in time. Concurrent small writes share a call for
+//! their first attempt ([`write_batcher`]).
 //!
 //! Invariants
 //! - No call takes longer than its timeout. The stub of a remote member ends the call itself. A call to a member in
@@ -22,16 +23,21 @@
 //!   the client.
 //! - A write is applied once, no matter how often it is sent ([`request_ids`](super::request_ids)).
 
+mod queries;
+
+use super::answers::{
+    is_result_of_apply, is_transient, malformed, mark_lost_answer, unexpected, with_total_wait,
+};
 use super::backoff::{Backoff, jitter};
 use super::namespace::Namespace;
 use super::request_ids::{RequestId, RequestIds};
-use super::runtime::{RuntimeHandle, yield_now};
-use crate::api::{self, Applied, Call, Command, EncodedProposal, Query, Request, Response};
-use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::fault::{Bug, bug};
-use crate::types::{Consistency, OpResult, Revision, TxnOp, TxnOutcome, limits};
+use super::runtime::RuntimeHandle;
+use super::write_batcher::{self, WriteBatcher};
+use crate::api::{self, Applied, Call, Command, EncodedProposal, Request, RequestOrigin, Response};
+use crate::error::{Error, Reason, Result};
+use crate::types::{Consistency, OpKind, PutOp, Revision, TxnOp, TxnOutcome, limits};
+use futures::FutureExt;
 use futures::future::{Either, select};
-use std::cell::Cell;
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -43,7 +49,7 @@ use tokio::time::Instant;
 use tower::ServiceExt;
 use tower::retry::budget::{Budget, TpsBudget};
 use tower::util::BoxCloneSyncService;
-use tracing::Instrument;
+use tracing::{Instrument, Span};
 
 /// The timeout of a request if the application sets none.
 pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -72,7 +78,7 @@ pub(crate) struct RequestSender {
     timeout: Duration,
     /// The newest revision that this client has seen.
     revision_seen: Arc<AtomicU64>,
-    request_ids: Arc<RequestIds>,
+    writes: Arc<SharedWrites>,
     /// Whether the service calls remote members. If so, a failed request is worth retrying, because the next attempt
     /// may go to another member.
     is_remote: bool,
@@ -82,20 +88,55 @@ pub(crate) struct RequestSender {
     retry_budget: Arc<TpsBudget>,
 }
 
+/// What the writes of a remote client share, or those of all clients of a node.
+#[derive(Default)]
+pub(crate) struct SharedWrites {
+    request_ids: RequestIds,
+    batcher: Option<WriteBatcher>,
+}
+
+impl SharedWrites {
+    /// Small writes are sent to `service` in batches.
+    pub(crate) fn batching(service: Service, runtime: RuntimeHandle, is_remote: bool) -> Arc<Self> {
+        let sender = RequestSender::new(service, runtime.clone(), TIMEOUT_DEFAULT, Arc::default());
+        let sender = Arc::new(RequestSender { is_remote, ..sender });
+        let send = move |proposals, timeout| {
+            let sender = Arc::clone(&sender);
+            async move { sender.propose_all(proposals, Some(timeout)).await }.boxed()
+        };
+        let batcher = Some(WriteBatcher::new(runtime, Arc::new(send)));
+        Arc::new(Self { request_ids: RequestIds::default(), batcher })
+    }
+
+    /// Stops batching, and waits until all queued writes have reached the service.
+    pub(crate) async fn drain(&self) {
+        if let Some(batcher) = &self.batcher {
+            batcher.drain().await;
+        }
+    }
+}
+
+/// A write that has its request id.
+struct PendingWrite {
+    proposal: EncodedProposal,
+    id: Option<RequestId>,
+    /// The timeout of the write, and when it ends.
+    total: Duration,
+    deadline: Instant,
+}
+
+/// How the first attempt of a write is made, or how it has ended.
+enum FirstAttempt {
+    /// In a call of its own, within this span if there is one already.
+    Alone(Option<Span>),
+    FailedInBatch(Error),
+}
+
 /// How fresh the answer of a read must be.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Freshness {
     pub(crate) consistency: Consistency,
     pub(crate) revision_min: Option<Revision>,
-}
-
-/// A task that reads yields to its executor after this many reads, counted per thread. A member in this process answers
-/// most reads at once, so a task that only reads would otherwise block other tasks, and not even notice its own
-/// timeout.
-const READS_BEFORE_YIELD: u32 = 64;
-
-thread_local! {
-    static READS: Cell<u32> = const { Cell::new(0) };
 }
 
 impl fmt::Debug for RequestSender {
@@ -109,7 +150,7 @@ impl RequestSender {
         service: Service,
         runtime: RuntimeHandle,
         timeout: Duration,
-        request_ids: Arc<RequestIds>,
+        writes: Arc<SharedWrites>,
     ) -> Self {
         let retry_budget = TpsBudget::new(BUDGET_TIME, BUDGET_PER_SECOND, BUDGET_PART);
         Self {
@@ -117,7 +158,7 @@ impl RequestSender {
             runtime,
             timeout: timeout.min(limits::CALL_TIMEOUT_MAX),
             revision_seen: Arc::default(),
-            request_ids,
+            writes,
             is_remote: false,
             namespace: Namespace::default(),
             permits: None,
@@ -145,6 +186,11 @@ impl RequestSender {
     pub(super) fn limited(&self, requests: usize) -> Self {
         let permits = Some(Arc::new(Semaphore::new(requests.clamp(1, Semaphore::MAX_PERMITS))));
         Self { permits, ..self.clone() }
+    }
+
+    #[cfg(test)]
+    pub(super) fn batcher_for_test(&self) -> &WriteBatcher {
+        self.writes.batcher.as_ref().expect("the client batches its writes")
     }
 
     pub(super) fn namespace(&self) -> &Namespace {
@@ -205,6 +251,24 @@ impl RequestSender {
         }
     }
 
+    /// Puts a key. Returns the new revision.
+    pub(crate) fn put(
+        &self,
+        put: PutOp,
+        timeout: Option<Duration>,
+    ) -> impl Future<Output = Result<Revision>> + Send {
+        let plain = self.namespace.is_root().then(|| EncodedProposal::of_plain_put(&put)).flatten();
+        let proposal = plain.map_or_else(
+            || encode(Command::Txn(self.namespace.txn(TxnOp::single(OpKind::Put(put)))?)),
+            Ok,
+        );
+        self.propose_encoded(proposal, timeout).map(|applied| match applied? {
+            Applied::Put { revision } => Ok(revision),
+            Applied::Txn(outcome) if outcome.results.len() == 1 => Ok(outcome.revision),
+            _ => Err(malformed("outcome of a put").unknown_outcome()),
+        })
+    }
+
     /// Proposes a command, and sends it again if its answer is lost. The group applies it once.
     ///
     /// # Errors
@@ -212,40 +276,91 @@ impl RequestSender {
     /// - the deadline passed, or this client was shut down, before an attempt was answered;
     /// - an attempt was not answered, and the group has forgotten this client or refuses to register it;
     /// - the answer was lost, and the group has not kept it.
-    pub(crate) async fn propose(
+    pub(crate) fn propose(
         &self,
         command: Command,
         timeout: Option<Duration>,
+    ) -> impl Future<Output = Result<Applied>> + Send {
+        self.propose_encoded(encode(command), timeout)
+    }
+
+    /// This future is allocated for each write, so every large future in it that a batched write does not need is boxed.
+    async fn propose_encoded(
+        &self,
+        proposal: Result<EncodedProposal>,
+        timeout: Option<Duration>,
     ) -> Result<Applied> {
-        // Validate the command first, so that an invalid write does not make the client ask the group for a client id.
-        // `call` validates it too, but only after that request.
-        api::check_command(&command, Duration::ZERO)?;
-        let mut proposal = EncodedProposal::of_client(command);
+        let total = self.timeout_or_default(timeout);
+        let mut write =
+            PendingWrite { proposal: proposal?, id: None, total, deadline: Instant::now() + total };
         if self.has_ended() {
             return Err(self.closed());
         }
-        let total = self.timeout_or_default(timeout);
-        let deadline = Instant::now() + total;
-        let _permit = self.permit(deadline).await?;
-        let mut backoff = Backoff::retry();
+        let _permit = match self.permits {
+            Some(_) => Box::pin(self.permit(write.deadline)).await?,
+            None => None,
+        };
         self.retry_budget.deposit();
+        write.id = match self.writes.request_ids.try_next(write.deadline) {
+            None => Box::pin(self.request_id(write.deadline)).await?,
+            id => id,
+        };
+        let origin = write.id.as_ref().map(|id| id.origin(false));
+        write.proposal = write.proposal.with_origin(origin);
+        // A batch can fail for the sake of another write, so only a write that can be retried is batched.
+        let batcher = self.writes.batcher.as_ref();
+        let batcher = batcher.filter(|_| origin.is_some() && write.proposal.is_small());
+        let in_flight = batcher.map(WriteBatcher::begin);
+        let batcher = batcher.filter(|_| matches!(in_flight, Some((_, true))));
+        let first = match batcher.map(|batcher| submit(batcher, &write)) {
+            None => FirstAttempt::Alone(None),
+            Some(Err(span)) => FirstAttempt::Alone(span),
+            Some(Ok(answer)) => match answer.await {
+                Some(Ok(applied)) => {
+                    self.observe_revision(applied.revision());
+                    return Ok(applied);
+                }
+                Some(Err(error)) if is_result_of_apply(&error) => {
+                    return Err(mark_lost_answer(error));
+                }
+                Some(Err(error)) => FirstAttempt::FailedInBatch(error),
+                None if time_left(write.deadline).is_zero() => {
+                    return Err(Error::new(Reason::DeadlinePassed { waited: write.total }));
+                }
+                None => FirstAttempt::Alone(None),
+            },
+        };
+        Box::pin(self.propose_alone(write, first)).await
+    }
+
+    /// Sends a write in calls of its own until it is answered.
+    async fn propose_alone(&self, write: PendingWrite, mut first: FirstAttempt) -> Result<Applied> {
+        let PendingWrite { mut proposal, mut id, total, deadline } = write;
+        let mut backoff = Backoff::retry();
         // Becomes true once a failed attempt may have been applied.
         let mut is_unknown = false;
-        let mut id = self.request_id(deadline).await?;
         loop {
             let origin = id.as_ref().map(|id| id.origin(is_unknown));
-            proposal = proposal.with_origin(origin);
+            if origin != proposal.origin() {
+                proposal = proposal.with_origin(origin);
+            }
             // Without a request id the group cannot detect duplicates, so the client must not resend the write after a
             // timeout. Such an attempt therefore gets all the remaining time.
             let wait = origin.map_or(time_left(deadline), |_| attempt_timeout(deadline, total));
-            let error = match self.propose_one(proposal.clone(), wait).await {
-                Ok(Ok(applied)) => return Ok(applied),
-                // The group stores this result under the request id, so a retry would get the same error.
-                Ok(Err(error)) if is_result_of_apply(&error) => {
-                    return Err(mark_lost_answer(error));
-                }
-                Ok(Err(error)) | Err(error) => error,
-            };
+            let (error, was_batched) =
+                match std::mem::replace(&mut first, FirstAttempt::Alone(None)) {
+                    FirstAttempt::FailedInBatch(error) => (error, true),
+                    FirstAttempt::Alone(span) => {
+                        match self.propose_one(proposal.clone(), wait, span).await {
+                            Ok(Ok(applied)) => return Ok(applied),
+                            // The group stores this result under the request id, so a retry would get the same error.
+                            Ok(Err(error)) if is_result_of_apply(&error) => {
+                                return Err(mark_lost_answer(error));
+                            }
+                            Ok(Err(error)) | Err(error) => (error, false),
+                        }
+                    }
+                };
             is_unknown |= error.may_have_applied();
             let failure = |error: Error| match is_unknown {
                 true => Err(with_total_wait(error, total).unknown_outcome()),
@@ -268,11 +383,19 @@ impl RequestSender {
             if !may_be_sent_again || !is_transient(&error) {
                 return failure(error);
             }
-            let pause = self.retry_pause(&mut backoff, deadline);
+            // A member in this process returns a batch instead of waiting for a leader. The write can wait there alone,
+            // so it needs no pause.
+            let is_returned = was_batched && !self.is_remote && !is_unknown;
+            let pause = match is_returned {
+                true => backoff.next(),
+                false => self.retry_pause(&mut backoff, deadline),
+            };
             if time_left(deadline) <= pause {
                 return failure(error);
             }
-            self.sleep(pause).await;
+            if !is_returned {
+                self.sleep(pause).await;
+            }
             if self.has_ended() {
                 return failure(self.closed());
             }
@@ -289,11 +412,12 @@ impl RequestSender {
     async fn request_id(&self, deadline: Instant) -> Result<Option<RequestId>> {
         let wait = time_left(deadline);
         let register = || self.without_request_ids().register();
-        let next = self.request_ids.next(&self.runtime, deadline, register);
+        let next = self.writes.request_ids.next(&self.runtime, deadline, register);
         match select(pin!(next), pin!(self.sleep_until(deadline))).await {
             Either::Left((id, _)) => id,
             Either::Right(_) if self.has_ended() => Err(self.closed()),
             Either::Right(_) => Err(self
+                .writes
                 .request_ids
                 .last_error()
                 .unwrap_or_else(|| Error::new(Reason::DeadlinePassed { waited: wait }))),
@@ -302,10 +426,10 @@ impl RequestSender {
 
     /// Returns a sender for the task that asks the group for a client id.
     ///
-    /// The sender has its own `request_ids`: those of `self` own the task, so sharing them would create a reference
+    /// The sender has its own `writes`: those of `self` own the task, so sharing them would create a reference
     /// cycle. It has no concurrency limit, because writes that wait for the client id may hold all permits.
     fn without_request_ids(&self) -> Self {
-        Self { request_ids: Arc::default(), permits: None, ..self.clone() }
+        Self { writes: Arc::default(), permits: None, ..self.clone() }
     }
 
     /// Asks the group for a client id. If the request is sent twice, the group gives two ids, and later forgets the
@@ -330,7 +454,8 @@ impl RequestSender {
         let mut backoff = Backoff::retry();
         loop {
             let sent = Instant::now();
-            let answer = self.propose_one(proposal.clone(), attempt_timeout(deadline, total)).await;
+            let answer =
+                self.propose_one(proposal.clone(), attempt_timeout(deadline, total), None).await;
             let pause = backoff.next();
             match answer.and_then(|outcome| outcome) {
                 Err(error) if is_transient(&error) && time_left(deadline) > pause => {
@@ -347,8 +472,10 @@ impl RequestSender {
         &self,
         proposal: EncodedProposal,
         timeout: Duration,
+        span: Option<Span>,
     ) -> Result<Result<Applied>> {
-        let mut outcomes = self.propose_all(vec![proposal], Some(timeout)).await?;
+        let request = Request::Propose { proposals: vec![proposal], forwarded: false };
+        let mut outcomes = self.outcomes(1, self.call_in(span, request, Some(timeout)).await?)?;
         outcomes.pop().ok_or_else(|| malformed("number of outcomes").unknown_outcome())
     }
 
@@ -360,9 +487,14 @@ impl RequestSender {
     ) -> Result<Vec<Result<Applied>>> {
         let expected = proposals.len();
         let request = Request::Propose { proposals, forwarded: false };
-        match self.call(request, timeout).await? {
+        self.outcomes(expected, self.call(request, timeout).await?)
+    }
+
+    fn outcomes(&self, expected: usize, response: Response) -> Result<Vec<Result<Applied>>> {
+        match response {
             Response::Propose(outcomes) if outcomes.len() == expected => {
-                outcomes.iter().flatten().for_each(|it| self.observe_revision(it.revision()));
+                let newest = outcomes.iter().flatten().map(Applied::revision).max();
+                newest.into_iter().for_each(|revision| self.observe_revision(revision));
                 Ok(outcomes)
             }
             other => Err(unexpected(&other).unknown_outcome()),
@@ -370,8 +502,18 @@ impl RequestSender {
     }
 
     /// Sends a request once, and waits for its answer until the timeout.
-    pub(crate) async fn call(
+    pub(crate) fn call(
         &self,
+        request: Request,
+        timeout: Option<Duration>,
+    ) -> impl Future<Output = Result<Response>> + Send {
+        self.call_in(None, request, timeout)
+    }
+
+    /// Like [`Self::call`]. `span` is the span of the request, if it was created already.
+    async fn call_in(
+        &self,
+        span: Option<Span>,
         request: Request,
         timeout: Option<Duration>,
     ) -> Result<Response> {
@@ -383,12 +525,7 @@ impl RequestSender {
         if self.has_ended() {
             return Err(self.closed());
         }
-        let span = tracing::debug_span!(
-            "request",
-            of = request.name(),
-            ?timeout,
-            write = request.origin().map(tracing::field::display)
-        );
+        let span = span.unwrap_or_else(|| request_span(request.name(), timeout, request.origin()));
         let answer = self.service.clone().oneshot(Call { request, timeout });
         // The service is polled inside the runtime as well: a member in this process has timers of its own.
         let answer = self.runtime.poll_inside(async {
@@ -427,78 +564,6 @@ impl RequestSender {
         };
         tracing::debug!(parent: &span, %error, "a request failed");
         Err(error)
-    }
-
-    /// Sends a request that is safe to repeat. If the service is remote, the client retries after transient errors
-    /// until the timeout.
-    pub(super) async fn call_with_retry(
-        &self,
-        request: Request,
-        timeout: Option<Duration>,
-    ) -> Result<Response> {
-        if !self.is_remote && self.permits.is_none() {
-            return self.call(request, timeout).await;
-        }
-        let total = self.timeout_or_default(timeout);
-        let deadline = Instant::now() + total;
-        let _permit = self.permit(deadline).await?;
-        if !self.is_remote {
-            return self.call(request, Some(time_left(deadline))).await;
-        }
-        let mut backoff = Backoff::retry();
-        self.retry_budget.deposit();
-        loop {
-            let attempt = attempt_timeout(deadline, total);
-            let error = match self.call(request.clone(), Some(attempt)).await {
-                Err(error) if is_transient(&error) => error,
-                Err(error) => return Err(with_total_wait(error, total)),
-                answered => return answered,
-            };
-            let pause = self.retry_pause(&mut backoff, deadline);
-            if time_left(deadline) <= pause {
-                return Err(with_total_wait(error, total));
-            }
-            self.sleep(pause).await;
-        }
-    }
-
-    /// Carries out a read. It does not enter the log.
-    pub(crate) async fn query(
-        &self,
-        txn: TxnOp,
-        fresh: Freshness,
-        timeout: Option<Duration>,
-    ) -> Result<TxnOutcome> {
-        let reads = READS.get().wrapping_add(1);
-        READS.set(reads);
-        if reads.is_multiple_of(READS_BEFORE_YIELD) {
-            yield_now().await;
-        }
-        let Freshness { consistency, mut revision_min } = fresh;
-        if consistency == Consistency::Serializable {
-            // Members apply the log at different speeds. So the read demands the newest revision that the client has
-            // seen. Otherwise a lagging member could return an older state than an earlier read did.
-            let seen = match bug(Bug::SeenIsForgotten) {
-                true => 0,
-                false => self.revision_seen.load(Ordering::Relaxed),
-            };
-            revision_min = revision_min.max((seen > 0).then(|| Revision::from(seen)));
-        }
-        let txn = self.namespace.txn(txn)?;
-        let request = Request::Query(Query { txn, consistency, revision_min });
-        match self.call_with_retry(request, timeout).await? {
-            Response::Query(outcome) => {
-                self.observe_revision(outcome.revision);
-                Ok(self.namespace.outcome(outcome))
-            }
-            other => Err(unexpected(&other)),
-        }
-    }
-
-    /// The current revision of the group, confirmed by a quorum.
-    pub(crate) async fn revision(&self, timeout: Option<Duration>) -> Result<Revision> {
-        let outcome = self.query(TxnOp::default(), Freshness::default(), timeout).await?;
-        Ok(outcome.revision)
     }
 
     /// Notes that this client has seen `revision`. Later reads show no older state.
@@ -560,41 +625,30 @@ macro_rules! request {
 }
 pub(super) use request;
 
-/// The revision and the result of a transaction with a single operation.
-pub(super) fn single_result(mut outcome: TxnOutcome) -> Result<(Revision, OpResult)> {
-    match (outcome.results.pop(), outcome.results.is_empty()) {
-        (Some(result), true) => Ok((outcome.revision, result)),
-        _ => Err(malformed("number of results")),
+/// Validates and encodes a command. `call` validates it too, but by then an invalid write would have made the client
+/// ask the group for a client id.
+fn encode(command: Command) -> Result<EncodedProposal> {
+    api::check_command(&command, Duration::ZERO)?;
+    Ok(EncodedProposal::of_client(command))
+}
+
+/// Queues a write for a batch. Fails if the write has to go alone: it has little time, or it is traced, and the member's
+/// spans have to become children of the span that the error then carries.
+fn submit<'a>(
+    batcher: &'a WriteBatcher,
+    write: &PendingWrite,
+) -> Result<impl Future<Output = Option<Result<Applied>>> + use<'a>, Option<Span>> {
+    let now = Instant::now();
+    let wait = write.deadline.saturating_duration_since(now).min(attempt_max(write.total));
+    let span = request_span("propose", wait, write.proposal.origin());
+    if !span.is_disabled() || wait < write_batcher::TIME_MIN {
+        return Err(Some(span));
     }
+    Ok(batcher.submit(write.proposal.clone(), now + wait))
 }
 
-/// The error for a response that does not fit the request.
-pub(crate) fn unexpected(response: &Response) -> Error {
-    malformed(match response {
-        Response::Propose(_) => "answer: unexpected or incomplete outcomes of proposals",
-        Response::Query(_) => "answer: unexpected outcome of a query",
-        Response::Queries(_) => "answer: unexpected outcomes of queries",
-        Response::Watch(_) | Response::StaleWatch(_) => "answer: unexpected changes for watches",
-        Response::KeepAlive(_) | Response::RenewSessions { .. } => {
-            "answer: unexpected or incomplete renewals of leases"
-        }
-        Response::Leases { .. } => "answer: unexpected or incomplete list of leases",
-        Response::ReadIndex(_) => "answer: unexpected read index",
-        Response::Status(_) => "answer: unexpected status",
-        Response::Bootstrap(_) => "answer: unexpected answer of a founder",
-        Response::Join { .. } => "answer: unexpected answer to a joining node",
-        Response::Members(_) => "answer: unexpected list of members",
-        Response::ChangeMembers => "answer: unexpected confirmation of a change of members",
-        Response::MoveLeader => "answer: unexpected confirmation of a change of the leader",
-        Response::Events(_) => "answer: unexpected list of events",
-        Response::BackupChunk(_) | Response::BackupEnd(_) => "answer: unexpected part of a backup",
-        Response::Profiles(_) => "answer: unexpected profiles of members",
-        Response::EndSessions => "answer: unexpected confirmation of the end of sessions",
-    })
-}
-
-pub(crate) fn malformed(what: &str) -> Error {
-    Error::new(Reason::Malformed { what: what.to_owned() })
+fn request_span(of: &str, timeout: Duration, write: Option<RequestOrigin>) -> Span {
+    tracing::debug_span!("request", of, ?timeout, write = write.map(tracing::field::display))
 }
 
 fn time_left(deadline: Instant) -> Duration {
@@ -603,57 +657,9 @@ fn time_left(deadline: Instant) -> Duration {
 
 /// The timeout of one attempt: a part of the request's `total` timeout, so that time remains for a retry.
 fn attempt_timeout(deadline: Instant, total: Duration) -> Duration {
-    time_left(deadline).min(ATTEMPT_MIN.max(total / ATTEMPT_PART))
+    time_left(deadline).min(attempt_max(total))
 }
 
-/// If the error is `DeadlinePassed`, makes it report `waited`, the time of the whole request, instead of the time of
-/// the last attempt.
-pub(super) fn with_total_wait(error: Error, waited: Duration) -> Error {
-    match error.reason() {
-        Reason::DeadlinePassed { .. } => error.for_reason(Reason::DeadlinePassed { waited }),
-        _ => error,
-    }
-}
-
-/// Whether the same request may succeed a moment later.
-pub(super) fn is_transient(error: &Error) -> bool {
-    error.is_retryable() && !matches!(error.reason(), Reason::TooManyClients { .. })
-}
-
-/// Whether the state machine produced this error when it applied the write. If so, every retry of the write gets the
-/// same error.
-pub(super) fn is_result_of_apply(error: &Error) -> bool {
-    match error.kind() {
-        // Invalid input counts as a result of applying, except for these four reasons. They arise before the write is
-        // applied, and may depend on the member that was asked.
-        ErrorKind::InvalidInput => !matches!(
-            error.reason(),
-            Reason::PlaintextRefused { .. }
-                | Reason::BadAddress { .. }
-                | Reason::RequestTooLarge { .. }
-                | Reason::TtlTooSmall { .. }
-        ),
-        ErrorKind::NotFound
-        | ErrorKind::Compacted
-        | ErrorKind::LeaseExpired
-        | ErrorKind::NoSpace => true,
-        ErrorKind::Conflict => *error.reason() != Reason::AlreadyAnswered,
-        ErrorKind::Overloaded
-        | ErrorKind::Unavailable
-        | ErrorKind::Timeout
-        | ErrorKind::WrongGroup
-        | ErrorKind::Unauthenticated
-        | ErrorKind::Codec
-        | ErrorKind::Storage
-        | ErrorKind::Closed => false,
-    }
-}
-
-/// Sets the flag `may_have_applied` on the error `AnswerNotKept`, which means that the group has applied the write but
-/// no longer has its answer.
-fn mark_lost_answer(error: Error) -> Error {
-    match error.reason() {
-        Reason::AnswerNotKept { .. } => error.unknown_outcome(),
-        _ => error,
-    }
+fn attempt_max(total: Duration) -> Duration {
+    ATTEMPT_MIN.max(total / ATTEMPT_PART)
 }

@@ -25,9 +25,9 @@ pub(super) mod keep_alive;
 pub(super) mod state;
 
 use super::Client;
+use super::answers::malformed;
 use super::backoff::Backoff;
 use super::runtime::ForkSafe;
-use super::sender::malformed;
 use crate::api::{self, Applied, Command};
 use crate::error::{Error, Reason, Result};
 use crate::types::{LeaseId, Revision};
@@ -89,6 +89,8 @@ struct Inner {
     state: Arc<SessionState>,
     /// A counter that locks, elections and service registrations append to their keys to make them unique.
     nonces: AtomicU64,
+    /// A number that can be given out again.
+    free_nonce: Mutex<Option<u64>>,
     /// Whether `close` was called on any clone.
     closed: watch::Sender<bool>,
     /// True if the lease is known to have ended, or if the background task has been told to revoke it.
@@ -184,6 +186,7 @@ impl Client {
             client: self.clone(),
             state: state.clone(),
             nonces: AtomicU64::new(0),
+            free_nonce: Mutex::default(),
             closed: watch::Sender::new(false),
             revoked: AtomicBool::new(false),
             successors: Mutex::default(),
@@ -429,9 +432,15 @@ impl Session {
         self.inner.revoke_after(self.inner.state.margin());
     }
 
-    /// Returns a number that this session has not returned before.
+    /// Returns a number for a key that no other key of this session has.
     pub(crate) fn nonce(&self) -> u64 {
-        self.inner.nonces.fetch_add(1, Ordering::Relaxed)
+        let free = self.inner.free_nonce.lock().unwrap_or_else(PoisonError::into_inner).take();
+        free.unwrap_or_else(|| self.inner.nonces.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Lets [`Self::nonce`] return a number again. Its key must be deleted, and no write of that key may be in flight.
+    pub(crate) fn free_nonce(&self, nonce: u64) {
+        *self.inner.free_nonce.lock().unwrap_or_else(PoisonError::into_inner) = Some(nonce);
     }
 
     /// Deletes a key in the background. If `created` is set, the key is deleted only if it was created at that

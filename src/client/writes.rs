@@ -4,7 +4,8 @@
 //! when it is applied.
 
 use super::Client;
-use super::sender::{Freshness, malformed, request, single_result};
+use super::answers::{malformed, single_result};
+use super::sender::{Freshness, request};
 use crate::api::{Applied, Command};
 use crate::error::{Error, Result};
 use crate::types::{
@@ -220,8 +221,8 @@ impl<'a> Put<'a> {
         PutPrev { client: self.client, op: PutOp { prev: true, ..self.op }, timeout: self.timeout }
     }
 
-    async fn send(self) -> Result<Revision> {
-        Ok(write(self.client, OpKind::Put(self.op), self.timeout).await?.0)
+    fn send(self) -> impl Future<Output = Result<Revision>> + Send + 'a {
+        self.client.sender().put(self.op, self.timeout)
     }
 }
 

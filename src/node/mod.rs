@@ -32,7 +32,7 @@ pub use options::NodeOptions;
 
 use crate::api::{Call, Response};
 use crate::client::runtime::{ProcessId, RuntimeHandle};
-use crate::client::{Client, RequestIds};
+use crate::client::{Client, SharedWrites};
 use crate::error::{Error, Fault, Reason, Result};
 use crate::lmdb::{self, FolderLock};
 use crate::raft::consensus::context::MemberContext;
@@ -86,9 +86,9 @@ pub struct Node {
     running: Option<RunningNode>,
     /// The runtime that the clients of this node use. It ends before `runtime` does.
     client_runtime: RuntimeHandle,
-    /// Issues the request ids for all clients of this node. The clients share one client id, because the group
+    /// The request ids and the batches of all clients of this node. The clients share one client id, because the group
     /// remembers only a limited number of client ids.
-    request_ids: Arc<RequestIds>,
+    writes: Arc<SharedWrites>,
     runtime: PrivateRuntime,
 }
 
@@ -129,7 +129,7 @@ impl Node {
             service,
             self.client_runtime.clone(),
             TIMEOUT,
-            Arc::clone(&self.request_ids),
+            Arc::clone(&self.writes),
         )
     }
 
@@ -299,7 +299,13 @@ impl Node {
         self.check_process()?;
         let running = self.running.take().expect("a node runs until it is shut down");
         let _release = ReleaseState(Arc::clone(&running.member.context.state));
-        let done = self.runtime.run(running.shutdown(self.client_runtime.clone())).await;
+        let (writes, client_runtime) = (Arc::clone(&self.writes), self.client_runtime.clone());
+        let shutdown = async move {
+            // Writes that wait for a batch are under way too, but the member does not know of them yet.
+            writes.drain().await;
+            running.shutdown(client_runtime).await
+        };
+        let done = self.runtime.run(shutdown).await;
         self.client_runtime.end();
         self.runtime.end().await;
         done
@@ -348,9 +354,8 @@ impl Drop for Node {
         if self.client_runtime.is_forked() {
             // This is a forked child process, so leak the node. Dropping it would wait for threads that exist only in
             // the parent, and change files and sockets that are shared with the parent.
-            let request_ids = Arc::clone(&self.request_ids);
-            let _leaked =
-                ManuallyDrop::new((self.running.take(), self.runtime.own.take(), request_ids));
+            let writes = Arc::clone(&self.writes);
+            let _leaked = ManuallyDrop::new((self.running.take(), self.runtime.own.take(), writes));
             return;
         }
         self.client_runtime.end();

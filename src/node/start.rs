@@ -5,7 +5,9 @@ use super::handler::NodeHandler;
 use super::{Node, PrivateRuntime, RunningNode, log_folder, map_size};
 use crate::api::member_leases::MemberLeases;
 use crate::api::{Join, address};
+use crate::client::SharedWrites;
 use crate::client::runtime::RuntimeHandle;
+use crate::client::sender::Service;
 use crate::error::{Error, Fault, Reason, Result};
 use crate::fault::{Point, point};
 use crate::lmdb::{self, FolderLock};
@@ -17,6 +19,7 @@ use crate::raft::integrity::repair::{RepairClient, StateRepair, distrust_damaged
 use crate::raft::log::LogStore;
 use crate::raft::member::folders::MemberFolders;
 use crate::raft::member::{MemberParts, RaftMember};
+use crate::raft::requests::gateway::Gateway;
 use crate::raft::state::State;
 use crate::raft::state::rate_limit::RATE_MIN;
 use crate::wire::{self, Endpoint, Listener, RpcClient};
@@ -51,8 +54,10 @@ impl NodeBuilder {
                 let Identity { group, node, .. } = running.member.context.identity;
                 let leases = self.detects_exits.then(|| MemberLeases::new(group, node));
                 let client_runtime = RuntimeHandle::of_member(runtime.handle(), leases);
-                let (running, request_ids) = (Some(running), Arc::default());
-                let mut node = Node { running, client_runtime, request_ids, runtime };
+                let batches = Gateway::for_batches(Arc::clone(&running.member.context));
+                let writes =
+                    SharedWrites::batching(Service::new(batches), client_runtime.clone(), false);
+                let mut node = Node { running: Some(running), client_runtime, writes, runtime };
                 node.start_session_tasks();
                 Ok(node)
             }

@@ -166,7 +166,7 @@ impl LockGuard {
     ///
     /// If the future is dropped, the release continues in the background.
     pub async fn release(self) -> Result<()> {
-        self.entry.remove().await
+        self.entry.release().await
     }
 }
 

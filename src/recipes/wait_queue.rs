@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Invariants
-//! - inserting an entry is idempotent: its key is new, and written only if it does not exist. After a lost answer the
+//! - inserting an entry is idempotent: no other entry has its key, which is written only if it does not exist. After a lost answer the
 //!   insertion is repeated, and the entry keeps the position that the first attempt gave it;
 //! - when its predecessor is deleted, a contender reads the queue again before it counts as the head. Its own key may
 //!   have expired while it waited, or the predecessor may have left while older entries are still in the queue;
@@ -161,6 +161,8 @@ impl WaitQueue {
 pub(super) struct QueueEntry {
     session: Session,
     key: Bytes,
+    /// The number at the end of the key.
+    nonce: u64,
     /// The revision that created the key; `None` until it is known.
     created: Option<Revision>,
     /// An attempt to write the key was not answered, and may still be applied.
@@ -175,7 +177,7 @@ impl QueueEntry {
         let key = Bytes::from(format!("{prefix}{lease:016x}-{nonce:x}"));
         // `in_doubt` starts as true, because the caller may drop the future while the first write is still in flight.
         let removed = AtomicBool::new(false);
-        Self { session: session.clone(), key, created: None, in_doubt: true, removed }
+        Self { session: session.clone(), key, nonce, created: None, in_doubt: true, removed }
     }
 
     pub(super) fn session(&self) -> &Session {
@@ -212,11 +214,21 @@ impl QueueEntry {
         if done.succeeded { Ok(()) } else { Err(Error::new(Reason::SessionLost)) }
     }
 
+    /// Like [`Self::remove`], and lets the session use the key again. If each entry had a new key, a busy lock would leave
+    /// a tombstone for each entry, and each insertion would have to read past the recent ones.
+    pub(super) async fn release(self) -> Result<()> {
+        self.remove().await?;
+        if !self.in_doubt {
+            self.session.free_nonce(self.nonce);
+        }
+        Ok(())
+    }
+
     /// Removes the entry in the background. Does not wait, spawn or panic.
     pub(super) fn remove_later(&self) {
         if !self.removed.swap(true, Ordering::Relaxed) {
             // If an unanswered write may still create the key again, delete the key whatever its create revision is.
-            // That is safe, because no other entry ever has this key.
+            // That is safe, because the key of such an entry is never used again.
             let created = self.created.filter(|_| !self.in_doubt);
             self.session.delete_in_background(self.key.clone(), created);
         }

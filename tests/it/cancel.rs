@@ -529,3 +529,36 @@ fn is_damaged(error: &Error) -> bool {
 fn is_busy(error: &Error) -> bool {
     matches!(error.reason(), Reason::AlreadyOpen { .. })
 }
+
+/// Concurrent writes share a call. That call must not keep a dropped write until there is a leader again, and must not
+/// cost the other writes their own deadlines and errors.
+#[tokio::test(flavor = "multi_thread")]
+async fn batched_writes_that_are_dropped_without_a_leader_are_never_applied() {
+    let mut group = Nodes::start(3).await;
+    let alone = (group.leader().await + 1) % 3;
+    let client = group.client(alone);
+    client.put("registered", "v").await.unwrap();
+    let others = [(alone + 1) % 3, (alone + 2) % 3];
+    others.into_iter().for_each(|node| group.drop_node(node));
+    until("no leader is known", async || client.status().await.unwrap().leader.is_none()).await;
+
+    let put = |key: String, time| client.put(key, "v").timeout(time).into_future();
+    let kept = try_join_all((0..4).map(|n| put(format!("kept/{n}"), PATIENCE)));
+    let dropped = try_join_all((0..4).map(|n| put(format!("dropped/{n}"), PATIENCE)));
+    let outage = async {
+        let late = put("late".to_owned(), Duration::from_millis(1100));
+        let (late, dropped) = join(late, timeout(Duration::from_millis(200), dropped)).await;
+        let late = late.unwrap_err();
+        assert!(*late.reason() == Reason::NoLeader && !late.may_have_applied(), "{late}");
+        assert!(dropped.is_err());
+        for node in others {
+            group.restart(node).await;
+        }
+    };
+    join(kept, outage).await.0.unwrap();
+    let keys = client.range(..).keys_only().await.unwrap().entries;
+    let keys: Vec<_> = keys.iter().map(|kv| String::from_utf8_lossy(&kv.key)).collect();
+    assert_eq!(keys, ["kept/0", "kept/1", "kept/2", "kept/3", "registered"]);
+    drop(client);
+    group.shutdown().await;
+}

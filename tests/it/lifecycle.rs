@@ -204,3 +204,26 @@ fn a_client_works_on_any_executor() {
     });
     drop(node);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_finishes_the_writes_that_wait_for_a_batch() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::builder(folder.path()).solo().await.unwrap();
+    let client = node.client();
+    client.put("registered", "v").await.unwrap();
+    // This put goes alone, and makes the next ones go in batches.
+    let mut first = client.put("first", "v").into_future();
+    while futures::poll!(&mut first).is_ready() {
+        first = client.put("first", "v").into_future();
+    }
+    let put = |n: u32| futures::future::maybe_done(client.put(n.to_string(), "v").into_future());
+    let mut puts: Vec<_> = (0..1000).map(put).collect();
+    for put in &mut puts {
+        let _ = futures::poll!(put);
+    }
+    node.shutdown().await.unwrap();
+    for mut put in puts {
+        (&mut put).await;
+        std::pin::Pin::new(&mut put).take_output().unwrap().unwrap();
+    }
+}

@@ -224,6 +224,7 @@ impl Worker {
             20..26 => self.read_past(client).await,
             26 => self.compact(client).await.is_ok(),
             27..47 => self.read_any_member(client).await,
+            47..57 => self.put_together(client).await,
             _ => self.transact(client).await,
         }
     }
@@ -247,12 +248,38 @@ impl Worker {
         self.carry_out(client, txn, mode).await
     }
 
+    /// Puts several keys at once, so that the client batches them. In the history each put has a client of its own.
+    async fn put_together(&mut self, client: &Client) -> bool {
+        let count = self.dice.within(3, 4);
+        let put = |_| (Txn::single(Do::Put(self.key(), self.value())), self.patience());
+        let puts: Vec<_> = (0..count).map(put).collect();
+        let puts = puts.into_iter().map(|(txn, patience)| {
+            self.record(client, self.book.client(), (txn, Mode::Linearizable), patience)
+        });
+        let revisions = futures::future::join_all(puts).await;
+        self.highest = revisions.iter().flatten().copied().fold(self.highest, u64::max);
+        revisions.iter().all(Option::is_some)
+    }
+
     async fn carry_out(&mut self, client: &Client, txn: Txn, mode: Mode) -> bool {
         let patience = self.patience();
-        let operation = self.book.begin(self.client, mode, txn.clone());
+        let revision = self.record(client, self.client, (txn, mode), patience).await;
+        self.highest = self.highest.max(revision.unwrap_or(0));
+        revision.is_some()
+    }
+
+    /// Executes a transaction, and enters it in the history of the client `number`. Returns its revision if it succeeds.
+    async fn record(
+        &self,
+        client: &Client,
+        number: u32,
+        (txn, mode): (Txn, Mode),
+        patience: Option<Duration>,
+    ) -> Option<u64> {
+        let operation = self.book.begin(number, mode, txn.clone());
         let asked = ask(client, &txn, mode, patience).await;
         if self.book.has_stopped(self.host) {
-            return false;
+            return None;
         }
         self.book.end(operation, |end| match &asked {
             Ok(outcome) => done(end, outcome),
@@ -268,10 +295,7 @@ impl Worker {
             }
             Err(error) => format!("{}: {error}: {txn:?}", self.name),
         });
-        if let Ok(outcome) = &asked {
-            self.highest = self.highest.max(outcome.revision.get());
-        }
-        asked.is_ok()
+        asked.ok().map(|outcome| outcome.revision.get())
     }
 
     /// Some operations have a short timeout. Their clients continue while a leader that is cut off or slow may still

@@ -25,9 +25,10 @@
 use super::cleanup::{Action, Cleanup, CleanupCounters, CountedCleanup};
 use super::state::SessionState;
 use crate::api::{Applied, Request, Response, SessionRenewal};
+use crate::client::answers::malformed;
 use crate::client::backoff::Backoff;
 use crate::client::runtime::RuntimeHandle;
-use crate::client::sender::{RequestSender, malformed};
+use crate::client::sender::RequestSender;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{LeaseId, Revision, limits};
 use crate::wire::{ConnectionChange, PING_EVERY, RENEW_WITHIN, RenewalConnections};

@@ -44,8 +44,9 @@ use super::staleness::Staleness;
 use crate::api::{
     Cursor, CursorId, CursorUpdate, Position, Request, Response, WatchRequest, WatchResponse,
 };
+use crate::client::answers::unexpected;
 use crate::client::backoff::{Backoff, jitter, random};
-use crate::client::sender::{RequestSender, TIMEOUT_DEFAULT, unexpected};
+use crate::client::sender::{RequestSender, TIMEOUT_DEFAULT};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{Changes, Revision, limits};

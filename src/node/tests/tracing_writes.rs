@@ -102,7 +102,8 @@ fn a_slow_request_is_logged_with_its_phases_and_a_flood_of_them_is_not() {
         let read = slow(&["kind=\"get\"", " quorum=", " read="]).pop().unwrap();
         assert!(seconds(&read, " apply=") > Some(0.5), "{read}");
 
-        let puts = (0..100).map(|_| client.put("k", "slow").timeout(LONG).into_future());
+        // Puts that return a value are not batched, so each of them is a slow request.
+        let puts = (0..100).map(|_| client.put("k", "slow").prev().timeout(LONG).into_future());
         futures::future::try_join_all(puts).await.unwrap();
         assert_eq!(slow(&[]).len(), 5);
     });

@@ -66,6 +66,8 @@ pub(crate) struct Gateway {
     /// The connection, if the caller is remote. A remote caller's requests run on the node's runtime, whereas those of
     /// a caller in this process run on the application's runtime.
     pub(super) connection: Option<Arc<ClientConnection>>,
+    /// Whether writes that would have to wait for a leader or for capacity are returned instead, with an error.
+    returns_writes: bool,
 }
 
 impl tower::Service<Call> for Gateway {
@@ -108,7 +110,14 @@ impl Gateway {
     pub(crate) fn new(context: Arc<MemberContext>) -> Self {
         let watch_streams = Arc::new(context.state.watch_streams());
         let own_reads = Arc::new(Semaphore::new(OWN_READS_MAX));
-        Self { context, watch_streams, own_reads, connection: None }
+        Self { context, watch_streams, own_reads, connection: None, returns_writes: false }
+    }
+
+    /// Creates the gateway for the batched writes of the clients in this process. It returns writes that cannot be
+    /// appended now, and each caller then sends its write alone. If a batch waited here for a leader, a write in it
+    /// would be applied although its caller had long dropped it.
+    pub(crate) fn for_batches(context: Arc<MemberContext>) -> Self {
+        Self { returns_writes: true, ..Self::new(context) }
     }
 
     /// Creates the gateway for the connection of a remote caller.
@@ -249,8 +258,14 @@ impl Gateway {
             Box::pin(wait_for_large_values(&self.context, bytes, times.deadline)).await?;
         }
         let mut writes = WriteRecord::begin(Arc::clone(&self.context), proposals, forwarded, times);
+        writes.may_be_returned = self.returns_writes;
         if let Some(_admitted) = self.context.admission.at_once(&writes.payloads) {
             let outcomes = Ok(self.write_until_deadline(&mut writes).await);
+            writes.end(&outcomes);
+            return outcomes;
+        }
+        if self.returns_writes {
+            let outcomes = Err(Reason::TooManyRequests.into());
             writes.end(&outcomes);
             return outcomes;
         }
@@ -276,7 +291,6 @@ impl Gateway {
         let mut attempts = self.refuse_without_space(payloads);
         let is_open = |attempt: &Attempt| matches!(attempt, Attempt::NotAppended(_));
         let mut batch = Vec::with_capacity(payloads.len());
-        let mut is_late = false;
         loop {
             let all = payloads.iter().enumerate();
             batch
@@ -301,16 +315,18 @@ impl Gateway {
                 break;
             }
             progress.attempt = None;
-            is_late = !forwarded && !Box::pin(self.wait_for_change(&leadership, deadline)).await;
-            if forwarded || is_late {
+            if forwarded
+                || self.returns_writes
+                || !Box::pin(self.wait_for_change(&leadership, deadline)).await
+            {
                 break;
             }
         }
         let outcome = |attempt| match attempt {
             Attempt::Answered(outcome) => outcome,
             // The proposal was not appended, so the error does not say that the outcome is unknown.
-            Attempt::NotAppended(error) if is_late => Err(out_of_time(&error, started)),
-            Attempt::NotAppended(error) => Err(error),
+            Attempt::NotAppended(error) if forwarded => Err(error),
+            Attempt::NotAppended(error) => Err(out_of_time(&error, started)),
         };
         attempts.into_iter().map(outcome).collect()
     }

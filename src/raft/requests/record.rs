@@ -210,6 +210,9 @@ pub(super) struct WriteRecord {
     pub(super) payloads: Vec<Payload>,
     /// Whether another member has forwarded the writes. If so, that member counts them, and this one does not.
     pub(super) forwarded: bool,
+    /// Whether writes that were not appended are returned to a client that sends them again at once. They are counted
+    /// then, and not now.
+    pub(super) may_be_returned: bool,
     pub(super) times: RequestTimes,
     pub(super) progress: WriteProgress,
     has_ended: bool,
@@ -242,29 +245,41 @@ impl WriteRecord {
         let payloads: Vec<Payload> = proposals.into_iter().map(traced).collect();
         context.state.meters.add(Gauged::Pending, payloads.len() as f64);
         let progress = WriteProgress::default();
-        Self { context, payloads, forwarded, times, progress, has_ended: false, _spans }
+        Self {
+            context,
+            payloads,
+            forwarded,
+            may_be_returned: false,
+            times,
+            progress,
+            has_ended: false,
+            _spans,
+        }
     }
 
     /// Records the outcome of each write, or the error that has refused all of them.
     pub(super) fn end(&mut self, outcomes: &Result<Vec<Result<Applied, Error>>, Error>) {
         self.has_ended = true;
-        self.record(|at| match outcomes {
-            Ok(outcomes) => outcomes.get(at).map_or(RequestOutcome::Other, RequestOutcome::of),
-            Err(_) => RequestOutcome::of(outcomes),
+        self.record(|at| {
+            let outcome = outcomes.as_ref().and_then(|all| all[at].as_ref());
+            let is_unsent = |error: &&Error| error.is_retryable() && !error.may_have_applied();
+            let is_returned = self.may_be_returned && outcome.as_ref().is_err_and(is_unsent);
+            (!is_returned).then(|| RequestOutcome::of(&outcome.map_err(Error::clone)))
         });
     }
 
-    fn record(&self, outcome_at: impl Fn(usize) -> RequestOutcome) {
+    /// Records each write for which `outcome_at` returns an outcome.
+    fn record(&self, outcome_at: impl Fn(usize) -> Option<RequestOutcome>) {
         let (context, meters, now) = (&self.context, &self.context.state.meters, Instant::now());
         let took = now - self.times.arrived;
         meters.add(Gauged::Pending, -(self.payloads.len() as f64));
-        let mut writes = self
-            .payloads
-            .iter()
-            .enumerate()
-            .map(|(at, payload)| (kind_of_write(&payload.proposal), outcome_at(at)));
-        if !self.forwarded {
-            context.vitals.count_requests(self.payloads.len());
+        let mut writes =
+            self.payloads.iter().enumerate().filter_map(|(at, payload)| {
+                Some((kind_of_write(&payload.proposal), outcome_at(at)?))
+            });
+        let count = if self.forwarded { 0 } else { writes.clone().count() };
+        if count > 0 {
+            context.vitals.count_requests(count);
             for (kind, outcome) in writes.clone().filter(|_| Meters::ARE_ON) {
                 meters.requests(kind, outcome, took, 1);
                 if outcome.is_failure_of_group() {
@@ -274,7 +289,6 @@ impl WriteRecord {
         }
         // All writes of a call are answered together, so report a slow call only once, as its last write.
         if let Some(last) = writes.next_back() {
-            let count = if self.forwarded { 0 } else { self.payloads.len() };
             log_if_slow(context, last, (took, count), || self.phases(now));
         }
     }
@@ -302,7 +316,7 @@ impl Drop for WriteRecord {
     fn drop(&mut self) {
         if !self.has_ended {
             let outcome = self.times.outcome_if_dropped();
-            self.record(|_| outcome);
+            self.record(|_| Some(outcome));
         }
     }
 }

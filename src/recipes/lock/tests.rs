@@ -39,6 +39,21 @@ async fn a_free_lock_takes_one_call_and_its_token_grows() {
     assert!(lock.token() > first);
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_the_key_of_a_confirmed_release_is_used_again() {
+    let fake = Fake::new();
+    let session = open(&fake.client()).await;
+    let first = session.lock("l").await.unwrap();
+    let (keys, was_held) = (fake.keys(), first.held());
+    first.release().await.unwrap();
+    let second = session.lock("l").await.unwrap();
+    assert_eq!(fake.keys(), keys);
+    assert!(!session.client().txn().when(was_held).await.unwrap().succeeded);
+    drop(second);
+    let _third = session.lock("l").await.unwrap();
+    assert_eq!(fake.keys(), ["quorate/lock/l/0000000000000001-1"]);
+}
+
 /// A release wakes only the next contender.
 #[tokio::test(start_paused = true)]
 async fn contenders_get_the_lock_in_order_and_are_woken_one_at_a_time() {

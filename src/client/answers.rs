@@ -1,0 +1,95 @@
+//! Interprets the answers to requests: whether they fit the request, and what an error means for a retry.
+
+use crate::api::Response;
+use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::types::{OpResult, Revision, TxnOutcome};
+use std::time::Duration;
+
+/// The revision and the result of a transaction with a single operation.
+pub(super) fn single_result(mut outcome: TxnOutcome) -> Result<(Revision, OpResult)> {
+    match (outcome.results.pop(), outcome.results.is_empty()) {
+        (Some(result), true) => Ok((outcome.revision, result)),
+        _ => Err(malformed("number of results")),
+    }
+}
+
+/// The error for a response that does not fit the request.
+pub(crate) fn unexpected(response: &Response) -> Error {
+    malformed(match response {
+        Response::Propose(_) => "answer: unexpected or incomplete outcomes of proposals",
+        Response::Query(_) => "answer: unexpected outcome of a query",
+        Response::Queries(_) => "answer: unexpected outcomes of queries",
+        Response::Watch(_) | Response::StaleWatch(_) => "answer: unexpected changes for watches",
+        Response::KeepAlive(_) | Response::RenewSessions { .. } => {
+            "answer: unexpected or incomplete renewals of leases"
+        }
+        Response::Leases { .. } => "answer: unexpected or incomplete list of leases",
+        Response::ReadIndex(_) => "answer: unexpected read index",
+        Response::Status(_) => "answer: unexpected status",
+        Response::Bootstrap(_) => "answer: unexpected answer of a founder",
+        Response::Join { .. } => "answer: unexpected answer to a joining node",
+        Response::Members(_) => "answer: unexpected list of members",
+        Response::ChangeMembers => "answer: unexpected confirmation of a change of members",
+        Response::MoveLeader => "answer: unexpected confirmation of a change of the leader",
+        Response::Events(_) => "answer: unexpected list of events",
+        Response::BackupChunk(_) | Response::BackupEnd(_) => "answer: unexpected part of a backup",
+        Response::Profiles(_) => "answer: unexpected profiles of members",
+        Response::EndSessions => "answer: unexpected confirmation of the end of sessions",
+    })
+}
+
+pub(crate) fn malformed(what: &str) -> Error {
+    Error::new(Reason::Malformed { what: what.to_owned() })
+}
+
+/// If the error is `DeadlinePassed`, makes it report `waited`, the time of the whole request, instead of the time of
+/// the last attempt.
+pub(super) fn with_total_wait(error: Error, waited: Duration) -> Error {
+    match error.reason() {
+        Reason::DeadlinePassed { .. } => error.for_reason(Reason::DeadlinePassed { waited }),
+        _ => error,
+    }
+}
+
+/// Whether the same request may succeed a moment later.
+pub(super) fn is_transient(error: &Error) -> bool {
+    error.is_retryable() && !matches!(error.reason(), Reason::TooManyClients { .. })
+}
+
+/// Whether the state machine produced this error when it applied the write. If so, every retry of the write gets the
+/// same error.
+pub(super) fn is_result_of_apply(error: &Error) -> bool {
+    match error.kind() {
+        // Invalid input counts as a result of applying, except for these four reasons. They arise before the write is
+        // applied, and may depend on the member that was asked.
+        ErrorKind::InvalidInput => !matches!(
+            error.reason(),
+            Reason::PlaintextRefused { .. }
+                | Reason::BadAddress { .. }
+                | Reason::RequestTooLarge { .. }
+                | Reason::TtlTooSmall { .. }
+        ),
+        ErrorKind::NotFound
+        | ErrorKind::Compacted
+        | ErrorKind::LeaseExpired
+        | ErrorKind::NoSpace => true,
+        ErrorKind::Conflict => *error.reason() != Reason::AlreadyAnswered,
+        ErrorKind::Overloaded
+        | ErrorKind::Unavailable
+        | ErrorKind::Timeout
+        | ErrorKind::WrongGroup
+        | ErrorKind::Unauthenticated
+        | ErrorKind::Codec
+        | ErrorKind::Storage
+        | ErrorKind::Closed => false,
+    }
+}
+
+/// Sets the flag `may_have_applied` on the error `AnswerNotKept`, which means that the group has applied the write but
+/// no longer has its answer.
+pub(super) fn mark_lost_answer(error: Error) -> Error {
+    match error.reason() {
+        Reason::AnswerNotKept { .. } => error.unknown_outcome(),
+        _ => error,
+    }
+}

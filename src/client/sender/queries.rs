@@ -1,0 +1,98 @@
+//! Sends reads, and other requests that are safe to repeat.
+
+use super::{Freshness, RequestSender, attempt_timeout, time_left};
+use crate::api::{Query, Request, Response};
+use crate::client::answers::{is_transient, unexpected, with_total_wait};
+use crate::client::backoff::Backoff;
+use crate::client::runtime::yield_now;
+use crate::error::Result;
+use crate::fault::{Bug, bug};
+use crate::types::{Consistency, Revision, TxnOp, TxnOutcome};
+use std::cell::Cell;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::Instant;
+use tower::retry::budget::Budget;
+
+/// A task that reads yields to its executor after this many reads, counted per thread. A member in this process answers
+/// most reads at once, so a task that only reads would otherwise block other tasks, and not even notice its own
+/// timeout.
+const READS_BEFORE_YIELD: u32 = 64;
+
+thread_local! {
+    static READS: Cell<u32> = const { Cell::new(0) };
+}
+
+impl RequestSender {
+    /// Sends a request that is safe to repeat. If the service is remote, the client retries after transient errors
+    /// until the timeout.
+    pub(in crate::client) async fn call_with_retry(
+        &self,
+        request: Request,
+        timeout: Option<Duration>,
+    ) -> Result<Response> {
+        if !self.is_remote && self.permits.is_none() {
+            return self.call(request, timeout).await;
+        }
+        let total = self.timeout_or_default(timeout);
+        let deadline = Instant::now() + total;
+        let _permit = self.permit(deadline).await?;
+        if !self.is_remote {
+            return self.call(request, Some(time_left(deadline))).await;
+        }
+        let mut backoff = Backoff::retry();
+        self.retry_budget.deposit();
+        loop {
+            let attempt = attempt_timeout(deadline, total);
+            let error = match self.call(request.clone(), Some(attempt)).await {
+                Err(error) if is_transient(&error) => error,
+                Err(error) => return Err(with_total_wait(error, total)),
+                answered => return answered,
+            };
+            let pause = self.retry_pause(&mut backoff, deadline);
+            if time_left(deadline) <= pause {
+                return Err(with_total_wait(error, total));
+            }
+            self.sleep(pause).await;
+        }
+    }
+
+    /// Carries out a read. It does not enter the log.
+    pub(crate) async fn query(
+        &self,
+        txn: TxnOp,
+        fresh: Freshness,
+        timeout: Option<Duration>,
+    ) -> Result<TxnOutcome> {
+        let reads = READS.get().wrapping_add(1);
+        READS.set(reads);
+        if reads.is_multiple_of(READS_BEFORE_YIELD) {
+            yield_now().await;
+        }
+        let Freshness { consistency, mut revision_min } = fresh;
+        if consistency == Consistency::Serializable {
+            // Members apply the log at different speeds. So the read demands the newest revision that the client has
+            // seen. Otherwise a lagging member could return an older state than an earlier read did.
+            let seen = match bug(Bug::SeenIsForgotten) {
+                true => 0,
+                false => self.revision_seen.load(Ordering::Relaxed),
+            };
+            revision_min = revision_min.max((seen > 0).then(|| Revision::from(seen)));
+        }
+        let txn = self.namespace.txn(txn)?;
+        let request = Request::Query(Query { txn, consistency, revision_min });
+        match self.call_with_retry(request, timeout).await? {
+            Response::Query(outcome) => {
+                self.observe_revision(outcome.revision);
+                Ok(self.namespace.outcome(outcome))
+            }
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// The current revision of the group, confirmed by a quorum.
+    pub(crate) async fn revision(&self, timeout: Option<Duration>) -> Result<Revision> {
+        let outcome = self.query(TxnOp::default(), Freshness::default(), timeout).await?;
+        Ok(outcome.revision)
+    }
+}

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use std::cell::Cell;
 
 /// A buffer with a larger capacity is freed after use, so that one large value does not keep its memory.
-pub(crate) const KEPT_BYTES_MAX: usize = 256 << 10;
+pub(crate) const KEPT_BYTES_MAX: usize = 512 << 10;
 
 thread_local! {
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };

@@ -5,6 +5,7 @@ use super::config::{Quota, Timing};
 use super::connection_log::ConnectionLog;
 use super::event_log::EventLog;
 use super::forwarding::Admission;
+use super::group_commit::GroupCommit;
 use super::group_level::GroupLevel;
 use super::leadership::LeaderTracker;
 use super::network::Refusals;
@@ -51,6 +52,7 @@ pub(crate) struct MemberContext {
     pub(crate) read_index: ReadIndexQueue,
     pub(crate) bootstrap: BootstrapState,
     pub(crate) admission: Admission,
+    pub(crate) group_commit: GroupCommit,
     /// Limits how many long reads (of ranges or of many keys) run at a time for remote clients.
     pub(crate) long_reads: Arc<Semaphore>,
     pub(crate) disk: LogHealth,

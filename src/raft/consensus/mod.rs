@@ -10,6 +10,7 @@ pub(crate) mod connection_log;
 pub(crate) mod context;
 pub(crate) mod event_log;
 pub(crate) mod forwarding;
+pub(crate) mod group_commit;
 pub(crate) mod group_level;
 mod last_signs;
 #[cfg(test)]

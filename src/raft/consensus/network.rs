@@ -19,6 +19,7 @@
 
 use super::config::Timing;
 use super::connection_log::ConnectionLog;
+use super::group_commit::GroupCommit;
 use super::group_level::GroupLevel;
 use super::process_exits::ProcessExits;
 use super::state_machine::{SnapshotData, SnapshotOf};
@@ -37,12 +38,13 @@ use crate::raft::state::rate_limit::{CHUNK_BYTES, RateLimiter};
 use crate::raft::{Peer, Types, Vote};
 use crate::wire::{Endpoint, Hello, PeerClient, PeerKind, Security};
 use bytes::Bytes;
-use futures::future::{Either, select};
+use futures::future::{BoxFuture, Either, select};
+use futures::stream::{BoxStream, Stream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -175,6 +177,7 @@ pub(crate) struct Network {
     level: GroupLevel,
     exits: ProcessExits,
     source: SnapshotSource,
+    group_commit: GroupCommit,
 }
 
 /// Shared by all snapshots that this member sends.
@@ -199,7 +202,23 @@ impl Network {
         ),
         source: SnapshotSource,
     ) -> Self {
-        Self { identity, timing, security, refusals, connection_log, level, exits, source }
+        let group_commit = GroupCommit::default();
+        Self {
+            identity,
+            timing,
+            security,
+            refusals,
+            connection_log,
+            level,
+            exits,
+            source,
+            group_commit,
+        }
+    }
+
+    /// The group commit whose rounds these connections carry.
+    pub(crate) fn group_commit(&self) -> GroupCommit {
+        self.group_commit.clone()
     }
 
     fn connection(&self, kind: PeerKind, target: u64, peer: &Peer) -> PeerConnection {
@@ -218,6 +237,7 @@ impl Network {
             level: self.level.clone(),
             exits: self.exits.clone(),
             source: self.source.clone(),
+            group_commit: self.group_commit.clone(),
             timeout_factor: 1,
             buffer: Vec::new(),
         }
@@ -278,6 +298,7 @@ pub(crate) struct PeerConnection {
     level: GroupLevel,
     exits: ProcessExits,
     source: SnapshotSource,
+    group_commit: GroupCommit,
     /// The factor by which timeouts are extended for large messages.
     timeout_factor: u32,
     /// The empty buffer for the next message.
@@ -502,6 +523,11 @@ fn rpc_error(error: &Error) -> RPCError<Types> {
     }
 }
 
+type AppendAnswers<'s> = BoxFuture<
+    's,
+    Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+>;
+
 impl RaftNetworkV2<Types> for PeerConnection {
     type SnapshotData = SnapshotData;
 
@@ -515,6 +541,14 @@ impl RaftNetworkV2<Types> for PeerConnection {
             self.call(method::APPEND, &rpc, &option).await
         })
         .await
+    }
+
+    fn stream_append<'s, S>(&'s mut self, appends: S, option: RPCOption) -> AppendAnswers<'s>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        let appends = self.group_commit.clone().joining_commits(appends);
+        stream_append_sequential(self, Box::pin(appends), option)
     }
 
     async fn vote(

@@ -138,6 +138,9 @@ impl LogHealth {
 struct SharedLog {
     vote: Option<Vote>,
     committed: Option<LogId>,
+    /// The commit index, until it is passed to the writer thread with the next job. A job of its own would wake that
+    /// thread for nothing.
+    unsent_commit: Option<LogId>,
     purged: Option<LogId>,
     last: Option<LogId>,
     tail: VecDeque<Entry>,
@@ -363,6 +366,9 @@ impl LogStore {
         shared: &mut SharedLog,
         job: impl FnOnce(u64) -> LogJob,
     ) -> Result<u64, Fault> {
+        if let Some(committed) = shared.unsent_commit.take() {
+            self.inner.writer.send(LogJob::Committed { committed })?;
+        }
         shared.submitted += 1;
         self.inner.writer.send(job(shared.submitted))?;
         Ok(shared.submitted)
@@ -632,8 +638,7 @@ impl RaftLogStorage<Types> for LogStore {
         let Some(committed) = committed else { return Ok(()) };
         point(Point::LogCommitted);
         let mut shared = self.shared();
-        shared.committed = Some(committed);
-        self.submit(&mut shared, |_| LogJob::Committed { committed }).map_err(io_error)?;
+        (shared.committed, shared.unsent_commit) = (Some(committed), Some(committed));
         Ok(())
     }
 
@@ -656,9 +661,13 @@ impl RaftLogStorage<Types> for LogStore {
         let mut shared = self.shared();
         let job = shared.submitted + 1;
         shared.stage(&entries, job).map_err(io_error)?;
-        self.submit(&mut shared, |job| LogJob::Append { job, entries, flushed, _spans })
-            .map_err(io_error)?;
+        shared.submitted = job;
+        let committed = shared.unsent_commit.take();
+        // Release the lock first, or the woken writer thread would block on it. The order of the jobs is safe, because
+        // openraft submits one change at a time.
         drop(shared);
+        let append = LogJob::Append { job, committed, entries, flushed, _spans };
+        self.inner.writer.send(append).map_err(io_error)?;
         point(Point::LogAppended);
         Ok(())
     }

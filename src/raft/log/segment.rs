@@ -121,6 +121,7 @@ impl Segment {
         zeros: u32,
     ) -> Result<(), Fault> {
         with_scratch(|bytes| {
+            bytes.reserve_exact((block::count(content.len()) + zeros as usize) * BLOCK_BYTES);
             block::write(self.number, batch, number, content, bytes);
             bytes.resize(bytes.len() + zeros as usize * BLOCK_BYTES, 0);
             let begin = u64::from(number) * BLOCK_BYTES as u64;

@@ -41,6 +41,8 @@ pub(super) enum LogJob {
     },
     Append {
         job: u64,
+        /// The commit index, if it has changed since the previous job.
+        committed: Option<LogId>,
         entries: Vec<Entry>,
         flushed: IOFlushed<Types>,
         /// The spans of the traced entries. They end with the job.
@@ -81,7 +83,12 @@ impl LogJob {
     fn write(&self, writing: &mut Writing) {
         match self {
             Self::Vote { vote, .. } => writing.value(Meta::Vote, vote.to_bytes()),
-            Self::Append { entries, .. } => writing.entries(entries),
+            Self::Append { committed, entries, .. } => {
+                committed
+                    .iter()
+                    .for_each(|&committed| Self::Committed { committed }.write(writing));
+                writing.entries(entries);
+            }
             Self::Truncate { from } => writing.truncate(*from),
             Self::Purge { upto } => writing.purge(upto),
             Self::Committed { committed } => writing.value(Meta::Committed, committed.to_bytes()),

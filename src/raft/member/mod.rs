@@ -144,6 +144,7 @@ impl RaftMember {
         let panic = Panic::default();
         let observers = (refusals.clone(), connection_log.clone(), level.clone(), exits.clone());
         let network = Network::new(identity, timing, security.clone(), observers, source);
+        let group_commit = network.group_commit();
         let machine = StateMachine::new(Arc::clone(&state), Some(log.clone()));
         let config = Arc::new(config(timing, retention));
         // Box this large future, to keep the future that the application awaits small. Without the box, each enclosing
@@ -166,6 +167,7 @@ impl RaftMember {
             read_index,
             bootstrap,
             admission: Admission::new(),
+            group_commit,
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
             disk: log.health(),
             is_disk_short: AtomicBool::new(false),
@@ -196,6 +198,7 @@ impl RaftMember {
         let read_index_context =
             ReadIndexContext { timing, leader: Arc::clone(&leader), raft: raft.clone(), stopped };
         tasks.spawn(answer_read_index(read_index_context, waiting));
+        tasks.spawn(context.group_commit.clone().run(context.raft.clone()));
         tasks.spawn(follow_leadership(leader, raft));
         if detects_exits {
             tasks.spawn(process_exits::watch_exits(Arc::clone(&context)));

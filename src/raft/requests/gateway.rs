@@ -31,7 +31,6 @@ use crate::api::{
 };
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
-use crate::logging::{Library, quietly};
 use crate::raft::Payload;
 use crate::raft::consensus::client_exits::ClientConnection;
 use crate::raft::consensus::context::MemberContext;
@@ -400,7 +399,6 @@ impl Gateway {
         if !leases.is_empty() && self.context.state.lessor.any_due(&leases) {
             Box::pin(self.wait_for_expiry(&leases, deadline)).await;
         }
-        let payloads = (0..batch.len()).map(|at| batch[at].clone());
         let late = || {
             let waited = started.elapsed();
             let error = Error::from(Reason::DeadlinePassed { waited });
@@ -411,17 +409,17 @@ impl Gateway {
         };
         let stopped = || Attempt::Answered(Err(self.context.stopped().unknown_outcome()));
         point(Point::Proposed);
-        let sent = quietly(Library::Openraft, self.context.raft.client_write_many(payloads));
+        let sent = self.context.group_commit.append(&self.context.raft, batch);
         let sent = timeout_at(deadline, sent).await;
-        let mut answers = match sent {
-            Ok(Ok(answers)) => answers,
+        let (mut answers, _in_round) = match sent {
+            Ok(Some(appended)) => appended,
             // openraft has ended, and nothing was appended. A member that has forwarded the write gets `NoLeader`, and
             // looks for another leader. A client of this member gets the reason why openraft has ended.
-            Ok(Err(_fatal)) if forwarded => {
+            Ok(None) if forwarded => {
                 let no_leader = || Attempt::NotAppended(Reason::NoLeader.into());
                 return batch.iter().map(|_| no_leader()).collect();
             }
-            Ok(Err(_fatal)) => {
+            Ok(None) => {
                 let stopped = || Attempt::Answered(Err(self.context.stopped()));
                 return batch.iter().map(|_| stopped()).collect();
             }

@@ -114,6 +114,20 @@ impl PeerServer {
         meters.count(Count::PeerReceived, body.len() as u64);
         let answer = match (kind, number) {
             (PeerKind::Raft, method::APPEND) => self.append(from, body).await,
+            // This future is allocated for each message, so keep the large futures of rare messages out of it.
+            _ => Box::pin(self.rare_call(kind, from, number, body)).await,
+        };
+        answer.inspect(|answer| meters.count(Count::PeerSent, answer.len() as u64))
+    }
+
+    async fn rare_call(
+        self: &Arc<Self>,
+        kind: PeerKind,
+        from: u64,
+        number: u16,
+        body: Bytes,
+    ) -> Result<Bytes, Error> {
+        match (kind, number) {
             (PeerKind::Raft, method::VOTE) => self.vote(from, body, false).await,
             (PeerKind::Raft, method::PRE_VOTE) => self.vote(from, body, true).await,
             (PeerKind::Raft, method::TRANSFER) => self.transfer(from, body).await,
@@ -128,8 +142,7 @@ impl PeerServer {
             (PeerKind::Snapshot, method::SNAPSHOT_RESUME) => self.resume(from, body).await,
             (PeerKind::Snapshot, method::SNAPSHOT_END) => self.end(from, body).await,
             _ => Err(malformed("method")),
-        };
-        answer.inspect(|answer| meters.count(Count::PeerSent, answer.len() as u64))
+        }
     }
 
     async fn append(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {

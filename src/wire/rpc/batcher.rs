@@ -16,7 +16,8 @@
 //!
 //! Invariants
 //! - All requests of one call wait for the same step on the server, such as a round trip to a quorum. So a fast request
-//!   never has to wait for a slow one in its batch.
+//!   never has to wait for a slow one in its batch. One rare step is shared: if a write names a lease that has just
+//!   expired, its whole call waits until the leader has applied the expiry.
 //! - A background task of the client sends the batches. If one caller's future sent a batch, and that caller stopped
 //!   polling the future, all requests in the batch would hang.
 //! - A request that is still queued when its caller's deadline passes, or when its caller drops the future, is never

@@ -78,7 +78,8 @@ pub(crate) enum Job {
     Gap {
         run_ms: u64,
     },
-    /// Starts or stops counting. `extra.allocations` and `extra.bytes` are the counts since the previous job of this kind.
+    /// Starts or stops counting. `extra.allocations` and `extra.bytes` are the counts since the previous job of this
+    /// kind.
     CountAllocations {
         on: bool,
     },

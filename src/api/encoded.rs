@@ -5,9 +5,9 @@
 //!                                     └ each process keeps a slice of the message that has brought the bytes
 //! ```
 //!
-//! The parts in between only copy the bytes. What they have to know about the command is in its [`Summary`]. The most
-//! frequent command, a *plain put*, is recognized and read in place, without an allocation: a transaction that consists
-//! of one valid put without a lease and without options.
+//! The parts in between only pass the bytes on. A process that receives them decodes the command briefly, to validate
+//! it and to fill its [`Summary`]. The most frequent command, a *plain put*, is recognized and read in place, without
+//! an allocation: a transaction that consists of one valid put without a lease and without options.
 
 use super::command::{Command, PROPOSAL_VERSION, Proposal, RequestOrigin};
 use super::key::check_key;
@@ -44,14 +44,14 @@ pub(crate) struct EncodedProposal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) kind: CommandKind,
-    /// See [`Command::needs_space`].
+    /// Whether the command is refused while the group has no space left.
     pub(crate) needs_space: bool,
     /// Whether [`EncodedProposal::named_leases`] returns any.
     pub(crate) names_leases: bool,
     /// Whether the command can change many more keys than its size suggests: it deletes a range or the keys of leases.
     pub(crate) is_wide: bool,
-    /// An upper bound for the keys in the answer, in kilobytes. `None` if the answer can be large or late: the command
-    /// is then not batched with the commands of other callers.
+    /// An upper bound for the keys in the answer, in kilobytes. `None` if the command must not share a call with
+    /// the commands of other callers: its answer can be large, or it is a compaction or a command of the leader.
     answer_kib: Option<u8>,
 }
 
@@ -213,7 +213,7 @@ impl EncodedProposal {
         .filter(|bytes| *bytes > limits::VALUE_BYTES_MAX)
     }
 
-    /// Whether the answer is small, and ready once the command is applied.
+    /// Whether the answer has a known small size, so that it fits into a response with the answers to other callers.
     pub(crate) fn has_small_answer(&self) -> bool {
         self.summary.answer_kib.is_some()
     }

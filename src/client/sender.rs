@@ -284,7 +284,8 @@ impl RequestSender {
         self.propose_encoded(encode(command), timeout)
     }
 
-    /// This future is allocated for each write, so every large future in it that a batched write does not need is boxed.
+    /// This future is allocated for each write, so every large future in it that a batched write does not need is
+    /// boxed.
     async fn propose_encoded(
         &self,
         proposal: Result<EncodedProposal>,
@@ -632,8 +633,8 @@ fn encode(command: Command) -> Result<EncodedProposal> {
     Ok(EncodedProposal::of_client(command))
 }
 
-/// Queues a write for a batch. Fails if the write has to go alone: it has little time, or it is traced, and the member's
-/// spans have to become children of the span that the error then carries.
+/// Queues a write for a batch. Fails if the write has to go alone: it has little time, or it is traced, and the
+/// member's spans have to become children of the span that the error then carries.
 fn submit<'a>(
     batcher: &'a WriteBatcher,
     write: &PendingWrite,

@@ -47,7 +47,7 @@ const SLOW: Duration = Duration::from_millis(20);
 /// If this many calls are in flight, the member or the connection probably hangs. The queued writes then go alone: a
 /// write that waits alone can still be withdrawn, and one in a batch cannot.
 const CALLS_MAX: usize = 16;
-/// The largest sum of [`EncodedProposal::call_bytes`] in one call.
+/// A call is full when the sum of [`EncodedProposal::call_bytes`] has reached this.
 const CALL_BYTES: usize = 1 << 20;
 /// For how long the next call waits until the callers of an answered call have taken their answers.
 const TAKEN_WITHIN: Duration = Duration::from_millis(1);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! entry ──▶ plan ─▶ check ─▶ changes ──▶ the active memtable ──▶ a StateVersion for readers
-//!           │ Txn                                                │ head: log position, revision, hash, …
+//!           │ Txn (a plain put needs no plan and no check)       │ head: log position, revision, hash, …
 //!           │ Grant Revoke Expire      (lease.rs)                │ membership
 //!           │ Compact HistoryTick      (compact.rs)
 //!           └ a request that was already applied gets its kept answer (dedup.rs)

@@ -248,10 +248,9 @@ impl Clients {
             // The answer was encoded by `keep`, so it can be decoded unless its row was damaged.
             return Ok(Some(kept.map_err(|_| Table::Dedup.corrupt(&id.to_be_bytes()))?));
         }
-        // Limit how far the number of a write can be ahead of the lowest outstanding number. This also bounds the count
-        // of kept answers. A direct limit on that count could block the client forever: the answers to later writes
-        // could reach the limit, so that the client's oldest write is rejected, and those answers are dropped only
-        // after the oldest write is answered.
+        // Limit the distance from the lowest outstanding number, which also bounds the count of kept answers. A limit
+        // on that count could block the client forever: later writes fill it, the oldest write is rejected, and no
+        // answer is dropped until the oldest write has one.
         let is_far =
             sequence.saturating_sub(client.lowest_outstanding) >= limits::OUTSTANDING_MAX as u64;
         let is_full = self.bytes > ALL_BYTES_MAX
@@ -285,8 +284,8 @@ impl Clients {
         client.answers.insert(at, answer);
     }
 
-    /// Updates the state's hash for the clients that have changed. Call this before the hash is used. Nearly every write
-    /// changes its client, so hashing the client at each write would be slower.
+    /// Updates the state's hash for the clients that have changed. Call this before the hash is used. Nearly every
+    /// write changes its client, so hashing the client at each write would be slower.
     pub(super) fn settle(&mut self, head: &mut Head) {
         for id in self.unsettled.drain(..) {
             let Some(client) = self.all.get_mut(&id) else { continue };

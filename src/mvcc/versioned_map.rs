@@ -224,7 +224,7 @@ fn is_behind(key: &[u8], end: Bound<&[u8]>) -> bool {
     }
 }
 
-/// The keys of a range in order. Each comes as its first value and its newest entry.
+/// Iterates over a range in key order. Yields the value of each key's oldest entry, and its newest entry in `version`.
 pub(super) struct Range<'a, V> {
     map: &'a VersionedMap<V>,
     version: u32,

@@ -12,8 +12,8 @@
 //! ```
 //!
 //! Invariants
-//! - inserting an entry is idempotent: no other entry has its key, which is written only if it does not exist. After a lost answer the
-//!   insertion is repeated, and the entry keeps the position that the first attempt gave it;
+//! - inserting an entry is idempotent: no other entry has its key, which is written only if it does not exist. After a
+//!   lost answer the insertion is repeated, and the entry keeps the position that the first attempt gave it;
 //! - when its predecessor is deleted, a contender reads the queue again before it counts as the head. Its own key may
 //!   have expired while it waited, or the predecessor may have left while older entries are still in the queue;
 //! - dropping an entry deletes its key in the background. If an attempt to write the key was not answered, the client
@@ -214,8 +214,8 @@ impl QueueEntry {
         if done.succeeded { Ok(()) } else { Err(Error::new(Reason::SessionLost)) }
     }
 
-    /// Like [`Self::remove`], and lets the session use the key again. If each entry had a new key, a busy lock would leave
-    /// a tombstone for each entry, and each insertion would have to read past the recent ones.
+    /// Like [`Self::remove`], and lets the session use the key again. If each entry had a new key, a busy lock would
+    /// leave a tombstone for each entry, and each insertion would have to read past the recent ones.
     pub(super) async fn release(self) -> Result<()> {
         self.remove().await?;
         if !self.in_doubt {
@@ -328,8 +328,8 @@ fn range(op: RangeOp) -> Op {
     Op(OpKind::Range(op))
 }
 
-/// Extracts a contender's own key-value from the result of reading it. The key exists as long as the contender's session
-/// lives, so a missing key is reported as `SessionLost`.
+/// Extracts a contender's own key-value from the result of reading it. The key exists as long as the contender's
+/// session lives, so a missing key is reported as `SessionLost`.
 fn existing(result: Option<&OpResult>) -> Result<&KeyValue> {
     match result {
         Some(OpResult::Get(kv)) => kv.as_ref(),

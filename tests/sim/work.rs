@@ -268,7 +268,8 @@ impl Worker {
         revision.is_some()
     }
 
-    /// Executes a transaction, and enters it in the history of the client `number`. Returns its revision if it succeeds.
+    /// Executes a transaction, and enters it in the history of the client `number`. Returns its revision if it
+    /// succeeds.
     async fn record(
         &self,
         client: &Client,

@@ -2,19 +2,20 @@
 //!
 //! A round costs every member a sync of its log and several wake-ups of threads, however few writes it carries. Callers
 //! that write again as soon as they have their answer fall into groups that take turns: each group waits for the round
-//! of the other one, and then for its own. So the leader holds writes back until the callers of the last round are back.
+//! of the other one, and then for its own. So the leader holds writes back until the callers of the last round are
+//! back.
 //!
 //! ```text
 //! without   ├─ round of A ─┼─ round of B ─┼─ round of A ─┼─ round of B ─┤    a write takes two rounds
 //! with      ├─ round of A and B ─┤ they return ├─ round of A and B ─┤        one round, and the way back
 //! ```
 //!
-//! That pays only if the callers do return soon. Each time they do not, the leader passes on twice as many calls without
-//! holding them, before it tries again.
+//! That pays only if the callers do return soon. Each time they do not, the leader passes on twice as many calls
+//! without holding them, before it tries again.
 //!
 //! Invariants
-//! - A write is held while the latest round runs, but no longer than [`ROUND_MAX`], and then for at most twice the time of
-//!   that round. A single caller is never held.
+//! - A write is held while the latest round runs, but no longer than [`ROUND_MAX`], and then for at most twice the time
+//!   of that round. A caller that was alone in the latest round is not held, unless others have come.
 //! - A write whose future is dropped while it is held is never appended.
 
 use super::state_machine::Raft;
@@ -172,7 +173,8 @@ impl GroupCommit {
         let bytes = batch.iter().map(|payload| payload.proposal.bytes().len()).sum();
         let size = CallSize { writes: batch.len(), bytes };
         let mut rounds = self.rounds();
-        // If a whole round is held already, openraft may have stalled. Held calls outlive their callers, so hold no more.
+        // A call stays in `held` after its caller has given up. The last condition keeps `held` bounded if openraft
+        // stalls.
         if rounds.skips > 0 || !rounds.is_open || rounds.held_size.is_enough() {
             rounds.skips = rounds.skips.saturating_sub(1);
             return Err(None);
@@ -253,8 +255,8 @@ impl GroupCommit {
     }
 
     /// Passes on openraft's messages to one follower. While a round is expected, a message without entries waits for a
-    /// moment, and is left out if the next message comes by then. That one begins at the same entry and carries the commit
-    /// index too, and it does not have to wait for the answer to an earlier message.
+    /// moment, and is left out if the next message comes by then. That one begins at the same entry and carries the
+    /// commit index too, and it does not have to wait for the answer to an earlier message.
     pub(crate) fn joining_commits(
         self,
         appends: impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin,

@@ -17,7 +17,7 @@ pub(crate) struct Options {
     common: Common,
     /// The other build of `quorate-bench`.
     other: PathBuf,
-    /// The names of rows of `compare`.
+    /// The full names of rows of `compare`.
     #[arg(long, value_delimiter = ',', default_value = "put/256")]
     workloads: Vec<String>,
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..))]
@@ -27,11 +27,12 @@ pub(crate) struct Options {
 pub(crate) async fn pair(options: Options) -> Result {
     let scale = Scale::QUICK;
     let plans = plans(&scale);
-    let named = |name: &String| {
-        let plan = plans.iter().find(|plan| plan.name == *name);
-        plan.ok_or_else(|| format!("no row is called {name}: `compare` prints the rows"))
-    };
-    let wanted = options.workloads.iter().map(named).collect::<std::result::Result<Vec<_>, _>>()?;
+    let has_row = |name: &String| plans.iter().any(|plan| plan.name == *name);
+    if let Some(name) = options.workloads.iter().find(|name| !has_row(name)) {
+        return Err(format!("no row is called {name}: give its full name, such as put/256").into());
+    }
+    // The columns of one row can be in several plans.
+    let wanted = plans.iter().filter(|plan| options.workloads.contains(&plan.name));
     if !options.other.is_file() {
         return Err(format!("{} is not a program", options.other.display()).into());
     }

@@ -25,7 +25,8 @@
 //! # Order
 //!
 //! Writes that are in flight at the same time can be applied in any order. If the order matters, await one write before
-//! the next, or put both into a transaction.
+//! the next, or put both into a transaction. A write whose future was dropped may still be in flight, and can be
+//! applied after a later one.
 //!
 //! # Cancel safety
 //!

@@ -3,13 +3,13 @@
 //! The *service* answers the requests. It is a member in this process, or an RPC *stub* that calls remote members.
 //!
 //! ```text
-//! write, txn ──▶ propose ─────────┬─▶ call ──▶ service ──▶ answers in time       → the answer
+//! put, txn ────▶ propose ─────────┬─▶ call ──▶ service ──▶ answers in time       → the answer
 //! query ───────▶ call_with_retry ─┘    │          └──────▶ deadline passes first → `DeadlinePassed`; a write may have happened
 //!                                      └ request breaks a rule ──────────────────→ the `Reason`; nothing was sent
 //! ```
 //!
-//! Every request goes through [`RequestSender::call`]. That is the only place that checks requests and enforces
-//! deadlines. If the application has limited the [concurrency](crate::Client::concurrency), a read or write waits for a
+//! Every request reaches the service through [`RequestSender::call_in`], which checks the request and enforces its
+//! deadline. If the application has limited the [concurrency](crate::Client::concurrency), a read or write waits for a
 //! permit first, and fails with `TooManyRequests` if it gets none in time. Concurrent small writes share a call for
 //! their first attempt ([`write_batcher`]).
 //!

@@ -16,7 +16,7 @@
 //! Invariants
 //! - A write is held while the latest round runs, but no longer than [`ROUND_MAX`], and then for at most twice the time
 //!   of that round. A caller that was alone in the latest round is not held, unless others have come.
-//! - A write whose future is dropped while it is held is never appended.
+//! - The writes of a call whose future is dropped while they are held are never appended.
 
 use super::state_machine::Raft;
 use crate::logging::{Library, quietly};

@@ -114,7 +114,8 @@ impl Gateway {
 
     /// Creates the gateway for the batched writes of the clients in this process. It returns writes that cannot be
     /// appended now, and each caller then sends its write alone. If a batch waited here for a leader, a write in it
-    /// would be applied although its caller had long dropped it.
+    /// would be applied although its caller had long dropped it. A batch does wait for the expiry of a due lease that
+    /// one of its writes names.
     pub(crate) fn for_batches(context: Arc<MemberContext>) -> Self {
         Self { returns_writes: true, ..Self::new(context) }
     }

@@ -81,8 +81,8 @@ pub(crate) enum Command {
     /// refused. The leader raises the alarm when its stored data reaches the quota, or its disk is nearly full. A
     /// member never forwards this command.
     SpaceAlarm { is_raised: bool },
-    /// From this entry on, the group uses the log, storage and message formats of this [level]. The leader proposes the
-    /// command when all members support the level. A member never forwards this command.
+    /// From this entry on, the group uses the log, storage and message formats of this [level](super::level). The
+    /// leader proposes the command when all members support the level. A member never forwards this command.
     RaiseLevel { level: Level },
 }
 

@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 /// A buffer with this many bytes is paused until it is empty.
-const BUFFER_BYTES_MAX: usize = 64 * 1024;
+pub(super) const BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// The estimated memory overhead of one event, in addition to the bytes of its keys and values.
 const EVENT_BYTES: usize = 128;
 
@@ -241,7 +241,7 @@ impl BufferState {
 }
 
 /// About how much memory the changes take.
-fn memory_of(changes: &Changes) -> usize {
+pub(super) fn memory_of(changes: &Changes) -> usize {
     let of = |kv: &KeyValue| kv.key.len() + kv.value.len();
     let of_event = |event: &Event| match event {
         Event::Put { kv, prev } => of(kv) + prev.as_ref().map_or(0, of),

@@ -37,7 +37,7 @@
 //!   together have one.
 //! - When the task ends, for whatever reason, every watch ends with [`Reason::Closed`].
 
-use super::buffer::{Progress, QueuedChanges, WatchBuffer, lock};
+use super::buffer::{BUFFER_BYTES_MAX, Progress, QueuedChanges, WatchBuffer, lock, memory_of};
 use super::messages::{Message, WatchId, WatchPlan};
 use super::prompts::Prompts;
 use super::staleness::Staleness;
@@ -70,6 +70,12 @@ const BEHIND_MAX: u64 = 1000;
 const ADDED_BYTES_MAX: usize = 256 * 1024;
 /// The longest pause before the next call if a waiting call has returned no changes.
 const EMPTY_ANSWER_PAUSE: Duration = Duration::from_millis(20);
+/// A range is *busy* if one answer has this many revisions of it. A remote client then waits [`BUSY_PAUSE`] before its
+/// next call: a call costs both sides more than dozens of events in it.
+const BUSY_REVISIONS: usize = 8;
+const BUSY_PAUSE: Duration = Duration::from_millis(1);
+/// The client does not wait after an answer of this size. Larger answers would save little, and fill the buffers.
+const BUSY_BYTES_MAX: usize = BUFFER_BYTES_MAX / 4;
 
 /// The state of the task.
 pub(super) struct MultiplexerLoop {
@@ -93,6 +99,8 @@ pub(super) struct MultiplexerLoop {
     cursor_ids: u64,
     /// The size limit that the next call sets for its answer. The task adapts it to how long answers take.
     bytes_max: u32,
+    /// Whether the next call waits [`BUSY_PAUSE`], if it is a waiting call.
+    is_busy: bool,
     /// How far the stream has come. Only this task writes it; watches read it to compute their positions.
     progress: Arc<Mutex<Progress>>,
     pub(super) prompts: Arc<Prompts>,
@@ -168,6 +176,7 @@ impl MultiplexerLoop {
             after: 0,
             cursor_ids: 0,
             bytes_max: ANSWER_BYTES_MAX,
+            is_busy: false,
             progress,
             prompts: Arc::default(),
             latest_prompt: 0,
@@ -344,7 +353,13 @@ impl MultiplexerLoop {
     async fn send(&mut self, call: &WatchCall) -> Option<Result<Response>> {
         let timeout = call.request.wait + self.answer_timeout();
         let (sender, request) = (self.sender.clone(), Request::Watch(call.request.clone()));
-        let mut answer = pin!(async move { sender.call(request, Some(timeout)).await });
+        let pauses = std::mem::take(&mut self.is_busy) && call.is_waiting;
+        let mut answer = pin!(async move {
+            if pauses {
+                tokio::time::sleep(BUSY_PAUSE).await;
+            }
+            sender.call(request, Some(timeout)).await
+        });
         if !call.is_waiting {
             return Some(answer.await);
         }
@@ -391,6 +406,7 @@ impl MultiplexerLoop {
                 if !is_empty && call.sent.elapsed() < self.answer_timeout() / 4 {
                     self.bytes_max = (self.bytes_max * 2).min(ANSWER_BYTES_MAX);
                 }
+                self.is_busy = self.sender.is_remote() && is_busy(&updates);
                 self.apply_step(call, number, progress, updates);
                 self.answer_prompts(call.prompt);
                 // Pause after a waiting call that has returned no changes. Otherwise the task would spin if the member
@@ -596,6 +612,16 @@ impl MultiplexerLoop {
         joining.sort_unstable();
         self.joining.extend(joining.into_iter().map(|(_, id)| id));
     }
+}
+
+/// Whether a small answer shows that a range is [busy](BUSY_REVISIONS).
+fn is_busy(updates: &[(CursorId, CursorUpdate)]) -> bool {
+    let mut of_cursors = updates.iter().filter_map(|(_, update)| match update {
+        CursorUpdate::Changes { changes, .. } => Some(changes),
+        CursorUpdate::Ended(_) => None,
+    });
+    let bytes: usize = of_cursors.clone().flatten().map(memory_of).sum();
+    bytes < BUSY_BYTES_MAX && of_cursors.any(|changes| changes.len() >= BUSY_REVISIONS)
 }
 
 impl Drop for MultiplexerLoop {

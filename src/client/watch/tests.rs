@@ -5,6 +5,7 @@
 //! of a client on one *stream*, and each answer is a *step*. The *progress* of the stream is the revision that all its
 //! cursors have reached. A large revision is split into *fragments* over several steps.
 
+mod busy;
 mod random;
 mod sharing;
 

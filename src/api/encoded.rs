@@ -12,11 +12,13 @@
 use super::command::{Command, PROPOSAL_VERSION, Proposal, RequestOrigin};
 use super::key::check_key;
 use super::level::Level;
+use super::rules::check_command;
 use crate::codec::buffers::with_scratch;
 use crate::codec::layout::{Input, Layout, Malformed};
 use crate::types::{LeaseId, OpKind, PutOp, Shows, TxnOp, limits};
 use bytes::Bytes;
 use std::ops::Range;
+use std::time::Duration;
 
 /// The size of a proposal up to which a client batches it with other writes. Batching saves little for a larger one.
 const SMALL_BYTES: usize = 16 << 10;
@@ -44,6 +46,9 @@ pub(crate) struct EncodedProposal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) kind: CommandKind,
+    /// Whether this process has found the command within the rules. Never set for a grant, whose rules depend on the
+    /// settings of the group.
+    pub(crate) is_valid: bool,
     /// Whether the command is refused while the group has no space left.
     pub(crate) needs_space: bool,
     /// Whether [`EncodedProposal::named_leases`] returns any.
@@ -75,6 +80,7 @@ pub(crate) enum CommandKind {
 impl Summary {
     const PLAIN_PUT: Self = Self {
         kind: CommandKind::PlainPut,
+        is_valid: true,
         needs_space: true,
         names_leases: false,
         is_wide: false,
@@ -99,6 +105,7 @@ impl Summary {
         command.each_named_lease(&mut |_| names_leases = true);
         Self {
             kind,
+            is_valid: kind != CommandKind::Grant && check_command(command, Duration::ZERO).is_ok(),
             needs_space: command.needs_space(),
             names_leases,
             is_wide,

@@ -2,7 +2,7 @@
 
 use super::key::check_key;
 use super::level::Level;
-use super::{Command, CommandKind, EncodedProposal, Join, QUERIES_MAX, Request, address};
+use super::{Command, EncodedProposal, Join, QUERIES_MAX, Request, address};
 use crate::error::Reason;
 use crate::types::{KeyRange, Op, OpKind, Operand, PutOp, RangeOp, TxnOp, limits};
 use bytes::Bytes;
@@ -69,10 +69,9 @@ fn check_proposal(proposal: &EncodedProposal, ttl_floor: Duration) -> Result<(),
     if proposal.origin().is_some_and(|origin| !origin.is_possible()) {
         return Err(malformed("number of a write"));
     }
-    match proposal.summary.kind {
-        // Only a valid put has this kind.
-        CommandKind::PlainPut => Ok(()),
-        _ => check_command(&proposal.command().map_err(|_| malformed("command"))?, ttl_floor),
+    match proposal.summary.is_valid {
+        true => Ok(()),
+        false => check_command(&proposal.command().map_err(|_| malformed("command"))?, ttl_floor),
     }
 }
 
@@ -121,7 +120,8 @@ pub(crate) fn check_txn(txn: &TxnOp) -> Result<(), Reason> {
 /// Whether `ops` could change a key twice. If not, as with the frequent single put, `check_txn` skips the check for
 /// that.
 fn may_overlap(ops: &[Op]) -> bool {
-    ops.len() > 1 || ops.iter().any(|op| matches!(op.0, OpKind::Txn(_)))
+    let writes = ops.iter().filter(|op| matches!(op.0, OpKind::Put(_) | OpKind::Delete(_)));
+    writes.count() > 1 || ops.iter().any(|op| matches!(op.0, OpKind::Txn(_)))
 }
 
 /// Checks a transaction and those nested in it, and returns their size in bytes. Adds the number of their comparisons

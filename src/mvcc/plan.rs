@@ -188,6 +188,12 @@ pub(super) fn check_budget<'a>(
         // A single key or a single page is always within the limits.
         [PlanStep::Get(_) | PlanStep::Put(_)] => Ok(()),
         [PlanStep::Range(_)] if scan_limit.is_unlimited() => Ok(()),
+        // So is the transaction that takes a lock. `Budget` would scan at most two keys more than the limit.
+        [PlanStep::Put(PutOp { prev: false, .. }), PlanStep::Range(range)]
+            if range.is_first_keys() && scan_limit.allows(u64::from(range.limit) + 2) =>
+        {
+            Ok(())
+        }
         _ => {
             let (value_bytes_max, put) = (level.value_bytes_max(), BTreeMap::new());
             Budget { state, scan_limit, value_bytes_max, bytes: 0, put, deleted: 0 }.take(plan)

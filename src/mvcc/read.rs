@@ -385,7 +385,11 @@ impl ScanLimit {
     }
 
     pub(super) fn is_unlimited(&self) -> bool {
-        self.left.get().is_some_and(|left| left > READ_KEYS_MAX)
+        self.allows(READ_KEYS_MAX + 1)
+    }
+
+    pub(super) fn allows(&self, keys: u64) -> bool {
+        self.left.get().is_some_and(|left| left >= keys)
     }
 
     /// Counts one key. Breaks if the limit is exceeded.

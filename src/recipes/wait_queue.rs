@@ -73,7 +73,7 @@ impl WaitQueue {
         let first_entries =
             range(RangeOp { limit, shows, keys_only: true, ..RangeOp::new(self.keys()) });
         let put = Op::put(&entry.key, value).lease(session.lease_id());
-        let outcome = entry.insert(Compare::absent(&entry.key), vec![put, first_entries]).await?;
+        let outcome = entry.insert(None, vec![put, first_entries]).await?;
         entry.created = Some(match outcome.succeeded {
             true => outcome.revision,
             false => existing(outcome.results.first())?.create_revision,
@@ -104,7 +104,7 @@ impl WaitQueue {
     ) -> Result<Option<QueueEntry>> {
         let mut entry = QueueEntry::new(session, &self.prefix);
         let put = Op::put(&entry.key, value).lease(session.lease_id());
-        let outcome = entry.insert(Compare::absent(self.keys()), vec![put]).await?;
+        let outcome = entry.insert(Some(Compare::absent(self.keys())), vec![put]).await?;
         if outcome.succeeded {
             entry.created = Some(outcome.revision);
             return entry.if_alive().map(Some);
@@ -243,14 +243,15 @@ impl QueueEntry {
     /// Sends the transaction that inserts this entry, and retries until the group answers. If `condition` holds and the
     /// key does not exist, the transaction runs the operations in `then`, which write the key. Otherwise it reads the
     /// key.
-    async fn insert(&mut self, condition: Compare, then: Vec<Op>) -> Result<TxnOutcome> {
+    async fn insert(&mut self, condition: Option<Compare>, then: Vec<Op>) -> Result<TxnOutcome> {
         let client = self.session.client().clone();
         let mut backoff = Backoff::outage();
         let mut in_doubt = false;
         // Read the key without its value. The answer then has a known small size, so the client can batch the write.
         let own_key = Op::range(&self.key).keys_only().limit(1);
         loop {
-            let mut txn = client.txn().when(condition.clone()).when(Compare::absent(&self.key));
+            let conditions = condition.iter().cloned().chain([Compare::absent(&self.key)]);
+            let mut txn = conditions.fold(client.txn(), |txn, condition| txn.when(condition));
             for op in &then {
                 txn = txn.then(op.clone());
             }

@@ -97,6 +97,15 @@ impl RangeOp {
             create_revision_max: None,
         }
     }
+
+    /// Whether the result is just the first `limit` current keys, so that a scan can stop after them.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_first_keys(&self) -> bool {
+        let Self { limit, keys_only, .. } = *self;
+        let plain =
+            Self { limit, keys_only, shows: Shows::Entries, ..Self::new(self.range.clone()) };
+        limit > 0 && *self == plain
+    }
 }
 
 /// A transaction. If all conditions in `when` hold, the `then` branch runs. If not, the `otherwise` branch runs.

@@ -93,3 +93,27 @@ fn only_a_small_command_with_a_bounded_answer_is_small() {
     assert!(!EncodedProposal::from(Command::Compact(1.into())).is_small());
     assert!(EncodedProposal::from(single(keys(32))).call_bytes() > 32 * limits::KEY_BYTES_MAX);
 }
+
+/// A valid command of a client in the leader's process is first decoded when it is applied, and must not fail then.
+#[test]
+fn only_a_command_within_the_rules_is_valid_and_it_can_be_decoded() {
+    let nested = |depth| (0..depth).fold(Op::put("k", "v"), |op, _| Op::txn([], [op], []));
+    let puts = |keys: &[String]| {
+        let then = keys.iter().map(|key| Op::put(key, "v")).collect();
+        Command::Txn(TxnOp { then, ..TxnOp::default() })
+    };
+    let keys: Vec<_> = (0..=limits::TXN_OPERATIONS_MAX).map(|key| key.to_string()).collect();
+    for (command, is_valid) in [
+        (single(nested(limits::TXN_DEPTH_MAX)), true),
+        (single(nested(limits::TXN_DEPTH_MAX + 1)), false),
+        (puts(&keys[1..]), true),
+        (puts(&keys), false),
+        (puts(&["k".to_owned(), "k".to_owned()]), false),
+        (single(Op::put("", "v")), false),
+        (Command::Grant { id: None, ttl: Duration::from_secs(10) }, false),
+    ] {
+        let proposal = EncodedProposal::from(command.clone());
+        assert_eq!(proposal.summary.is_valid, is_valid, "{command:?}");
+        assert!(!is_valid || proposal.command() == Ok(command));
+    }
+}

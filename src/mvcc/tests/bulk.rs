@@ -360,6 +360,14 @@ fn a_write_that_scans_too_many_keys_is_rejected() {
     let revision = lab.view().revision();
     assert_eq!(lab.txn([exist()], [put(), Op::range(all()).limit(1)], []).map(drop), refused);
     assert_eq!(lab.txn([exist(), exist()], [put()], []).map(drop), refused);
+    // A short list after a put, as for a lock, is not checked in advance if its scan is certain to be short.
+    let first = RangeOp { limit: 1, shows: Shows::Entries, ..RangeOp::new(KeyRange::all()) };
+    let none = RangeOp { mod_revision_max: Some(Revision::from(1)), ..first.clone() };
+    let long = RangeOp { limit: limit as u32 + 1, ..first.clone() };
+    let listing = |range: RangeOp| [put(), Op(OpKind::Range(range))];
+    assert_eq!(lab.txn([exist()], listing(first), []).map(drop), refused);
+    assert_eq!(lab.txn([], listing(long), []).map(drop), refused);
+    assert_eq!(lab.txn([], listing(none), []).map(drop), refused);
     let nested = [put(), Op::txn([exist()], [Op::range(all()).count_only()], [])];
     assert_eq!(lab.txn([], nested, []).map(drop), refused);
     // In a scan of an old revision, keys that were created later also count towards the limit.

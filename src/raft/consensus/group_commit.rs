@@ -35,12 +35,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// The next round does not wait for a round that takes longer than this.
 const ROUND_MAX: Duration = Duration::from_millis(20);
 /// A round with this many writes or bytes is large enough: waiting for more would only leave the members idle.
-const ENOUGH_WRITES: usize = 128;
-const ENOUGH_BYTES: usize = 64 << 10;
+const ENOUGH_WRITES: usize = 256;
+const ENOUGH_BYTES: usize = 128 << 10;
 /// The most calls that are passed on between two attempts to hold writes.
 const SKIPS_MAX: u32 = 256;
 /// For how long a message with nothing but a commit index waits for the entries of the next round.
-const COMMIT_DELAY: Duration = Duration::from_millis(1);
+const COMMIT_DELAY: Duration = Duration::from_millis(2);
 
 /// openraft's answers to the writes of a call, in order.
 pub(crate) type WriteAnswers = BoxStream<'static, Result<WriteResult<Types>, Fatal<Types>>>;
@@ -161,7 +161,7 @@ impl GroupCommit {
             Err(in_round) => in_round,
         };
         let payloads = (0..batch.len()).map(|at| batch[at].clone());
-        let answers = quietly(Library::Openraft, raft.client_write_many(payloads)).await;
+        let answers = quietly(Library::Openraft, pin!(raft.client_write_many(payloads))).await;
         Some((answers.ok()?, in_round))
     }
 

@@ -137,6 +137,8 @@ pub(crate) fn quiet<T>(library: Library, work: impl FnOnce() -> T) -> T {
 }
 
 /// Polls a future of `library` and discards its log records, unless the application has enabled DEBUG for `library`.
+///
+/// The returned future stores `future` twice. Where its size matters, pass a pinned reference.
 pub(crate) async fn quietly<F: Future>(library: Library, future: F) -> F::Output {
     let mut future = pin!(future);
     poll_fn(|cx| quiet(library, || future.as_mut().poll(cx))).await

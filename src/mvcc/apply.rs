@@ -37,6 +37,7 @@ use super::tables::{self, Tables};
 use crate::api::level::Level;
 use crate::api::{Applied, Command, EncodedProposal, Position, check_txn};
 use crate::codec::layout::layout;
+use crate::codec::pool::{Pool, Pooled};
 use crate::error::{Fault, Reason};
 use crate::fault::{Point, point};
 use crate::lmdb::ReadTxn;
@@ -75,7 +76,7 @@ pub(crate) enum EntryBody {
 #[derive(Debug)]
 pub(crate) struct Batch {
     /// One outcome for each entry. `None` if the entry has no command.
-    pub(crate) outcomes: Vec<Option<Outcome>>,
+    pub(crate) outcomes: Pooled<Option<Outcome>>,
     /// The newest revision.
     pub(crate) revision: Revision,
     /// The memtable with the changes of keys, and the numbers of these changes in it.
@@ -130,7 +131,7 @@ pub(crate) struct Core {
     lease_keys: LeaseKeyCounts,
     /// The head at the last call of [`Core::freeze`].
     frozen_at: Head,
-    seed: u64,
+    outcomes: Pool<Option<Outcome>>,
 }
 
 impl std::fmt::Debug for Core {
@@ -144,24 +145,20 @@ impl Core {
     /// clients cannot choose keys that collide.
     pub(crate) fn new(store: Store, seed: u64) -> Result<Self, Fault> {
         let (head, membership) = store.read_head()?;
-        let active = Arc::new(Memtable::new(seed, 0));
-        let recent = RecentFlushes::default();
         let txn = store.writers_txn()?;
         let clients = Clients::read(store.tables.clients(&txn)?, &head)?;
         drop(txn);
-        let (frozen, frozen_at) = (None, head);
-        let lease_keys = LeaseKeyCounts::default();
         Ok(Self {
             store,
             head,
             membership,
-            active,
-            frozen,
-            recent,
+            active: Arc::new(Memtable::new(seed, 0)),
+            frozen: None,
+            recent: RecentFlushes::default(),
             clients,
-            lease_keys,
-            frozen_at,
-            seed,
+            lease_keys: LeaseKeyCounts::default(),
+            frozen_at: head,
+            outcomes: Pool::new(256 << 10),
         })
     }
 
@@ -186,8 +183,8 @@ impl Core {
             leases: Vec::new(),
             compacted: None,
         };
-        let (mut outcomes, mut checkpoints) =
-            (Vec::with_capacity(entries.clone().count()), Vec::new());
+        let mut outcomes = self.outcomes.take(entries.clone().count().next_power_of_two());
+        let mut checkpoints = Vec::new();
         for entry in entries {
             outcomes.push(writer.entry(entry)?);
             // Take checkpoints at fixed log indexes and not at the end of a batch. Members compare their checkpoints,
@@ -198,14 +195,8 @@ impl Core {
         let Writer { leases, compacted, .. } = writer;
         self.clients.settle(&mut self.head);
         let changes = (Arc::clone(&self.active), first_change..self.active.changes.len());
-        Ok(Batch {
-            outcomes,
-            revision: self.head.revision,
-            changes,
-            leases,
-            compacted,
-            checkpoints,
-        })
+        let revision = self.head.revision;
+        Ok(Batch { outcomes, revision, changes, leases, compacted, checkpoints })
     }
 
     /// The newest version of the state, for readers.
@@ -239,7 +230,7 @@ impl Core {
             return None;
         }
         let from = std::mem::replace(&mut self.frozen_at, self.head);
-        let next = Arc::new(Memtable::new(self.seed, self.active.changes.keys()));
+        let next = Arc::new(self.active.successor());
         let frozen = std::mem::replace(&mut self.active, next);
         self.frozen = Some(Arc::clone(&frozen));
         let (head, membership) = (self.head, self.membership.clone());
@@ -269,6 +260,10 @@ impl Core {
     /// changes, from [`Flush::take_recent`]. Returns the memtables that the `Core` no longer needs: dropping them is
     /// slow, so the caller can do that on another thread.
     pub(crate) fn flushed(&mut self, recent: RecentFlushes) -> impl Send + use<> {
+        if self.active.is_empty() {
+            // The writes have paused. The successor of an empty memtable keeps no spare memory.
+            self.active = Arc::new(self.active.successor());
+        }
         (self.frozen.take(), std::mem::replace(&mut self.recent, recent))
     }
 }
@@ -350,7 +345,7 @@ impl<'core> Writer<'core> {
             return Ok(Applied::Put { revision: self.head.revision });
         }
         match &proposal.command().map_err(|_| Fault::format("a command cannot be decoded"))? {
-            Command::Txn(txn) => self.transaction(txn).map(Applied::Txn),
+            Command::Txn(txn) => self.transaction(txn, proposal.summary.is_valid).map(Applied::Txn),
             Command::Grant { id, ttl } => self.grant(*id, *ttl),
             Command::Revoke(id) => self.revoke(*id),
             Command::Expire { deciding_term, leases } => self.expire(*deciding_term, term, leases),
@@ -385,10 +380,12 @@ impl<'core> Writer<'core> {
         }
     }
 
-    fn transaction(&mut self, txn: &TxnOp) -> Result<TxnOutcome, OpError> {
-        // Validate the transaction again, although the member that received the request has done so. If an invalid one
-        // got into the log, applying it would stop every member, and would do so again after each restart.
-        check_txn(txn)?;
+    fn transaction(&mut self, txn: &TxnOp, is_valid: bool) -> Result<TxnOutcome, OpError> {
+        // Reject an invalid transaction, although the member that received the request should have done so. Applying
+        // it would stop every member, and would do so again after each restart.
+        if !is_valid {
+            check_txn(txn)?;
+        }
         let state = self.reader();
         let scan_limit = ScanLimit::for_write();
         let plan = Plan::resolve(txn, &state, &scan_limit)?;

@@ -105,6 +105,12 @@ impl Memtable {
         }
     }
 
+    /// Creates the empty memtable that follows this one.
+    pub(super) fn successor(&self) -> Self {
+        let (changes, leases) = (self.changes.successor(), self.leases.successor());
+        Self { changes, leases, attachments: self.attachments.successor(), bytes: 0.into() }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.lengths() == MemtableLengths::default()
     }
@@ -389,8 +395,8 @@ impl RecentFlushes {
     /// Returns a copy of this cache that also contains the memtable `flushed`.
     pub(super) fn followed_by(&self, flushed: &Arc<Memtable>) -> Self {
         if flushed.bytes() >= INDEXED_BYTES {
-            let before = self.indexed.followed_by(self.small.iter().rev());
-            let indexed = Arc::new(before.followed_by([flushed]));
+            let indexed =
+                Arc::new(self.indexed.followed_by(self.small.iter().rev().chain([flushed])));
             return Self::new(Arc::default(), indexed);
         }
         let (mut parts, mut bytes) = (vec![flushed], flushed.bytes());

@@ -21,6 +21,7 @@
 //! - An entry is stored before the index refers to it.
 
 use super::hash;
+use crate::codec::pool::{Pool, Pooled};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use std::num::NonZeroU32;
@@ -32,6 +33,8 @@ use std::sync::{Arc, OnceLock};
 const CHUNK: usize = 64;
 /// How often a size can double: enough for all entry numbers.
 const DOUBLINGS: usize = 27;
+/// The most memory in chunks that dropped maps leave to their successors.
+const SPARE_BYTES_MAX: usize = 4 << 20;
 
 /// The map. A newer entry of a key hides the older ones.
 #[derive(Debug)]
@@ -66,8 +69,15 @@ impl<V> VersionedMap<V> {
     /// Creates an empty map, whose hash table has room for `keys` keys. The seed randomizes the hash table, so that
     /// clients cannot choose keys that collide.
     pub(super) fn new(seed: u64, keys: usize) -> Self {
-        let (entries, index) = (ChunkedList::new(), HashIndex::with_capacity(seed, keys));
-        Self { entries, index, order: ArcSwap::default() }
+        let entries = ChunkedList::new(Pool::new(SPARE_BYTES_MAX));
+        Self { entries, index: HashIndex::with_capacity(seed, keys), order: ArcSwap::default() }
+    }
+
+    /// Creates an empty map that expects as many entries as this one has, and uses the chunks of dropped predecessors.
+    pub(super) fn successor(&self) -> Self {
+        self.entries.pool.keep_at_most(2 * self.len() as usize);
+        let entries = ChunkedList::new(self.entries.pool.clone());
+        Self { entries, ..Self::new(self.seed(), self.keys()) }
     }
 
     /// The seed that the map was created with.
@@ -292,8 +302,9 @@ impl KeyOrder {
 /// A list that grows in chunks of [`CHUNK`] entries. Entries never move.
 #[derive(Debug)]
 struct ChunkedList<T> {
+    pool: Pool<OnceLock<T>>,
     /// Group n has 2^n chunks.
-    groups: [Slots<Slots<OnceLock<T>>>; DOUBLINGS],
+    groups: [Slots<OnceLock<Pooled<OnceLock<T>>>>; DOUBLINGS],
     length: AtomicU32,
 }
 
@@ -305,8 +316,8 @@ fn allocated<T: Default>(slots: &Slots<T>, length: usize) -> &[T] {
 }
 
 impl<T> ChunkedList<T> {
-    fn new() -> Self {
-        Self { groups: [const { OnceLock::new() }; DOUBLINGS], length: AtomicU32::new(0) }
+    fn new(pool: Pool<OnceLock<T>>) -> Self {
+        Self { pool, groups: [const { OnceLock::new() }; DOUBLINGS], length: AtomicU32::new(0) }
     }
 
     /// The group of an entry, its chunk in the group, and its index in the chunk.
@@ -325,8 +336,12 @@ impl<T> ChunkedList<T> {
     fn push(&self, item: T) {
         let number = self.length.load(Memory::Relaxed);
         let (group, chunk, at) = Self::locate(number);
-        let chunk = &allocated(&self.groups[group], 1 << group)[chunk];
-        assert!(allocated(chunk, CHUNK)[at].set(item).is_ok(), "the map has one writer");
+        let chunk = allocated(&self.groups[group], 1 << group)[chunk].get_or_init(|| {
+            let mut chunk = self.pool.take(CHUNK);
+            chunk.resize_with(CHUNK, OnceLock::new);
+            chunk
+        });
+        assert!(chunk[at].set(item).is_ok(), "the map has one writer");
         self.length.store(number + 1, Memory::Release);
     }
 }

@@ -138,7 +138,7 @@ impl Layout for Entry {
             3 => EntryPayload::Membership(Membership::read(input)?),
             _ => return Err(Malformed),
         };
-        Ok(Self { log_id, payload })
+        Ok(Self::new(log_id, payload))
     }
 }
 
@@ -154,7 +154,7 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
 
 /// The approximate size of an entry in memory: its encoded bytes, and the struct that refers to them.
 pub(crate) fn memory_bytes(entry: &Entry) -> usize {
-    size_of::<Entry>() + entry_bytes(entry)
+    Entry::OWN_BYTES + entry_bytes(entry)
 }
 
 impl Layout for AppendEntriesRequest<Types> {
@@ -262,12 +262,12 @@ mod tests {
         assert_eq!(vote.to_bytes()[..], golden);
         assert_eq!(Vote::from_bytes(Bytes::from(golden.to_vec())).unwrap(), vote);
 
-        let blank = Entry { log_id: at(3, 2, 7), payload: EntryPayload::Blank };
+        let blank = Entry::new(at(3, 2, 7), EntryPayload::Blank);
         let id = [0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 7];
         assert_eq!(blank.to_bytes()[..], [&[1][..], &id, &[1]].concat());
 
         let revoke = Proposal::from(Command::Revoke(LeaseId::from(1)));
-        let command = Entry { log_id: at(3, 2, 7), payload: EntryPayload::Normal(revoke.into()) };
+        let command = Entry::new(at(3, 2, 7), EntryPayload::Normal(revoke.into()));
         let body = [2, 0, 0, 0, 11, 1, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1];
         let golden = [&[1][..], &id, &body].concat();
         assert_eq!(command.to_bytes()[..], golden);
@@ -280,7 +280,7 @@ mod tests {
     fn the_memory_of_a_small_entry_is_not_underestimated() {
         let put = crate::types::Op::put("a-key-of-usual-length", vec![7; 100]);
         let put = Proposal::from(Command::Txn(crate::types::TxnOp::single(put.0)));
-        let entry = Entry { log_id: at(3, 2, 7), payload: EntryPayload::Normal(put.into()) };
+        let entry = Entry::new(at(3, 2, 7), EntryPayload::Normal(put.into()));
         let received = vec![entry; 1000].to_bytes();
         let mut decoded = None;
         let taken = allocation_counter::measure(|| {
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn messages_survive_encoding_and_decoding() {
-        let entry = Entry { log_id: at(1, 1, 1), payload: EntryPayload::Blank };
+        let entry = Entry::new(at(1, 1, 1), EntryPayload::Blank);
         let vote = Vote { leader_id: LeaderId::new(3, 2), committed: false };
         let append = AppendEntriesRequest::<Types> {
             vote,
@@ -369,7 +369,7 @@ mod tests {
     #[test]
     fn entries_with_a_gap_are_malformed() {
         let read = |prev: Option<u64>, indexes: &[u64]| {
-            let blank = |index| Entry { log_id: at(1, 1, index), payload: EntryPayload::Blank };
+            let blank = |index| Entry::new(at(1, 1, index), EntryPayload::Blank);
             let request = AppendEntriesRequest::<Types> {
                 vote: Vote { leader_id: LeaderId::new(3, 2), committed: true },
                 prev_log_id: prev.map(|index| at(1, 1, index)),

@@ -38,6 +38,7 @@ pub(crate) mod bootstrap;
 #[path = "../testing/conformance.rs"]
 mod conformance;
 pub(crate) mod consensus;
+mod entry;
 pub(crate) mod format;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../testing/fuzz/raft.rs"]
@@ -56,6 +57,7 @@ pub(crate) mod trace;
 use crate::api::{Applied, EncodedProposal, Proposal};
 use crate::error::{Error, Fault, Reason};
 use consensus::runtime::{Panic, Runtime};
+pub(crate) use entry::Entry;
 use openraft::StorageError;
 use openraft::errors::{ErrorSource, Fatal};
 use std::error::Error as _;
@@ -71,13 +73,13 @@ openraft::declare_raft_types!(
         R = ApplyResult,
         NodeId = u64,
         Node = Peer,
+        Entry = Entry,
         ErrorSource = Cause,
         AsyncRuntime = Runtime,
 );
 
 pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
 pub(crate) type Vote = openraft::alias::VoteOf<Types>;
-pub(crate) type Entry = openraft::alias::EntryOf<Types>;
 pub(crate) type EntryPayload = openraft::EntryPayload<Payload, u64, Peer>;
 pub(crate) type Membership = openraft::Membership<u64, Peer>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;

@@ -75,7 +75,7 @@ impl State {
         if is_full {
             self.flush()?;
         }
-        let refused = applied.outcomes.into_iter().flatten().find_map(std::result::Result::err);
+        let refused = applied.outcomes.iter().flatten().find_map(|it| it.clone().err());
         refused.map_or(Ok(applied.revision.get()), |reason| Err(reason.into()))
     }
 
@@ -201,7 +201,7 @@ impl Entry {
     pub fn put(key: Bytes, value: Bytes) -> Self {
         let log_id = format::log_id(LogPosition { term: 1, node: 1, index: 1 });
         let payload = raft::EntryPayload::Normal(put(key, value).into());
-        Self(raft::Entry { log_id, payload })
+        Self(raft::Entry::new(log_id, payload))
     }
 
     /// Encodes the entry. This does not include encoding the proposal, which the entry already holds as bytes.

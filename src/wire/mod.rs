@@ -54,6 +54,7 @@ pub(crate) mod limits;
 mod listener;
 mod peer;
 mod preamble;
+mod request_buffers;
 mod rpc;
 mod runtime;
 mod security;

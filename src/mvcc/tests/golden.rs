@@ -316,7 +316,7 @@ fn leases_that_expire_together_take_one_revision_each_in_order() {
 
     let batch = lab.batch([expire(super::kit::TERM)]);
     let expired = Applied::Expired { leases: leases[..3].to_vec(), revision: rev(6) };
-    assert_eq!(batch.outcomes, [Some(Ok(expired))]);
+    assert_eq!(*batch.outcomes, [Some(Ok(expired))]);
     let ended: Vec<_> = leases[..3].iter().map(|id| LeaseChange::Ended { id: *id }).collect();
     assert_eq!(batch.leases, ended);
     let lines = show_changes(&lab.watch(.., 5).unwrap().changes);

@@ -96,7 +96,7 @@ fn a_loaded_store_continues_from_the_log_position_of_the_snapshot() {
     let entry = lab.entry(super::kit::body(Command::Txn(put)));
     let there = lab.store().apply(std::slice::from_ref(&entry)).unwrap();
     let here = store.apply(&[entry]).unwrap();
-    assert_eq!(here.outcomes, there.outcomes);
+    assert_eq!(*here.outcomes, *there.outcomes);
     assert_eq!(store.view().unwrap().hash(), lab.view().hash());
     store.view().unwrap().verify().unwrap();
 }

@@ -21,13 +21,14 @@
 //! - An `Err` from here stops the node. The rejection of a command is not an `Err`.
 
 use crate::codec::layout::Layout;
+use crate::codec::pool::{Pool, Pooled};
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{self, EntryBody, SnapshotReader, View};
 use crate::raft::format::{entry_bytes, log_id, position};
 use crate::raft::log::{LogStore, io_error};
 use crate::raft::state::draft::Loaded;
-use crate::raft::state::{Responders, State};
+use crate::raft::state::{Responder, State};
 use crate::raft::trace::PortableSpan;
 use crate::raft::{Entry, EntryPayload, LogId, StoredMembership, Types};
 use futures::future::BoxFuture;
@@ -79,7 +80,13 @@ pub(crate) struct StateMachine {
     log: Option<LogStore>,
     /// The index of the last queued entry.
     submitted: Option<u64>,
+    /// The lists in which entries and their responders go to the apply thread.
+    entries: Pool<mvcc::CommittedEntry>,
+    responders: Pool<Responder>,
 }
+
+/// The memory of the spare lists of each kind.
+const SPARE_BYTES_MAX: usize = 1 << 20;
 
 impl StateMachine {
     /// `log` is the Raft log that holds the entries to apply. It is `None` only in openraft's conformance suite, which
@@ -87,7 +94,8 @@ impl StateMachine {
     pub(crate) fn new(state: Arc<State>, log: Option<LogStore>) -> Self {
         let submitted = state.progress_changes().borrow().applied;
         state.follow(log.clone());
-        Self { state, log, submitted }
+        let (entries, responders) = (Pool::new(SPARE_BYTES_MAX), Pool::new(SPARE_BYTES_MAX));
+        Self { state, log, submitted, entries, responders }
     }
 
     /// Whether to postpone a purge of the log. A follower that is receiving a snapshot needs the entries after the
@@ -100,8 +108,8 @@ impl StateMachine {
 
     async fn submit(
         &mut self,
-        entries: Vec<mvcc::CommittedEntry>,
-        responders: Responders,
+        entries: Pooled<mvcc::CommittedEntry>,
+        responders: Pooled<Responder>,
         (bytes, spans): (usize, Vec<PortableSpan>),
     ) -> Result<(), Fault> {
         let Some(last) = entries.last().map(|last| last.position.index) else { return Ok(()) };
@@ -176,9 +184,9 @@ pub(crate) fn copy(state: &State, view: View) -> Result<Loaded, Fault> {
 
 /// Converts an entry for the `mvcc` module.
 pub(crate) fn plain(entry: Entry) -> mvcc::CommittedEntry {
-    let body = match entry.payload {
+    let body = match &entry.payload {
         EntryPayload::Blank => EntryBody::Blank,
-        EntryPayload::Normal(payload) => EntryBody::Command(payload.proposal),
+        EntryPayload::Normal(payload) => EntryBody::Command(payload.proposal.clone()),
         EntryPayload::Membership(membership) => EntryBody::Membership(membership.to_bytes()),
     };
     mvcc::CommittedEntry { position: position(&entry.log_id), body }
@@ -197,18 +205,21 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
-        let mut entries = Vec::with_capacity(committed.size_hint().0);
-        let (mut responders, mut bytes, mut spans) = (Responders::new(), 0, Vec::new());
+        // Round the length up, so that the pools need lists of only a few sizes.
+        let length = committed.size_hint().0.next_power_of_two();
+        let (mut entries, mut responders) = (self.entries.take(length), None);
+        let (mut bytes, mut spans) = (0, Vec::new());
         let span = |parent, index: u64| tracing::debug_span!(parent: parent, "apply", index);
         while let Some((entry, responder)) = committed.try_next().await? {
             if let Some(responder) = responder {
-                responders.reserve(committed.size_hint().0 + 1);
+                let responders = responders.get_or_insert_with(|| self.responders.take(length));
                 responders.push((entry.log_id.index, responder));
             }
             bytes += entry_bytes(&entry);
             spans.extend(crate::raft::trace_entry(&entry, span));
             entries.push(plain(entry));
         }
+        let responders = responders.unwrap_or_else(|| Vec::new().into());
         self.submit(entries, responders, (bytes, spans)).await.map_err(|fault| self.stop(fault))
     }
 
@@ -297,7 +308,7 @@ mod tests {
         let put = Op::put(format!("k{index}"), "v");
         let command = Command::Txn(TxnOp::single(put.0));
         let payload = EntryPayload::Normal(Proposal::from(command).into());
-        Entry { log_id: log_id(LogPosition { term: 1, node: 1, index }), payload }
+        Entry::new(log_id(LogPosition { term: 1, node: 1, index }), payload)
     }
 
     fn open(folder: &Path) -> (LogStore, StateMachine) {

@@ -141,10 +141,8 @@ mod tests {
     #[test]
     fn the_bytes_of_records_are_golden() {
         let mut out = Vec::new();
-        let entry = Entry {
-            log_id: log_id(LogPosition { term: 1, node: 2, index: 3 }),
-            payload: EntryPayload::Blank,
-        };
+        let entry =
+            Entry::new(log_id(LogPosition { term: 1, node: 2, index: 3 }), EntryPayload::Blank);
         assert_eq!(write_entry(&entry, &mut out), (5, 26));
         write_truncate(7, &mut out);
         write_value(Meta::Identity, b"me", &mut out);

@@ -97,7 +97,7 @@ fn at(term: u64, index: u64) -> LogId {
 }
 
 fn blanks(term: u64, indexes: Range<u64>) -> Vec<Entry> {
-    let blank = |index| Entry { log_id: at(term, index), payload: EntryPayload::Blank };
+    let blank = |index| Entry::new(at(term, index), EntryPayload::Blank);
     indexes.map(blank).collect()
 }
 
@@ -299,7 +299,7 @@ async fn old_entries_are_read_from_the_disk_in_bounded_batches() {
         let put = crate::types::Op::put("k", value.clone());
         let command = crate::api::Command::Txn(crate::types::TxnOp::single(put.0));
         let payload = EntryPayload::Normal(crate::api::Proposal::from(command).into());
-        let entry = Entry { log_id: at(1, index), payload };
+        let entry = Entry::new(at(1, index), payload);
         append(&mut log, vec![entry]).await.await.unwrap().unwrap();
     }
     assert!(log.shared().tail_bytes <= TAIL_BYTES_KEPT + (1 << 20), "memory is bounded");
@@ -357,7 +357,7 @@ async fn append_waits_while_a_stalled_disk_has_too_many_unwritten_entries() {
         let put = crate::types::Op::put("k", value.clone());
         let command = crate::api::Command::Txn(crate::types::TxnOp::single(put.0));
         let payload = EntryPayload::Normal(crate::api::Proposal::from(command).into());
-        let entry = Entry { log_id: at(1, index), payload };
+        let entry = Entry::new(at(1, index), payload);
         let append = std::pin::pin!(log.append(vec![entry], IOFlushed::noop()));
         if futures::poll!(append).is_pending() {
             break;
@@ -415,7 +415,7 @@ fn put(index: u64, bytes: usize) -> Entry {
     let put = crate::types::Op::put("k", vec![7; bytes]);
     let command = crate::api::Command::Txn(crate::types::TxnOp::single(put.0));
     let payload = EntryPayload::Normal(crate::api::Proposal::from(command).into());
-    Entry { log_id: at(1, index), payload }
+    Entry::new(at(1, index), payload)
 }
 
 /// The power is lost while a batch of several blocks is written. Whichever blocks reached the disk, the batch was never
@@ -529,7 +529,7 @@ async fn a_read_has_no_gap_between_disk_and_memory() {
         let put = crate::types::Op::put("k", vec![7; READ_BYTES_MAX / 3]);
         let command = crate::api::Command::Txn(crate::types::TxnOp::single(put.0));
         let payload = EntryPayload::Normal(crate::api::Proposal::from(command).into());
-        Entry { log_id: at(1, index), payload }
+        Entry::new(at(1, index), payload)
     };
     let written = append(&mut log, (0..6).map(large).collect()).await;
     written.await.unwrap().unwrap();

@@ -161,8 +161,8 @@ impl PeerServer {
         }
         point(Point::PeerAsked);
         let gate = self.gate.read().await;
-        let mut append =
-            pin!(quietly(Library::Openraft, self.context.raft.append_entries(request)));
+        let append = pin!(self.context.raft.append_entries(request));
+        let mut append = pin!(quietly(Library::Openraft, append));
         // The first poll puts the request into openraft's queue, so the gate can be released.
         let answer = poll_immediate(append.as_mut()).await;
         drop(gate);

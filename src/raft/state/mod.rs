@@ -68,7 +68,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 #[cfg(feature = "bench")]
 pub(crate) use threads::FLUSH_BYTES;
-pub(crate) use threads::Responders;
+pub(crate) use threads::Responder;
 use threads::{Applier, ApplyJob, FlushJob, flush, replying};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::Instant;

@@ -23,6 +23,7 @@ use super::draft::Loaded;
 use super::flush_recorder::DefragmentError;
 use super::{QUEUE_UNITS, State};
 use crate::api::Applied;
+use crate::codec::pool::Pooled;
 use crate::error::{Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock, Inbox};
@@ -88,14 +89,14 @@ pub(super) enum FlushJob {
 /// A callback that runs on one of the two threads.
 pub(super) type StateCallback = Box<dyn FnOnce(&Arc<State>) + Send>;
 
-/// The responders of entries that were proposed on this member, each with the log index of its entry, in order.
-pub(crate) type Responders = Vec<(u64, ApplyResponder<Types>)>;
+/// The log index of an entry that was proposed on this member, and the channel for its result.
+pub(crate) type Responder = (u64, ApplyResponder<Types>);
 
-/// Committed entries, with their responders.
+/// Committed entries, with their responders in the same order.
 pub(super) struct ApplyBatch {
     pub(super) state: Arc<State>,
-    pub(super) entries: Vec<mvcc::CommittedEntry>,
-    pub(super) responders: Responders,
+    pub(super) entries: Pooled<mvcc::CommittedEntry>,
+    pub(super) responders: Pooled<Responder>,
     /// The size of all entries. If a batch is split, its first part keeps the whole size.
     pub(super) bytes: usize,
     /// Reserves the batch's space in the queue. If a batch is split, its last part keeps the permit.
@@ -119,9 +120,9 @@ impl ApplyJob {
 impl ApplyBatch {
     /// Splits off the entries after the first `count`.
     fn split_off(&mut self, count: usize) -> Self {
-        let entries = self.entries.split_off(count);
+        let entries = Pooled::from(self.entries.split_off(count));
         let kept = self.responders.partition_point(|(index, _)| *index < entries[0].position.index);
-        let (responders, permit) = (self.responders.split_off(kept), self.permit.take());
+        let (responders, permit) = (self.responders.split_off(kept).into(), self.permit.take());
         Self { state: Arc::clone(&self.state), entries, responders, bytes: 0, permit }
     }
 }
@@ -212,13 +213,14 @@ impl State {
     /// If the future is dropped, no entry was queued.
     pub(crate) async fn submit(
         self: &Arc<Self>,
-        entries: Vec<mvcc::CommittedEntry>,
-        responders: Responders,
+        entries: impl Into<Pooled<mvcc::CommittedEntry>>,
+        responders: impl Into<Pooled<Responder>>,
         bytes: usize,
     ) -> Result<(), Fault> {
         let units = u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX).min(QUEUE_UNITS);
         let permit = Arc::clone(&self.queue_permits).acquire_many_owned(units).await;
         let (state, permit) = (Arc::clone(self), Some(permit.map_err(|_| self.cause())?));
+        let (entries, responders) = (entries.into(), responders.into());
         self.send(ApplyJob::Apply(ApplyBatch { state, entries, responders, bytes, permit }))
     }
 
@@ -233,8 +235,9 @@ impl State {
     /// Submits entries, and blocks until they are applied.
     #[cfg(test)]
     pub(crate) fn apply_for_test(self: &Arc<Self>, entries: &[mvcc::CommittedEntry]) {
-        let (state, entries) = (Arc::clone(self), entries.to_vec());
-        let batch = ApplyBatch { state, entries, responders: Vec::new(), bytes: 0, permit: None };
+        let (state, entries) = (Arc::clone(self), entries.to_vec().into());
+        let batch =
+            ApplyBatch { state, entries, responders: vec![].into(), bytes: 0, permit: None };
         self.send(ApplyJob::Apply(batch)).unwrap();
         let (done, applied) = std::sync::mpsc::channel();
         let tell = move |_: &Arc<Self>| done.send(()).unwrap();
@@ -399,14 +402,10 @@ impl Applier {
         batches.clear();
     }
 
-    fn try_apply(
-        &mut self,
-        state: &Arc<State>,
-        batches: &mut Vec<ApplyBatch>,
-    ) -> Result<(), Fault> {
+    fn try_apply(&mut self, state: &Arc<State>, batches: &mut [ApplyBatch]) -> Result<(), Fault> {
         self.core.charge(batches.iter().map(|batch| batch.bytes).sum());
         point(Point::StateBegins);
-        let entries = || batches.iter().flat_map(|batch| &batch.entries);
+        let entries = || batches.iter().flat_map(|batch| batch.entries.iter());
         let first = entries().next().map_or(0, |entry| entry.position.index);
         let mut batch = self.core.apply(entries())?;
         point(Point::StateApplied);
@@ -418,7 +417,7 @@ impl Applier {
         point(Point::WatchWake);
         state.watches.wake(batch.touched(), batch.revision);
         // Answer the last entry first. A caller that waits for several answers in order is then woken only once.
-        let responders = batches.drain(..).flat_map(|batch| batch.responders).rev();
+        let responders = batches.iter_mut().flat_map(|batch| batch.responders.drain(..)).rev();
         // Silence openraft, which would log a warning for each response that its proposer no longer waits for.
         quiet(Library::Openraft, || {
             for (index, responder) in responders {

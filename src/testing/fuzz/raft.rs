@@ -193,10 +193,10 @@ pub(crate) mod seeds {
         let expire = Command::Expire { deciding_term: 3, leases: vec![LeaseId::from(7)] };
         let normal = |command: Command| EntryPayload::Normal(Proposal::from(command).into());
         [
-            Entry { log_id: at(1), payload: EntryPayload::Membership(membership()) },
-            Entry { log_id: at(2), payload: EntryPayload::Blank },
-            Entry { log_id: at(3), payload: normal(put) },
-            Entry { log_id: at(4), payload: normal(expire) },
+            Entry::new(at(1), EntryPayload::Membership(membership())),
+            Entry::new(at(2), EntryPayload::Blank),
+            Entry::new(at(3), normal(put)),
+            Entry::new(at(4), normal(expire)),
         ]
     }
 

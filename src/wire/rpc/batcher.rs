@@ -380,7 +380,7 @@ async fn send_batch(
         }
     }
     let answered = async {
-        let call = sender.exchange(kind, requests, latest);
+        let call = pin!(sender.exchange(kind, requests, latest));
         if kind == BatchKind::ForwardedWrite {
             // Keep the slot even after `SLOW`, so that later writes stay in the queue if the leader hangs. Because they
             // were never sent, the follower can forward them to the next leader without the risk that they are applied
@@ -389,7 +389,7 @@ async fn send_batch(
             drop(slot);
             return answers;
         }
-        match select(pin!(call), pin!(sender.timer(now + SLOW))).await {
+        match select(call, pin!(sender.timer(now + SLOW))).await {
             Either::Left((answers, _)) => answers,
             Either::Right(((), call)) => {
                 drop(slot);

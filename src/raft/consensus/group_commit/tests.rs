@@ -103,9 +103,7 @@ async fn a_commit_index_waits_for_entries_only_briefly_and_only_if_a_round_is_ex
     let append = |entries: u64| AppendEntriesRequest::<Types> {
         vote: Vote::new_committed(1, 1),
         prev_log_id: Some(id(0)),
-        entries: (1..=entries)
-            .map(|it| Entry { log_id: id(it), payload: EntryPayload::Blank })
-            .collect(),
+        entries: (1..=entries).map(|it| Entry::new(id(it), EntryPayload::Blank)).collect(),
         leader_commit: Some(id(0)),
     };
     let (owner, (sender, appends)) = (GroupCommit::default(), unbounded());

@@ -24,7 +24,7 @@ fn id(term: u64, index: u64) -> LogId {
 /// Creates a log with entries of these terms, beginning at index 0.
 async fn log(folder: &Path, terms: &[u64]) -> LogStore {
     let mut log = LogStore::open(folder, 64 << 20).unwrap();
-    let entry = |(index, term)| Entry { log_id: id(term, index), payload: EntryPayload::Blank };
+    let entry = |(index, term)| Entry::new(id(term, index), EntryPayload::Blank);
     let entries: Vec<_> = (0..).zip(terms.iter().copied()).map(entry).collect();
     log.append(entries, IOFlushed::noop()).await.unwrap();
     log

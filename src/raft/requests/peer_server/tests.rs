@@ -99,7 +99,7 @@ impl LeaderTracker {
             0 => EntryPayload::Membership(membership()),
             _ => EntryPayload::Blank,
         };
-        Entry { log_id: log_id(self.at(index)), payload }
+        Entry::new(log_id(self.at(index)), payload)
     }
 
     async fn call(&self, kind: PeerKind, number: u16, body: Bytes) -> Bytes {

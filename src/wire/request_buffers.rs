@@ -1,0 +1,50 @@
+//! The buffers for the requests that one connection receives.
+//!
+//! Log entries and memtables are slices of the requests that have brought the writes. A member drops them in bursts,
+//! after each flush of its state, and the next requests use the same buffers again.
+
+use crate::codec::pool::Pool;
+use bytes::Bytes;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A smaller request is not pooled: the allocator is as fast for it.
+const POOLED_BYTES_MIN: usize = 2 << 10;
+/// About what a member drops at once under full load.
+const SPARE_BYTES_MAX: usize = 4 << 20;
+/// How long a connection keeps spare buffers.
+pub(super) const SPARE_TIME: Duration = Duration::from_secs(2);
+
+/// A pool, and the time at which its spare buffers were last freed. `None` until a request needs the pool.
+#[derive(Debug, Default)]
+pub(super) struct RequestBuffers(Option<(Pool<u8>, Instant)>);
+
+impl RequestBuffers {
+    /// Copies the payload of a request that has arrived at `now`.
+    pub(super) fn copy(&mut self, payload: &[u8], now: Instant) -> Bytes {
+        if let Some((pool, freed)) = &mut self.0
+            && now >= *freed + SPARE_TIME
+        {
+            pool.keep_at_most(0);
+            pool.keep_at_most(SPARE_BYTES_MAX);
+            *freed = now;
+        }
+        if payload.len() < POOLED_BYTES_MIN {
+            return Bytes::copy_from_slice(payload);
+        }
+        let (pool, _) = self.0.get_or_insert_with(|| (Pool::new(SPARE_BYTES_MAX), now));
+        let mut buffer = pool.take(payload.len());
+        buffer.extend_from_slice(payload);
+        Bytes::from_owner(buffer)
+    }
+
+    pub(super) fn has_pool(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// The memory of the spare buffers.
+    #[cfg(test)]
+    pub(super) fn spare_bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |(pool, _)| pool.spare_bytes())
+    }
+}

@@ -19,8 +19,7 @@ struct Spares<T> {
     vectors: Vec<Vec<T>>,
     bytes: usize,
     bytes_max: usize,
-    /// The current limit for `bytes`, at most `bytes_max`.
-    limit: usize,
+    is_keeping: bool,
 }
 
 /// A vector that returns to its [`Pool`] when it is dropped.
@@ -31,7 +30,7 @@ pub(crate) struct Pooled<T> {
 
 impl<T> Pool<T> {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        let spares = Spares { vectors: Vec::new(), bytes: 0, bytes_max, limit: bytes_max };
+        let spares = Spares { vectors: Vec::new(), bytes: 0, bytes_max, is_keeping: true };
         Self(Arc::new(Mutex::new(spares)))
     }
 
@@ -46,13 +45,12 @@ impl<T> Pool<T> {
         Pooled { items, pool: Arc::downgrade(&self.0) }
     }
 
-    /// From now on keeps spare room for at most `items` items, and frees the vectors beyond that.
-    pub(crate) fn keep_at_most(&self, items: usize) {
+    /// Sets whether the pool keeps the vectors that return. `false` also frees the spare ones.
+    pub(crate) fn keep_spares(&self, is_keeping: bool) {
         let mut spares = self.spares();
-        spares.limit = items.saturating_mul(size_of::<T>()).min(spares.bytes_max);
-        while spares.bytes > spares.limit {
-            let last = spares.vectors.len() - 1;
-            spares.remove(last);
+        spares.is_keeping = is_keeping;
+        if !is_keeping {
+            (spares.vectors, spares.bytes) = (Vec::new(), 0);
         }
     }
 
@@ -90,8 +88,8 @@ impl<T> Spares<T> {
     /// sizes out.
     fn wants(&self, vector: &Vec<T>) -> bool {
         let bytes = bytes_of(vector);
-        let fits = self.bytes + bytes <= self.limit && self.vectors.len() < SPARES_MAX;
-        fits && (1..=self.bytes_max / 16).contains(&bytes)
+        let fits = self.bytes + bytes <= self.bytes_max && self.vectors.len() < SPARES_MAX;
+        self.is_keeping && fits && (1..=self.bytes_max / 16).contains(&bytes)
     }
 }
 
@@ -172,11 +170,10 @@ mod tests {
         assert!(pool.spares().vectors.is_empty());
         drop((0..20).map(|_| pool.take(100)).collect::<Vec<_>>());
         assert_eq!(pool.spare_bytes(), 1600);
-        pool.keep_at_most(250);
+        pool.keep_spares(false);
         drop(pool.take(60));
-        assert_eq!(pool.spare_bytes(), 200);
-        pool.keep_at_most(0);
-        pool.keep_at_most(usize::MAX);
+        assert_eq!(pool.spare_bytes(), 0);
+        pool.keep_spares(true);
         drop((0..2 * SPARES_MAX).map(|_| pool.take(1)).collect::<Vec<_>>());
         assert_eq!(pool.spare_bytes(), SPARES_MAX);
     }

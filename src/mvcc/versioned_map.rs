@@ -73,9 +73,9 @@ impl<V> VersionedMap<V> {
         Self { entries, index: HashIndex::with_capacity(seed, keys), order: ArcSwap::default() }
     }
 
-    /// Creates an empty map that expects as many entries as this one has, and uses the chunks of dropped predecessors.
+    /// Creates the next map, with room for as many keys. Unless this map is empty, it reuses the chunks of earlier maps.
     pub(super) fn successor(&self) -> Self {
-        self.entries.pool.keep_at_most(2 * self.len() as usize);
+        self.entries.pool.keep_spares(self.len() > 0);
         let entries = ChunkedList::new(self.entries.pool.clone());
         Self { entries, ..Self::new(self.seed(), self.keys()) }
     }

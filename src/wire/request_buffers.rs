@@ -25,8 +25,8 @@ impl RequestBuffers {
         if let Some((pool, freed)) = &mut self.0
             && now >= *freed + SPARE_TIME
         {
-            pool.keep_at_most(0);
-            pool.keep_at_most(SPARE_BYTES_MAX);
+            pool.keep_spares(false);
+            pool.keep_spares(true);
             *freed = now;
         }
         if payload.len() < POOLED_BYTES_MIN {

@@ -183,7 +183,7 @@ pub(crate) fn copy(state: &State, view: View) -> Result<Loaded, Fault> {
 }
 
 /// Converts an entry for the `mvcc` module.
-pub(crate) fn plain(entry: Entry) -> mvcc::CommittedEntry {
+pub(crate) fn plain(entry: &Entry) -> mvcc::CommittedEntry {
     let body = match &entry.payload {
         EntryPayload::Blank => EntryBody::Blank,
         EntryPayload::Normal(payload) => EntryBody::Command(payload.proposal.clone()),
@@ -217,7 +217,7 @@ impl RaftStateMachine<Types> for StateMachine {
             }
             bytes += entry_bytes(&entry);
             spans.extend(crate::raft::trace_entry(&entry, span));
-            entries.push(plain(entry));
+            entries.push(plain(&entry));
         }
         let responders = responders.unwrap_or_else(|| Vec::new().into());
         self.submit(entries, responders, (bytes, spans)).await.map_err(|fault| self.stop(fault))

@@ -173,7 +173,7 @@ impl StoppedMember {
             for entry in self.read_entries(&missing)? {
                 // Check the memory use after each entry, because even a small entry can delete a range of many keys.
                 core.charge(entry_bytes(&entry));
-                core.apply(&[plain(entry)])?;
+                core.apply(&[plain(&entry)])?;
                 if core.bytes() >= FLUSH_BYTES {
                     flush(&mut core)?;
                 }

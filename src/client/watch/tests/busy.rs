@@ -6,7 +6,7 @@ use super::*;
 async fn delay_after(fake: &Fake, client: &Client, burst: u64, value: &str) -> Duration {
     let mut watch = client.watch("k").await.unwrap();
     assert!(is_quiet(&mut watch).await);
-    let last = (0..burst).map(|_| fake.put("k", value)).last().unwrap();
+    let last = (0..burst).map(|_| fake.put("k", value)).max().unwrap();
     assert_eq!(revisions(&mut watch, last).await.len() as u64, burst);
     let (began, next) = (Instant::now(), fake.put("k", "v"));
     assert_eq!(watch.recv().await.unwrap().revision, next);

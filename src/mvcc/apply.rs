@@ -381,8 +381,8 @@ impl<'core> Writer<'core> {
     }
 
     fn transaction(&mut self, txn: &TxnOp, is_valid: bool) -> Result<TxnOutcome, OpError> {
-        // Reject an invalid transaction, although the member that received the request should have done so. Applying
-        // it would stop every member, and would do so again after each restart.
+        // Do not rely on the member that received the request: an invalid transaction would stop every member, again
+        // after each restart. `is_valid` means that this process has already run `check_txn` with success.
         if !is_valid {
             check_txn(txn)?;
         }

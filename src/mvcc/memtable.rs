@@ -105,7 +105,7 @@ impl Memtable {
         }
     }
 
-    /// Creates the empty memtable that follows this one.
+    /// Creates the next, empty memtable. It reuses the memory of earlier ones, unless this one is empty.
     pub(super) fn successor(&self) -> Self {
         let (changes, leases) = (self.changes.successor(), self.leases.successor());
         Self { changes, leases, attachments: self.attachments.successor(), bytes: 0.into() }

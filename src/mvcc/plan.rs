@@ -188,7 +188,7 @@ pub(super) fn check_budget<'a>(
         // A single key or a single page is always within the limits.
         [PlanStep::Get(_) | PlanStep::Put(_)] => Ok(()),
         [PlanStep::Range(_)] if scan_limit.is_unlimited() => Ok(()),
-        // So is the transaction that takes a lock. `Budget` would scan at most two keys more than the limit.
+        // The transaction that takes a lock. `Budget` would accept it too, after a scan of at most `limit + 2` keys.
         [PlanStep::Put(PutOp { prev: false, .. }), PlanStep::Range(range)]
             if range.is_first_keys() && scan_limit.allows(u64::from(range.limit) + 2) =>
         {

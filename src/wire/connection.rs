@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!            ┌───────────────── Connection ──────────────────┐
-//! socket ──▶ │ incoming bytes ──▶ Frame::decode ──▶ poll_next │ ──▶ tarpc, or a peer's loop
-//!        ◀── │ outgoing bytes ◀── Frame::encode ◀── push      │ ◀──
+//! socket ──▶ │ incoming bytes ──▶ decoded frame ──▶ poll_next │ ──▶ tarpc, or a peer's loop
+//!        ◀── │ outgoing bytes ◀── encoded frame ◀── push      │ ◀──
 //!            └───────────────────────────────────────────────┘
 //! ```
 //!
@@ -142,7 +142,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         cx: &mut Context<'_>,
     ) -> Poll<Result<Frame, ConnectionError>> {
         loop {
-            let copy = |payload: &[u8]| self.requests.copy(payload, self.reading.last_reset);
+            let copy = |payload: &[u8]| self.requests.copy(payload);
             if let Some(frame) = Frame::decode_with(&mut self.incoming, self.limits, copy)
                 .map_err(ConnectionError::InvalidFrame)?
             {
@@ -156,6 +156,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Poll::Ready(_) => {
                     self.received.0.fetch_add(1, Ordering::Relaxed);
                     self.reading.reset();
+                    self.requests.free_spares_if_due(self.reading.last_reset);
                 }
                 Poll::Pending => {
                     if self.requests.has_pool()

@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 /// A smaller request is not pooled: the allocator is as fast for it.
 const POOLED_BYTES_MIN: usize = 2 << 10;
-/// About what a member drops at once under full load.
+/// The most memory in spare buffers: about the requests behind a memtable of 8 MiB, which are dropped together.
 const SPARE_BYTES_MAX: usize = 4 << 20;
-/// How long a connection keeps spare buffers.
+/// How often a connection frees its spare buffers. After a silence of this length it drops the whole pool.
 pub(super) const SPARE_TIME: Duration = Duration::from_secs(2);
 
 /// A pool, and the time at which its spare buffers were last freed. `None` until a request needs the pool.
@@ -20,8 +20,8 @@ pub(super) const SPARE_TIME: Duration = Duration::from_secs(2);
 pub(super) struct RequestBuffers(Option<(Pool<u8>, Instant)>);
 
 impl RequestBuffers {
-    /// Copies the payload of a request that has arrived at `now`.
-    pub(super) fn copy(&mut self, payload: &[u8], now: Instant) -> Bytes {
+    /// Frees the spare buffers, unless that was done less than [`SPARE_TIME`] before `now`.
+    pub(super) fn free_spares_if_due(&mut self, now: Instant) {
         if let Some((pool, freed)) = &mut self.0
             && now >= *freed + SPARE_TIME
         {
@@ -29,10 +29,14 @@ impl RequestBuffers {
             pool.keep_spares(true);
             *freed = now;
         }
+    }
+
+    /// Copies the payload of a request into a buffer of its own.
+    pub(super) fn copy(&mut self, payload: &[u8]) -> Bytes {
         if payload.len() < POOLED_BYTES_MIN {
             return Bytes::copy_from_slice(payload);
         }
-        let (pool, _) = self.0.get_or_insert_with(|| (Pool::new(SPARE_BYTES_MAX), now));
+        let (pool, _) = self.0.get_or_insert_with(|| (Pool::new(SPARE_BYTES_MAX), Instant::now()));
         let mut buffer = pool.take(payload.len());
         buffer.extend_from_slice(payload);
         Bytes::from_owner(buffer)

@@ -71,7 +71,7 @@ const ADDED_BYTES_MAX: usize = 256 * 1024;
 /// The longest pause before the next call if a waiting call has returned no changes.
 const EMPTY_ANSWER_PAUSE: Duration = Duration::from_millis(20);
 /// A range is *busy* if one answer has this many revisions of it. A remote client then waits [`BUSY_PAUSE`] before its
-/// next call: a call costs both sides more than dozens of events in it.
+/// next call, to get more events with it: the overhead of a call is as large as that of dozens of events.
 const BUSY_REVISIONS: usize = 8;
 const BUSY_PAUSE: Duration = Duration::from_millis(1);
 /// The client does not wait after an answer of this size. Larger answers would save little, and fill the buffers.

@@ -85,7 +85,7 @@ pub(crate) struct StateMachine {
     responders: Pool<Responder>,
 }
 
-/// The memory of the spare lists of each kind.
+/// The most memory that each of the two pools keeps in spare lists.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 
 impl StateMachine {

@@ -18,6 +18,7 @@
 pub(crate) mod address;
 mod applied;
 mod command;
+mod command_rules;
 mod encoded;
 mod key;
 mod layout;
@@ -28,9 +29,10 @@ mod status_layout;
 
 pub(crate) use applied::Applied;
 pub(crate) use command::{CLIENT_TICKS, Command, HISTORY_TICKS, Proposal, RequestOrigin};
+pub(crate) use command_rules::{check_command, check_range, check_txn};
 pub(crate) use encoded::{CommandKind, EncodedProposal};
 pub(crate) use key::check_key;
-pub(crate) use rules::{check, check_command, check_range, check_txn};
+pub(crate) use rules::check;
 
 use crate::error::{Error, Reason};
 use crate::types::{

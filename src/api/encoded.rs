@@ -10,9 +10,9 @@
 //! an allocation: a transaction that consists of one valid put without a lease and without options.
 
 use super::command::{Command, PROPOSAL_VERSION, Proposal, RequestOrigin};
+use super::command_rules::check_command;
 use super::key::check_key;
 use super::level::Level;
-use super::rules::check_command;
 use crate::codec::buffers::with_scratch;
 use crate::codec::layout::{Input, Layout, Malformed};
 use crate::types::{LeaseId, OpKind, PutOp, Shows, TxnOp, limits};

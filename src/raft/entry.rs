@@ -1,59 +1,57 @@
 //! A log entry in memory.
 
-use super::{EntryPayload, LogId, Membership, Types};
-use openraft::alias::CommittedLeaderIdOf;
-use openraft::entry::RaftEntry;
+use openraft::entry::{RaftEntry, RaftPayload};
+use openraft::vote::RaftCommittedLeaderId;
+use openraft::{Entry, LogId, Membership};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// The fields of an entry: `log_id` and `payload`.
-pub(crate) type EntryFields = openraft::Entry<CommittedLeaderIdOf<Types>, EntryPayload>;
-
-/// A log entry. Clones share it, because each member copies an entry into about five lists on its way to the state.
+/// openraft's entry with its fields `log_id` and `payload`. Clones share the fields, because each member copies an
+/// entry into about five lists on its way to the state.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Entry(Arc<EntryFields>);
+pub(crate) struct SharedEntry<L: RaftCommittedLeaderId, P: RaftPayload>(Arc<Entry<L, P>>);
 
-impl Entry {
+impl<L: RaftCommittedLeaderId, P: RaftPayload> SharedEntry<L, P> {
     /// The memory of an entry without the bytes of its command: the pointer, the two counts of `Arc`, and the fields.
-    pub(crate) const OWN_BYTES: usize = 3 * size_of::<usize>() + size_of::<EntryFields>();
+    pub(crate) const OWN_BYTES: usize = 3 * size_of::<usize>() + size_of::<Entry<L, P>>();
 
-    pub(crate) fn new(log_id: LogId, payload: EntryPayload) -> Self {
-        Self(Arc::new(EntryFields { log_id, payload }))
+    pub(crate) fn new(log_id: LogId<L>, payload: P) -> Self {
+        Self(Arc::new(Entry { log_id, payload }))
     }
 }
 
-impl Deref for Entry {
-    type Target = EntryFields;
+impl<L: RaftCommittedLeaderId, P: RaftPayload> Deref for SharedEntry<L, P> {
+    type Target = Entry<L, P>;
 
-    fn deref(&self) -> &EntryFields {
+    fn deref(&self) -> &Entry<L, P> {
         &self.0
     }
 }
 
-impl fmt::Display for Entry {
+impl<L: RaftCommittedLeaderId, P: RaftPayload> fmt::Display for SharedEntry<L, P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        fmt::Display::fmt(&self.0, f)
     }
 }
 
-impl RaftEntry for Entry {
-    type CommittedLeaderId = CommittedLeaderIdOf<Types>;
-    type Payload = EntryPayload;
+impl<L: RaftCommittedLeaderId, P: RaftPayload + Clone> RaftEntry for SharedEntry<L, P> {
+    type CommittedLeaderId = L;
+    type Payload = P;
 
-    fn new(log_id: LogId, payload: EntryPayload) -> Self {
+    fn new(log_id: LogId<L>, payload: P) -> Self {
         Self::new(log_id, payload)
     }
 
-    fn log_id_parts(&self) -> (&Self::CommittedLeaderId, u64) {
+    fn log_id_parts(&self) -> (&L, u64) {
         self.0.log_id_parts()
     }
 
-    fn set_log_id(&mut self, new: LogId) {
+    fn set_log_id(&mut self, new: LogId<L>) {
         Arc::make_mut(&mut self.0).log_id = new;
     }
 
-    fn get_membership(&self) -> Option<Membership> {
+    fn get_membership(&self) -> Option<Membership<P::NodeId, P::Node>> {
         self.0.get_membership()
     }
 }

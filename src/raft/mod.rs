@@ -57,9 +57,10 @@ pub(crate) mod trace;
 use crate::api::{Applied, EncodedProposal, Proposal};
 use crate::error::{Error, Fault, Reason};
 use consensus::runtime::{Panic, Runtime};
-pub(crate) use entry::Entry;
+use entry::SharedEntry;
 use openraft::StorageError;
 use openraft::errors::{ErrorSource, Fatal};
+use openraft::vote::RaftLeaderId;
 use std::error::Error as _;
 use std::panic::resume_unwind;
 use std::time::Duration;
@@ -73,13 +74,14 @@ openraft::declare_raft_types!(
         R = ApplyResult,
         NodeId = u64,
         Node = Peer,
-        Entry = Entry,
+        Entry = SharedEntry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>,
         ErrorSource = Cause,
         AsyncRuntime = Runtime,
 );
 
 pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
 pub(crate) type Vote = openraft::alias::VoteOf<Types>;
+pub(crate) type Entry = openraft::alias::EntryOf<Types>;
 pub(crate) type EntryPayload = openraft::EntryPayload<Payload, u64, Peer>;
 pub(crate) type Membership = openraft::Membership<u64, Peer>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;

@@ -1,0 +1,361 @@
+//! Validates commands and transactions. No rule reads the stored data, so all members come to the same result.
+
+use super::command::Command;
+use super::key::check_key;
+use super::level::Level;
+use crate::error::Reason;
+use crate::types::{KeyRange, Op, OpKind, Operand, PutOp, RangeOp, TxnOp, limits};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::time::Duration;
+
+pub(crate) fn check_command(command: &Command, ttl_floor: Duration) -> Result<(), Reason> {
+    match command {
+        Command::Txn(txn) => check_txn(txn),
+        Command::Grant { ttl, .. } if *ttl < ttl_floor => {
+            Err(Reason::TtlTooSmall { floor: ttl_floor })
+        }
+        Command::Grant { ttl, .. } if *ttl > limits::TTL_MAX => Err(Reason::TtlTooLarge),
+        Command::Expire { leases, .. } => {
+            within(leases.len(), limits::EXPIRE_LEASES_MAX, |actual, limit| {
+                Reason::TooManyOperations { actual, limit }
+            })
+        }
+        Command::Grant { .. }
+        | Command::Revoke(_)
+        | Command::Compact(_)
+        | Command::Register
+        | Command::HistoryTick { .. }
+        | Command::ClientTick { .. }
+        | Command::SpaceAlarm { .. }
+        | Command::RaiseLevel { .. } => Ok(()),
+    }
+}
+
+/// Checks the keys, ranges, sizes and number of operations of a transaction, and that it changes no key twice.
+pub(crate) fn check_txn(txn: &TxnOp) -> Result<(), Reason> {
+    let mut all = 0;
+    let bytes = check_level(txn, limits::TXN_OPERATIONS_MAX, limits::TXN_DEPTH_MAX, &mut all)?;
+    within(all, limits::TXN_OPERATIONS_ALL_MAX, |actual, limit| Reason::TooManyOperations {
+        actual,
+        limit,
+    })?;
+    within(bytes, limits::REQUEST_BYTES_MAX, |actual, limit| Reason::RequestTooLarge {
+        actual,
+        limit,
+    })?;
+    let branches = [&txn.then, &txn.otherwise];
+    branches
+        .into_iter()
+        .filter(|ops| may_overlap(ops))
+        .try_for_each(|ops| changed_keys(ops).map(drop))
+}
+
+/// Whether `ops` could change a key twice. If not, as with the frequent single put, `check_txn` skips the check for
+/// that.
+fn may_overlap(ops: &[Op]) -> bool {
+    let writes = ops.iter().filter(|op| matches!(op.0, OpKind::Put(_) | OpKind::Delete(_)));
+    writes.count() > 1 || ops.iter().any(|op| matches!(op.0, OpKind::Txn(_)))
+}
+
+/// Checks a transaction and those nested in it, and returns their size in bytes. Adds the number of their comparisons
+/// and operations to `all`.
+///
+/// `budget` is the most items that each list of `txn` (`when`, `then`, `otherwise`) may have. `depth` is how many more
+/// levels of nesting are allowed.
+fn check_level(txn: &TxnOp, budget: usize, depth: usize, all: &mut usize) -> Result<usize, Reason> {
+    *all += txn.when.len() + txn.then.len() + txn.otherwise.len();
+    let used = txn.when.len().max(txn.then.len()).max(txn.otherwise.len());
+    within(used, budget, |actual, limit| Reason::TooManyOperations { actual, limit })?;
+    let mut bytes = 0;
+    for compare in &txn.when {
+        check_range(&compare.range)?;
+        bytes += KeyRange::bytes(&compare.range);
+        if let Operand::Value(value) = &compare.operand {
+            bytes += value.len();
+        }
+    }
+    for op in txn.operations() {
+        bytes += match &op.0 {
+            OpKind::Put(put) => check_put(put)?,
+            OpKind::Get(get) => {
+                check_key(&get.key)?;
+                get.key.len()
+            }
+            OpKind::Delete(delete) => {
+                check_range(&delete.range)?;
+                KeyRange::bytes(&delete.range)
+            }
+            OpKind::Range(RangeOp { range, .. }) => {
+                check_range(range)?;
+                KeyRange::bytes(range)
+            }
+            OpKind::Txn(_) if depth == 0 => {
+                let limit = limits::TXN_DEPTH_MAX as u64;
+                return Err(Reason::TooManyOperations { actual: limit + 1, limit });
+            }
+            OpKind::Txn(nested) => check_level(nested, budget - used, depth - 1, all)?,
+        };
+    }
+    Ok(bytes)
+}
+
+fn check_put(put: &PutOp) -> Result<usize, Reason> {
+    check_key(&put.key)?;
+    if put.ignore_value && !put.value.is_empty() {
+        return Err(Reason::ValueProvided);
+    }
+    if put.ignore_lease && put.lease.is_some() {
+        return Err(Reason::LeaseProvided);
+    }
+    within(put.value.len(), Level::NEWEST.value_bytes_max(), |actual, limit| {
+        Reason::ValueTooLarge { actual, limit }
+    })?;
+    Ok(put.key.len() + put.value.len())
+}
+
+/// Checks a range. A range of a single key must name a valid key. The bounds of other ranges need not be valid keys:
+/// the range of all keys starts at the empty string, for example.
+pub(crate) fn check_range(range: &KeyRange) -> Result<(), Reason> {
+    if let Some(key) = range.as_key() {
+        return check_key(key);
+    }
+    if range.is_empty() {
+        return Err(Reason::EmptyRange);
+    }
+    let longest = range.start.len().max(range.end.as_ref().map_or(0, Bytes::len));
+    // Allow one byte more than the longest key. The end of a range is exclusive, so a range whose last key is `k` ends
+    // at `k` followed by a zero byte.
+    within(longest, limits::KEY_BYTES_MAX + 1, |actual, limit| Reason::KeyTooLong { actual, limit })
+}
+
+pub(super) fn within(
+    actual: usize,
+    limit: usize,
+    reason: impl FnOnce(u64, u64) -> Reason,
+) -> Result<(), Reason> {
+    if actual <= limit { Ok(()) } else { Err(reason(actual as u64, limit as u64)) }
+}
+
+/// The keys that a list of operations can change.
+#[derive(Default)]
+struct ChangedKeys<'a> {
+    puts: BTreeSet<&'a [u8]>,
+    deletes: Spans<'a>,
+}
+
+/// A set of key ranges, as a map from start to end (`None`: unbounded). Ranges that touch or overlap are merged. A
+/// lookup must take logarithmic time, because a client may send hundreds of thousands of ranges and keys.
+#[derive(Default)]
+struct Spans<'a>(BTreeMap<&'a [u8], Option<&'a [u8]>>);
+
+impl<'a> Spans<'a> {
+    fn contains(&self, key: &[u8]) -> bool {
+        let last = self.0.range(..=key).next_back();
+        last.is_some_and(|(_, end)| end.is_none_or(|end| key < end))
+    }
+
+    /// Whether any of the keys lies in the set.
+    fn contains_any(&self, keys: &BTreeSet<&[u8]>) -> bool {
+        if keys.len() <= self.0.len() {
+            return keys.iter().any(|key| self.contains(key));
+        }
+        self.0.iter().any(|(start, end)| {
+            let end = end.map_or(Bound::Unbounded, Bound::Excluded);
+            keys.range::<[u8], _>((Bound::Included(*start), end)).next().is_some()
+        })
+    }
+
+    fn add(&mut self, mut start: &'a [u8], mut end: Option<&'a [u8]>) {
+        let later = |a: Option<&'a [u8]>, b: Option<&'a [u8]>| Some(a?.max(b?));
+        if let Some((before, its_end)) = self.0.range(..=start).next_back()
+            && its_end.is_none_or(|its_end| its_end >= start)
+        {
+            (start, end) = (before, later(end, *its_end));
+        }
+        while let Some((next, its_end)) = self.0.range(start..).next()
+            && end.is_none_or(|end| *next <= end)
+        {
+            let (next, its_end) = (*next, *its_end);
+            end = later(end, its_end);
+            self.0.remove(next);
+        }
+        self.0.insert(start, end);
+    }
+}
+
+/// Returns the keys that the operations change. Refuses operations that could change a key twice: two puts, or a put
+/// and a delete in either order.
+///
+/// Deletes may overlap, because the second one finds no key any more. The two branches of a nested transaction may
+/// change the same key, because only one of them is carried out.
+fn changed_keys(ops: &[Op]) -> Result<ChangedKeys<'_>, Reason> {
+    let mut all = ChangedKeys::default();
+    for op in ops {
+        match &op.0 {
+            OpKind::Put(put) => {
+                all.disjoint(&ChangedKeys::put(&put.key))?.add(ChangedKeys::put(&put.key))
+            }
+            OpKind::Delete(delete) => {
+                let delete = ChangedKeys::delete(&delete.range);
+                all.disjoint(&delete)?.add(delete);
+            }
+            OpKind::Get(_) | OpKind::Range(_) => {}
+            OpKind::Txn(nested) => {
+                let (then, otherwise) =
+                    (changed_keys(&nested.then)?, changed_keys(&nested.otherwise)?);
+                all.disjoint(&then)?.disjoint(&otherwise)?.add(then);
+                all.add(otherwise);
+            }
+        }
+    }
+    Ok(all)
+}
+
+impl<'a> ChangedKeys<'a> {
+    fn put(key: &'a Bytes) -> Self {
+        Self { puts: BTreeSet::from([&key[..]]), deletes: Spans::default() }
+    }
+
+    fn delete(range: &'a KeyRange) -> Self {
+        let span = (&range.start[..], range.end.as_deref());
+        Self { puts: BTreeSet::new(), deletes: Spans(BTreeMap::from([span])) }
+    }
+
+    fn disjoint(&mut self, other: &Self) -> Result<&mut Self, Reason> {
+        let twice = other.puts.iter().any(|key| self.puts.contains(key))
+            || self.deletes.contains_any(&other.puts)
+            || other.deletes.contains_any(&self.puts);
+        if twice { Err(Reason::DuplicateKey) } else { Ok(self) }
+    }
+
+    fn add(&mut self, other: Self) {
+        self.puts.extend(other.puts);
+        other.deletes.0.into_iter().for_each(|(start, end)| self.deletes.add(start, end));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    fn check_ops(ops: impl IntoIterator<Item = Op>) -> Result<(), Reason> {
+        check_txn(&TxnOp { then: ops.into_iter().collect(), ..TxnOp::default() })
+    }
+
+    #[test]
+    fn invalid_keys_and_ranges_are_refused() {
+        assert_eq!(check_key(b""), Err(Reason::EmptyKey));
+        assert_eq!(check_key(b"\0settings"), Err(Reason::ReservedKey));
+        assert_eq!(check_key(&[b'k'; 1024]), Ok(()));
+        assert!(matches!(check_key(&[b'k'; 1025]), Err(Reason::KeyTooLong { actual: 1025, .. })));
+        let mut zeros = [0; 1024];
+        zeros[0] = b'k';
+        assert!(matches!(check_key(&zeros), Err(Reason::KeyTooLong { .. })));
+        assert_eq!(check_range(&KeyRange::key("")), Err(Reason::EmptyKey));
+        assert_eq!(check_range(&KeyRange::from("b".."a")), Err(Reason::EmptyRange));
+        assert_eq!(check_range(&KeyRange::all()), Ok(()));
+    }
+
+    #[test]
+    fn a_transaction_that_could_change_a_key_twice_is_refused() {
+        let put = |key: &str| Op::put(key, "v");
+        let twice = Err(Reason::DuplicateKey);
+        assert_eq!(check_ops([put("k"), put("k")]), twice);
+        assert_eq!(check_ops([put("k"), Op::delete(KeyRange::prefix("k"))]), twice);
+        assert_eq!(check_ops([Op::delete("a"..), put("b")]), twice);
+        assert_eq!(check_ops([put("k"), Op::txn([], [put("k")], [])]), twice);
+        assert_eq!(check_ops([Op::txn([], [put("k")], []), Op::delete("k")]), twice);
+        assert_eq!(check_ops([Op::txn([], [put("k")], [put("k")])]), Ok(()));
+        assert_eq!(check_ops([Op::delete("a".."m"), Op::delete("k"..), put("a0/")]), twice);
+        assert_eq!(check_ops([Op::delete("a".."m"), Op::delete("k".."z")]), Ok(()));
+    }
+
+    /// The check for keys that change twice must not compare every pair of operations. That would take minutes, and
+    /// block a thread that serves other requests.
+    #[test]
+    fn a_transaction_with_thousands_of_nested_operations_is_checked_quickly() {
+        let nested = |ops: Vec<Op>| -> Vec<Op> {
+            ops.chunks(13).map(|some| Op::txn([], some.to_vec(), [])).collect()
+        };
+        let half = limits::TXN_OPERATIONS_ALL_MAX as u32 * 4 / 10;
+        let many = |op: &dyn Fn(u32) -> Op| nested(nested((0..half).map(op).collect()));
+        let deletes = many(&|number| Op::delete([&b"a"[..], &number.to_be_bytes()].concat()));
+        let puts = many(&|number| Op::put([&b"b"[..], &number.to_be_bytes()].concat(), ""));
+        let all = |puts: Vec<Op>| [deletes.clone(), puts].concat();
+        assert_eq!(check_ops(all(puts.clone())), Ok(()));
+        let twice = Op::put([&b"a"[..], &9u32.to_be_bytes()].concat(), "");
+        assert_eq!(
+            check_ops(all(puts[1..].iter().cloned().chain([twice]).collect())),
+            Err(Reason::DuplicateKey)
+        );
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+        #[test]
+        fn spans_hold_exactly_the_keys_of_their_ranges(
+            ranges in vec((vec(0..3u8, 0..4), proptest::option::of(vec(0..3u8, 1..4))), 0..8),
+            keys in vec(vec(0..3u8, 1..4), 0..12),
+        ) {
+            let range = |(start, end): (Vec<u8>, Option<Vec<u8>>)| KeyRange {
+                start: start.into(),
+                end: end.map(Bytes::from),
+            };
+            let ranges: Vec<_> =
+                ranges.into_iter().map(range).filter(|range| !range.is_empty()).collect();
+            let mut spans = Spans::default();
+            ranges.iter().for_each(|range| spans.add(&range.start, range.end.as_deref()));
+            let is_in_any = |key: &[u8]| ranges.iter().any(|range| range.contains(key));
+            for key in &keys {
+                prop_assert_eq!(spans.contains(key), is_in_any(key));
+            }
+            for some in [&keys[..], &keys[..keys.len().min(1)]] {
+                let any = some.iter().any(|key| is_in_any(key));
+                prop_assert_eq!(spans.contains_any(&some.iter().map(|key| &key[..]).collect()), any);
+            }
+        }
+    }
+
+    #[test]
+    fn transactions_over_the_limits_are_refused() {
+        let put = |index: usize| Op::put(format!("k{index}"), "v");
+        assert_eq!(check_ops((0..128).map(put)), Ok(()));
+        assert!(matches!(
+            check_ops((0..129).map(put)),
+            Err(Reason::TooManyOperations { actual: 129, limit: 128 })
+        ));
+        let value = vec![0; limits::VALUE_BYTES_MAX];
+        let large = |key: &str| Op::put(key, value.clone());
+        assert_eq!(check_ops([large("a")]), Ok(()));
+        assert!(matches!(check_ops([large("a"), large("b")]), Err(Reason::RequestTooLarge { .. })));
+        let mut deep = put(0);
+        for _ in 0..=limits::TXN_DEPTH_MAX {
+            deep = Op::txn([], [deep], []);
+        }
+        assert!(matches!(check_ops([deep]), Err(Reason::TooManyOperations { .. })));
+        // The total limit counts the comparisons and the operations of both branches.
+        let limit = limits::TXN_OPERATIONS_ALL_MAX as u64;
+        let reads = |count: usize| (0..count).map(|_| Op::get("k"));
+        let nested = |_| Op::txn([crate::types::Compare::exists("k")], reads(31), reads(31));
+        let all = || (0..limit / 64).map(nested);
+        assert_eq!(check_ops(all()), Ok(()));
+        assert_eq!(
+            check_ops(all().chain([Op::get("k")])),
+            Err(Reason::TooManyOperations { actual: limit + 1, limit })
+        );
+    }
+
+    #[test]
+    fn a_lease_with_too_short_or_too_long_a_ttl_is_refused() {
+        let floor = Duration::from_secs(3);
+        let grant = |ttl| check_command(&Command::Grant { id: None, ttl }, floor);
+        assert_eq!(grant(Duration::ZERO), Err(Reason::TtlTooSmall { floor }));
+        assert_eq!(grant(floor), Ok(()));
+        assert_eq!(grant(Duration::MAX), Err(Reason::TtlTooLarge));
+    }
+}

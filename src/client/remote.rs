@@ -27,6 +27,9 @@ impl Client {
     /// the client continues with another member, at the address that the member advertises. If this process cannot
     /// reach the advertised addresses, pass an endpoint for each member, or the address of a load balancer.
     ///
+    /// While the client makes more than about 160 calls with small writes a second, it sends these directly to the
+    /// leader, if it can reach the leader's advertised address. [`ClientBuilder::only_endpoints`] turns this off.
+    ///
     /// Must be called within a tokio runtime that has timers and I/O enabled. The background tasks of the client run
     /// there.
     ///
@@ -116,9 +119,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Makes the client use only the given endpoints, and never the addresses that the members advertise. With a single
-    /// endpoint, every request then goes to that member. This is useful for a tool that asks each member for its
-    /// status.
+    /// Makes the client use only the given endpoints, and never the addresses that the members advertise: neither after
+    /// a failure, nor to send frequent writes directly to the leader. With a single endpoint, every request then goes to
+    /// that member. This is useful for a tool that asks each member for its status.
     ///
     /// ```no_run
     /// # async fn f() -> quorate::Result<()> {

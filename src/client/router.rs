@@ -8,7 +8,8 @@
 //! ```
 //!
 //! It does not matter which member leads, because every member forwards writes. So all requests go to the same
-//! endpoint. At first that is the one that answered first during `connect`, which is probably the nearest.
+//! endpoint. At first that is the one that answered first during `connect`, which is probably the nearest. The one
+//! exception are the small writes of a client that writes often ([`direct_writes`]).
 //!
 //! A member that is cut off from the others still answers, but it can neither carry out writes nor learn of changes. So
 //! a background task regularly checks whether the current endpoint *has a quorum*: whether it can serve a linearizable
@@ -24,7 +25,11 @@
 //! - Endpoints that the application has configured are never removed, even if the list of members does not contain
 //!   their addresses: a configured host name may still resolve to a member.
 
+mod direct_writes;
+
+use self::direct_writes::DirectWrites;
 use super::backoff::{jitter, random};
+use super::sender::Service;
 use crate::api::{Call, Query, Request, Response};
 use crate::error::{Error, Reason};
 use crate::types::{Consistency, Status, TxnOp};
@@ -78,7 +83,8 @@ struct Inner {
     /// at the old endpoint.
     watch_endpoint: watch::Sender<String>,
     failed: Arc<Notify>,
-    /// The tasks that run [`refresh`] and [`notice_proxy`].
+    direct_writes: Arc<DirectWrites>,
+    /// The tasks that run [`refresh`], [`find_routes`] and [`notice_proxy`].
     task: Mutex<JoinSet<()>>,
 }
 
@@ -133,11 +139,17 @@ impl Router {
             }),
             watch_endpoint,
             failed: Arc::default(),
+            direct_writes: Arc::default(),
             task: Mutex::default(),
         }));
         router.0.update_members(status, true);
         let refresh = refresh(Arc::downgrade(&router.0), Arc::clone(&router.0.failed));
         lock(&router.0.task).spawn_on(refresh, runtime);
+        if uses_members {
+            let routes =
+                find_routes(Arc::downgrade(&router.0), Arc::clone(&router.0.direct_writes));
+            lock(&router.0.task).spawn_on(routes, runtime);
+        }
         if uses_members
             && !router.0.configured.iter().any(|address| router.0.is_advertised(address))
         {
@@ -152,12 +164,13 @@ impl Router {
         let is_long = call.timeout >= FAIR_TIMEOUT
             || matches!(call.request, Request::KeepAlive { .. } | Request::RenewSessions(_));
         let is_watch = matches!(call.request, Request::Watch(_));
-        let (address, answer) = match call.request {
-            Request::Watch(_) => match self.watch_changes(call).await {
+        let (address, answer) = match self.0.direct_writes.choose(&call) {
+            Some(route) => self.0.direct_writes.send(route, call, is_endpoint_failure).await,
+            None if is_watch => match self.watch_changes(call).await {
                 Some(answer) => answer,
                 None => return Err(Reason::ConnectionLost.into()),
             },
-            _ => {
+            None => {
                 let (address, stub) = self.0.current();
                 let mut dropped = DroppedCall(Some(Arc::clone(&self.0.failed)));
                 let answer = stub.call(call).await;
@@ -502,6 +515,13 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
             inner.switch(&address, &other, &error);
         }
     }
+}
+
+/// Runs the background task of [`DirectWrites`], without keeping the router alive.
+async fn find_routes(router: Weak<Inner>, writes: Arc<DirectWrites>) {
+    let endpoint = || Some(Service::new(router.upgrade()?.current().1));
+    let connect = |address: &str| Some(Service::new(router.upgrade()?.endpoint(address).stub));
+    writes.run(endpoint, connect).await;
 }
 
 /// Detects whether the client can reach the group only through a proxy. Tries the advertised addresses of the members

@@ -55,7 +55,7 @@ pub(crate) struct ServerLimits {
     pub(crate) peer_idle: Duration,
     /// The most simultaneous handshakes. Further connections wait in the kernel's queue.
     pub(crate) handshakes: usize,
-    /// The most Rpc connections from clients. Each client opens up to two.
+    /// The most Rpc connections from clients. Each client opens up to two, and one to the leader while it writes often.
     pub(crate) rpc_connections: usize,
     /// The most Rpc connections from members, which forward requests to the leader. This limit is separate, so that
     /// clients cannot use up the connections that members need.

@@ -46,7 +46,7 @@ use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -340,18 +340,14 @@ pub(super) async fn yield_now() {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProcessId(u32);
 
-/// A function that returns the process id without a system call. Every request compares the process id to detect a
-/// fork, and a system call for that would take as long as a whole read from a member in this process.
-static READ_ID: OnceLock<fn() -> u32> = OnceLock::new();
-
 impl ProcessId {
+    /// Every request calls this to detect a fork. A system call for that takes as long as a whole read from a member in
+    /// this process. Avoiding it needs a dependency that only the feature `node` has.
     pub(crate) fn current() -> Self {
-        Self(READ_ID.get().map_or_else(std::process::id, |id| id()))
-    }
-
-    /// Sets a fast function that returns the id of the current process. It must be correct after a fork as well.
-    pub(crate) fn read_with(id: fn() -> u32) {
-        READ_ID.get_or_init(|| id);
+        #[cfg(feature = "node")]
+        return Self(crate::lmdb::process_id());
+        #[cfg(not(feature = "node"))]
+        Self(std::process::id())
     }
 
     /// Whether the current process has another id than `self`, which means that it is a forked child.

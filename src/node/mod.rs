@@ -31,7 +31,7 @@ pub use events::GroupEvents;
 pub use options::NodeOptions;
 
 use crate::api::{Call, Response};
-use crate::client::runtime::{ProcessId, RuntimeHandle};
+use crate::client::runtime::RuntimeHandle;
 use crate::client::{Client, SharedWrites};
 use crate::error::{Error, Fault, Reason, Result};
 use crate::lmdb::{self, FolderLock};
@@ -425,7 +425,6 @@ struct PrivateRuntime {
 
 impl PrivateRuntime {
     fn start() -> Result<Self> {
-        ProcessId::read_with(lmdb::process_id);
         #[cfg(feature = "sim")]
         if crate::sim::world().is_some() {
             return Ok(Self { handle: Handle::current(), own: None });

@@ -237,7 +237,7 @@ pub(crate) fn read_list<T: Layout>(
     input: &mut Input,
     count_max: usize,
 ) -> Result<Vec<T>, Malformed> {
-    let count = u32::read(&mut input.clone())? as usize;
+    let count = u32::from_be_bytes(*input.peek().first_chunk().ok_or(Malformed)?) as usize;
     if count <= count_max { Vec::read(input) } else { Err(Malformed) }
 }
 

@@ -208,7 +208,8 @@ impl<V> VersionedMap<V> {
     /// included.
     fn ordered(&self, version: u32) -> Arc<KeyOrder> {
         let now = self.order.load_full();
-        if now.upto >= version {
+        let sorted: usize = now.runs.iter().map(|run| run.len()).sum();
+        if now.upto >= version || sorted == self.keys() {
             return now;
         }
         let extended = Arc::new(now.extended(self, version));

@@ -27,8 +27,8 @@ impl Client {
     /// the client continues with another member, at the address that the member advertises. If this process cannot
     /// reach the advertised addresses, pass an endpoint for each member, or the address of a load balancer.
     ///
-    /// While the client makes more than about 160 calls with small writes a second, it sends these directly to the
-    /// leader, if it can reach the leader's advertised address. [`ClientBuilder::only_endpoints`] turns this off.
+    /// While the client writes very often, it may also connect to the address that the leader advertises, and send
+    /// writes there to save a hop. If it cannot reach that address, it stays with its endpoint.
     ///
     /// Must be called within a tokio runtime that has timers and I/O enabled. The background tasks of the client run
     /// there.

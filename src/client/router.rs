@@ -165,7 +165,12 @@ impl Router {
             || matches!(call.request, Request::KeepAlive { .. } | Request::RenewSessions(_));
         let is_watch = matches!(call.request, Request::Watch(_));
         let (address, answer) = match self.0.direct_writes.choose(&call) {
-            Some(route) => self.0.direct_writes.send(route, call, is_endpoint_failure).await,
+            Some(route) => {
+                let sent = self.0.direct_writes.send(route, call, is_endpoint_failure).await;
+                // Later serializable reads name the revision of these writes, and should still share their calls.
+                sent.1.iter().for_each(|response| self.0.current().1.observe(response));
+                sent
+            }
             None if is_watch => match self.watch_changes(call).await {
                 Some(answer) => answer,
                 None => return Err(Reason::ConnectionLost.into()),

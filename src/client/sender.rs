@@ -57,7 +57,7 @@ pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// One attempt gets a third of the request's timeout, but not less than [`ATTEMPT_MIN`], so that there is time for
 /// another one.
 const ATTEMPT_PART: u32 = 3;
-const ATTEMPT_MIN: Duration = Duration::from_secs(2);
+pub(super) const ATTEMPT_MIN: Duration = Duration::from_secs(2);
 
 /// The retry budget allows one retry for every five requests of the last ten seconds, plus ten retries a second.
 const BUDGET_TIME: Duration = Duration::from_secs(10);

@@ -108,10 +108,17 @@ impl RpcClient {
         cancelled: impl Future<Output = Reason>,
     ) -> Result<Response, Error> {
         let Inner { sender, batcher } = &*self.0;
-        match batcher.kind(&call.request) {
+        let answer = match batcher.kind(&call.request) {
             Some(kind) => batcher.call(sender, kind, call, cancelled).await,
             None => Box::pin(sender.send_until(&call, cancelled)).await,
-        }
+        };
+        answer.inspect(|response| self.observe(response))
+    }
+
+    /// Notes that the server has the revision of `response`, or is about to have it. Reads that need at most this
+    /// revision may then share a call.
+    pub(crate) fn observe(&self, response: &Response) {
+        self.0.batcher.observe(response);
     }
 
     /// Ends all pending watch calls, and closes `follows`, the connection that carries them. The member then frees its

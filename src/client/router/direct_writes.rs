@@ -1,26 +1,28 @@
-//! Sends the small writes of a busy remote client directly to the leader.
+//! Sends the small writes of a busy remote client directly to the leader. A write is *small* if it may share a call
+//! with others: neither its request nor its answer can be large.
 //!
 //! A client sends its requests to one member, its *endpoint*. If that is a follower, it forwards each call with writes
 //! to the leader, which takes two more messages. A *route* is a connection to the leader that avoids them. Clients that
 //! write rarely get none: followers join their many calls into few, and spare the leader a connection for each of them.
 //!
 //! ```text
-//! small write ─┬─ the client is busy, and has a route ──▶ leader
-//!              └─ else ──▶ endpoint ── forwards ─────────▶ leader
+//! small write ─┬─ the client is busy, and a route is open ──▶ leader
+//!              └─ else ──▶ endpoint ── forwards ────────────▶ leader
 //!
-//! background task, while the client is busy:   asks the endpoint which member leads ──▶ asks that member ──▶ route
+//! background task:   asks the endpoint which member leads ──▶ asks that member ──▶ opens, keeps or closes the route
 //! ```
 //!
 //! Invariants
 //! - A write never waits for a route. The task opens one only after the leader has answered over its connection.
 //! - A direct write has a request id, and time for a second attempt. So the client can repeat it through the endpoint.
-//! - The task closes the route if the endpoint names another leader, or if the endpoint or the leader does not answer.
-//!   Calls on a closed route fail after [`GRACE`]. A leader that is only slow to write answers, and keeps its calls.
-//! - A route that is out of date does no harm: a former leader forwards writes like any other member.
+//! - Any doubt closes the route: a failed call, a member that does not answer the task, or an endpoint without a leader.
+//!   A closed route takes no new calls, and its calls in flight continue.
+//! - The client gives up a direct call early only if the endpoint knows the leader of a later term. A follower gives up
+//!   a forwarded call by the same rule.
 
 use crate::api::{Call, EncodedProposal, Request, Response};
 use crate::client::backoff::Backoff;
-use crate::client::sender::Service;
+use crate::client::sender::{ATTEMPT_MIN, Service};
 use crate::error::{Error, Reason};
 use crate::types::{NodeId, Status};
 use futures::future::{Either, select};
@@ -32,106 +34,109 @@ use tokio::time::{Instant, sleep};
 use tower::ServiceExt;
 
 /// A client is *busy* once it has made this many calls with small writes within a [`PERIOD`], until the next period
-/// ends. This also protects the leader: if it is overloaded, calls take longer, and clients stop being busy. The number
-/// is low in tests, whose clients write rarely.
+/// ends. The number is low in tests, whose clients write rarely.
 const BUSY_CALLS: u32 = if cfg!(any(test, feature = "sim")) { 3 } else { 32 };
-/// The time over which calls are counted, and the pause between two checks of a route.
+/// The time over which calls are counted, and the pause between two checks of the task.
 const PERIOD: Duration = Duration::from_millis(200);
 /// How long a member may take to answer the status request of a check.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(400);
-/// How long the calls on a closed route may still take. After an orderly change of the leader they succeed in this
-/// time, and need no second attempt.
-const GRACE: Duration = Duration::from_millis(200);
-/// The shortest timeout of a direct call. If the leader hangs, the call fails after `PERIOD`, two `STATUS_TIMEOUT` and
-/// `GRACE` at the latest, and the rest is left for the second attempt.
-const TIMEOUT_MIN: Duration = Duration::from_millis(1500);
-/// The longest pause between two attempts to open a route. A firewall may keep the client from the leader for good.
+/// How long a call may still take after its leader was replaced. After an orderly change of the leader it succeeds in
+/// this time, and needs no second attempt.
+const GRACE: Duration = Duration::from_millis(100);
+/// A call is direct only if its timeout is longer. Such a timeout is only a part of the time that its writes have, so
+/// they can be repeated. The clients of a simulation have shorter timeouts.
+const TIMEOUT_FLOOR: Duration = if cfg!(feature = "sim") { STATUS_TIMEOUT } else { ATTEMPT_MIN };
+/// The longest pause between two connections to the same leader. A firewall may keep the client from it for good.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// The leader, as the endpoint knows it.
+#[derive(Debug, PartialEq, Eq)]
+struct NamedLeader {
+    id: NodeId,
+    term: u64,
+    address: String,
+}
 
 /// A connection to the leader.
 #[derive(Debug)]
-struct Route {
-    address: String,
+pub(super) struct Route {
+    leader: NamedLeader,
     stub: Service,
 }
 
 /// Decides which calls go directly to the leader, and sends them.
 #[derive(Debug, Default)]
 pub(super) struct DirectWrites {
-    /// The open route. Each direct call holds a receiver, so their number is that of the direct calls in flight.
-    route: watch::Sender<Option<Arc<Route>>>,
-    rate: Mutex<CallRate>,
+    state: Mutex<RouteState>,
+    /// The latest term of which the endpoint has known the leader.
+    term: watch::Sender<u64>,
     became_busy: Notify,
 }
 
-/// Counts the calls that could be direct.
 #[derive(Debug, Default)]
-struct CallRate {
+struct RouteState {
+    open: Option<Arc<Route>>,
     period_end: Option<Instant>,
     calls_in_period: u32,
     busy_until: Option<Instant>,
-}
-
-/// The route that was chosen for one call.
-pub(super) struct ChosenRoute {
-    route: Arc<Route>,
-    /// Reports a change when this route is closed.
-    changes: watch::Receiver<Option<Arc<Route>>>,
+    /// The latest deadline of the calls that the client has made while it was busy. The task works until then, because
+    /// one of them may still be in flight. So a client that writes in bursts also keeps its connection.
+    checks_until: Option<Instant>,
 }
 
 impl DirectWrites {
     /// Returns a route if the call should go directly to the leader. Each call that could do so counts towards
     /// [`BUSY_CALLS`].
-    pub(super) fn choose(&self, call: &Call) -> Option<ChosenRoute> {
+    pub(super) fn choose(&self, call: &Call) -> Option<Arc<Route>> {
         let Request::Propose { proposals, .. } = &call.request else { return None };
-        // A repeated write gets the answer that the group has kept, and the group does not keep large answers.
-        let can_be_repeated = |it: &EncodedProposal| it.origin().is_some() && it.is_small();
-        if call.timeout < TIMEOUT_MIN || !proposals.iter().all(can_be_repeated) {
+        // A large write would gain little, and would delay the task's checks, which use the same connection.
+        let is_suited = |it: &EncodedProposal| it.origin().is_some() && it.is_small();
+        if call.timeout <= TIMEOUT_FLOOR || !proposals.iter().all(is_suited) {
             return None;
         }
-        if !self.count_call() {
-            return None;
-        }
-        let mut changes = self.route.subscribe();
-        let route = changes.borrow_and_update().clone()?;
-        Some(ChosenRoute { route, changes })
-    }
-
-    /// Counts a call, and returns whether the client is busy.
-    fn count_call(&self) -> bool {
-        let (now, mut rate) = (Instant::now(), self.rate());
-        let (end, calls) = match rate.period_end {
-            Some(end) if now < end => (end, rate.calls_in_period.saturating_add(1)),
+        // Read the clock under the lock, as the task does. Otherwise the task could become idle unnoticed.
+        let (mut state, now) = (self.state(), Instant::now());
+        let (end, calls) = match state.period_end {
+            Some(end) if now < end => (end, state.calls_in_period.saturating_add(1)),
             _ => (now + PERIOD, 1),
         };
-        (rate.period_end, rate.calls_in_period) = (Some(end), calls);
+        (state.period_end, state.calls_in_period) = (Some(end), calls);
         if calls == BUSY_CALLS {
-            rate.busy_until = Some(end + PERIOD);
+            state.busy_until = Some(end + PERIOD);
+        }
+        if state.busy_until <= Some(now) {
+            return None;
+        }
+        let was_idle = state.checks_until <= Some(now);
+        state.checks_until = state.checks_until.max(Some(now + call.timeout));
+        let route = state.open.clone();
+        drop(state);
+        if was_idle {
             self.became_busy.notify_one();
         }
-        rate.busy_until > Some(now)
+        route
     }
 
-    fn rate(&self) -> MutexGuard<'_, CallRate> {
-        self.rate.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, RouteState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a call over its route, and returns the address of the leader with the answer. If `is_failure` holds for
-    /// the error of the call or of one of its writes, closes the route, so that the next attempt goes to the endpoint.
+    /// Sends a call over a route, and returns the address of the leader with the answer. Closes the route if
+    /// `is_failure` holds for the error of the call or of one of its writes.
     pub(super) async fn send(
         &self,
-        ChosenRoute { route, mut changes }: ChosenRoute,
+        route: Arc<Route>,
         call: Call,
         is_failure: fn(&Error) -> bool,
     ) -> (String, Result<Response, Error>) {
-        let closed = async {
+        let replaced = async {
             // Cannot fail: `self` holds the sender.
-            let _ = changes.changed().await;
+            drop(self.term.subscribe().wait_for(|term| *term > route.leader.term).await);
             sleep(GRACE).await;
         };
-        let answer = match select(route.stub.clone().oneshot(call), pin!(closed)).await {
+        let answer = match select(route.stub.clone().oneshot(call), pin!(replaced)).await {
             Either::Left((answer, _)) => answer,
-            Either::Right(_) => Err(Error::new(Reason::ConnectionLost).unknown_outcome()),
+            Either::Right(_) => Err(Error::new(Reason::LeaderChanged).unknown_outcome()),
         };
         let has_failed = match &answer {
             Ok(Response::Propose(all)) => all.iter().any(|it| it.as_ref().is_err_and(is_failure)),
@@ -139,82 +144,75 @@ impl DirectWrites {
             Err(error) => is_failure(error),
         };
         if has_failed {
-            self.close(&route);
+            self.close_if(|open| Arc::ptr_eq(open, &route));
         }
-        (route.address.clone(), answer)
+        (route.leader.address.clone(), answer)
     }
 
-    /// The background task: keeps a route open while the client is busy or has direct calls in flight. `endpoint`
-    /// returns the stub of the client's current endpoint, and `connect` makes a stub for an address. Both return `None`
-    /// when the client is gone.
+    /// The background task. `endpoint` returns the stub of the client's current endpoint, and `connect` makes a stub
+    /// for an address. Both return `None` when the client is gone, which ends the task.
     pub(super) async fn run(
         &self,
         endpoint: impl Fn() -> Option<Service>,
         connect: impl Fn(&str) -> Option<Service>,
     ) -> Option<()> {
         let mut backoff = Backoff::new(2 * PERIOD, PAUSE_MAX);
+        // The term of the latest connection to a leader, and when another one to the same leader may follow.
+        let (mut connected_term, mut next_attempt) = (0, Instant::now());
         loop {
-            if !self.needs_route() {
+            if self.state().checks_until <= Some(Instant::now()) {
+                self.close_if(|_| true);
                 self.became_busy.notified().await;
                 continue;
             }
-            let mut pause = PERIOD;
-            if let Some((id, address)) = other_leader(endpoint()?).await {
-                let route = Arc::new(Route { stub: connect(&address)?, address });
-                if leads(id, &route).await {
+            let leader = self.other_leader(endpoint()?).await;
+            self.close_if(|open| leader.as_ref() != Some(&open.leader));
+            let open = self.state().open.clone();
+            if let Some(open) = open {
+                let still_leads = leads(&open).await;
+                self.close_if(|_| !still_leads);
+            } else if let Some(leader) = leader
+                && (leader.term > connected_term || next_attempt <= Instant::now())
+            {
+                if leader.term > connected_term {
                     backoff.reset();
-                    self.keep_open(id, route, &endpoint).await;
-                    continue;
                 }
-                pause = backoff.next();
+                (connected_term, next_attempt) = (leader.term, Instant::now() + backoff.next());
+                let route = Route { stub: connect(&leader.address)?, leader };
+                if leads(&route).await {
+                    tracing::debug!(to = route.leader.address, "writes go directly to the leader");
+                    self.state().open = Some(Arc::new(route));
+                }
             }
-            sleep(pause).await;
-        }
-    }
-
-    /// Opens a route to the leader `id`, and returns when it is closed. That takes at least a [`PERIOD`].
-    async fn keep_open(
-        &self,
-        id: NodeId,
-        route: Arc<Route>,
-        endpoint: &impl Fn() -> Option<Service>,
-    ) {
-        tracing::debug!(to = route.address, "small writes go directly to the leader");
-        self.route.send_replace(Some(Arc::clone(&route)));
-        loop {
             sleep(PERIOD).await;
-            let is_wanted = self.route.borrow().is_some() && self.needs_route();
-            let Some(endpoint) = endpoint().filter(|_| is_wanted) else { break };
-            let is_named = other_leader(endpoint).await.is_some_and(|(named, _)| named == id);
-            if !is_named || !leads(id, &route).await {
-                break;
-            }
         }
-        self.close(&route);
     }
 
-    fn needs_route(&self) -> bool {
-        self.rate().busy_until > Some(Instant::now()) || self.route.receiver_count() > 0
+    /// Asks the endpoint for the leader, and records the leader's term. `None` if the endpoint does not answer, knows no
+    /// leader or an outdated one, or is the leader itself.
+    async fn other_leader(&self, endpoint: Service) -> Option<NamedLeader> {
+        let Status { id: own, leader, term, members, .. } = *status(endpoint).await?;
+        let leader = leader.filter(|_| term >= *self.term.borrow())?;
+        self.term.send_if_modified(|latest| std::mem::replace(latest, term) < term);
+        let (id, address) = members.into_iter().find(|(id, _)| *id == leader && *id != own)?;
+        Some(NamedLeader { id, term, address })
     }
 
-    /// Closes `route`, unless another one has replaced it already.
-    fn close(&self, route: &Arc<Route>) {
-        if self.route.send_if_modified(|open| open.take_if(|it| Arc::ptr_eq(it, route)).is_some()) {
-            tracing::debug!(to = route.address, "writes no longer go directly to the leader");
+    /// Closes the open route if `is_meant` holds for it.
+    fn close_if(&self, is_meant: impl FnOnce(&Arc<Route>) -> bool) {
+        let closed = self.state().open.take_if(|open| is_meant(open));
+        if let Some(closed) = closed {
+            tracing::debug!(
+                to = closed.leader.address,
+                "writes no longer go directly to the leader"
+            );
         }
     }
 }
 
-/// Asks a member for the id and the advertised address of the leader. `None` if the member does not answer, knows no
-/// leader, or is the leader itself.
-async fn other_leader(member: Service) -> Option<(NodeId, String)> {
-    let status = status(member).await?;
-    let leader = status.leader.filter(|leader| *leader != status.id)?;
-    status.members.into_iter().find(|(id, address)| *id == leader && !address.is_empty())
-}
-
-/// Whether the member `id` answers over `route`, and considers itself the leader.
-async fn leads(id: NodeId, route: &Route) -> bool {
+/// Whether the expected member answers over `route`, and considers itself the leader.
+async fn leads(route: &Route) -> bool {
+    let id = route.leader.id;
     status(route.stub.clone()).await.is_some_and(|it| it.id == id && it.leader == Some(id))
 }
 

@@ -28,7 +28,7 @@ async fn put_until_direct(client: &Client, endpoint: &Node) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn direct_writes_happen_once_although_the_leader_ends() {
+async fn direct_writes_follow_the_leader_and_none_fails_when_it_ends() {
     let mut group = Group::start(3, Duration::from_millis(500)).await;
     let leader = group.leader().await;
     let (endpoint, successor) = ((leader + 1) % 3, (leader + 2) % 3);

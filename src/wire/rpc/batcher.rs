@@ -120,8 +120,8 @@ impl BatchKind {
 #[derive(Debug, Default)]
 pub(super) struct RequestBatcher {
     queues: [BatchQueue; 6],
-    /// The newest revision in the server's answers to small requests. A read with a higher `revision_min` is not
-    /// batched: the server may have to wait for that revision, which would delay the whole batch.
+    /// The newest revision in the answers to reads and writes. A read with a higher `revision_min` is not batched: the
+    /// server may have to wait for that revision, which would delay the whole batch.
     newest_revision: AtomicU64,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -205,18 +205,15 @@ impl RequestBatcher {
         cancelled: impl Future<Output = Reason>,
     ) -> Result<Response, Error> {
         let (_in_flight, others) = InFlight::begin(&self.queues[kind as usize].in_flight);
-        let answer = match others {
+        match others {
             // Box this large future. Unboxed, it would also enlarge the future of every request that is queued.
             0 => Box::pin(sender.send_until(&call, cancelled)).await,
             _ => self.enqueue(sender, kind, call, cancelled).await,
-        };
-        if let Ok(response) = &answer {
-            self.observe(response);
         }
-        answer
     }
 
-    fn observe(&self, response: &Response) {
+    /// Raises `newest_revision` to the revision of a response.
+    pub(super) fn observe(&self, response: &Response) {
         let revision = match response {
             Response::Query(outcome) => outcome.revision,
             Response::Propose(outcomes) => {

@@ -159,6 +159,29 @@ async fn write(client: &RpcClient, number: u64) -> Result<u64, Error> {
     }
 }
 
+/// The server may have to wait for a revision that the client knows from elsewhere, so such reads go alone. They share
+/// calls again as soon as any answer has that revision.
+#[tokio::test]
+async fn reads_share_calls_once_their_revision_was_answered() {
+    const READS: u64 = 50;
+    let (echo, _server, client) = kit().await;
+    let calls_for = async |revision: u64| {
+        let (txn, consistency) = (TxnOp::single(Op::get("k").0), Consistency::Serializable);
+        let read = Request::Query(Query { txn, consistency, revision_min: Some(revision.into()) });
+        let before = echo.calls.load(Ordering::SeqCst);
+        for answer in join_all((0..READS).map(|_| send(&client, read.clone(), TIMEOUT))).await {
+            answer.unwrap();
+        }
+        echo.calls.load(Ordering::SeqCst) - before
+    };
+    // The answers of `Echo` have revision 5.
+    assert_eq!(calls_for(5).await, READS);
+    assert!(calls_for(5).await < READS / 2);
+    assert_eq!(calls_for(7).await, READS);
+    client.observe(&Response::Propose(vec![Ok(Applied::Put { revision: 7.into() })]));
+    assert!(calls_for(7).await < READS / 2);
+}
+
 /// 1,000 callers send reads and writes at once, some of them invalid. The client must batch them into far fewer calls.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_caller_gets_its_own_answer() {

@@ -5,19 +5,23 @@ use crate::api::{Applied, Command};
 use crate::client::fake::Fake;
 use crate::types::{Op, Revision, TxnOp};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+
+/// The timeout of a put.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the members do. The address of a member is its id.
 #[derive(Default)]
 struct Script {
     /// The leader that each member names.
     leaders: [u64; 3],
+    term: u64,
     /// The member that answers nothing.
     hangs: Option<u64>,
     write_takes: Duration,
     write_fails: Option<Reason>,
-    /// How many stubs the task has made.
+    /// How many stubs the task has made, and how many calls the members have got.
     connections: usize,
+    calls: usize,
 }
 
 struct Rig {
@@ -28,9 +32,10 @@ struct Rig {
 
 fn member(id: u64, script: Arc<Mutex<Script>>) -> Service {
     Service::new(tower::service_fn(move |call: Call| {
-        let script = script.lock().unwrap();
+        let mut script = script.lock().unwrap();
+        script.calls += 1;
         let (hangs, leader) = (script.hangs == Some(id), script.leaders[id as usize - 1]);
-        let (takes, fails) = (script.write_takes, script.write_fails.clone());
+        let (term, takes, fails) = (script.term, script.write_takes, script.write_fails.clone());
         async move {
             if hangs {
                 sleep(call.timeout).await;
@@ -39,7 +44,7 @@ fn member(id: u64, script: Arc<Mutex<Script>>) -> Service {
             if call.request == Request::Status {
                 let members = (1..=3u64).map(|id| (id.into(), id.to_string())).collect();
                 let (id, leader) = (id.into(), Some(leader.into()));
-                let status = Status { id, leader, members, ..Fake::status_of(1) };
+                let status = Status { id, leader, term, members, ..Fake::status_of(1) };
                 return Ok(Response::Status(Box::new(status)));
             }
             sleep(takes).await;
@@ -58,12 +63,13 @@ fn proposal_of(op: Op) -> EncodedProposal {
 }
 
 fn put() -> Call {
-    call_of(proposal_of(Op::put("k", "v")), Duration::from_secs(10))
+    call_of(proposal_of(Op::put("k", "v")), TIMEOUT)
 }
 
 impl Rig {
     fn with_leader(leader: u64) -> Self {
-        let script = Arc::new(Mutex::new(Script { leaders: [leader; 3], ..Script::default() }));
+        let script =
+            Arc::new(Mutex::new(Script { leaders: [leader; 3], term: 1, ..Script::default() }));
         let (writes, mut task) = (Arc::<DirectWrites>::default(), JoinSet::new());
         let (of_task, members) = (Arc::clone(&writes), Arc::clone(&script));
         task.spawn(async move {
@@ -87,9 +93,15 @@ impl Rig {
         self.script.lock().unwrap()
     }
 
+    /// Begins a term in which the members name these leaders.
+    fn elect(&self, leaders: [u64; 3]) {
+        let mut script = self.script();
+        (script.leaders, script.term) = (leaders, script.term + 1);
+    }
+
     /// The address to which the next put would go directly.
     fn next(&self) -> Option<String> {
-        self.writes.choose(&put()).map(|chosen| chosen.route.address.clone())
+        self.writes.choose(&put()).map(|route| route.leader.address.clone())
     }
 
     /// Keeps the client busy. Returns the address to which the last put goes directly.
@@ -104,9 +116,9 @@ impl Rig {
 
     /// Sends a put directly. `TooManyRequests` counts as a failure of the leader.
     async fn send(&self) -> Result<Applied, Error> {
-        let chosen = self.writes.choose(&put()).expect("there is a route");
+        let route = self.writes.choose(&put()).expect("there is a route");
         let is_failure = |error: &Error| *error.reason() == Reason::TooManyRequests;
-        match self.writes.send(chosen, put(), is_failure).await.1? {
+        match self.writes.send(route, put(), is_failure).await.1? {
             Response::Propose(mut outcomes) => outcomes.remove(0),
             other => panic!("{other:?}"),
         }
@@ -114,18 +126,31 @@ impl Rig {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_has_a_route_only_while_it_is_busy() {
+async fn only_a_busy_client_writes_directly() {
     let rig = Rig::with_leader(2);
     for _ in 0..20 {
         (1..BUSY_CALLS).for_each(|_| assert_eq!(rig.next(), None));
         sleep(PERIOD).await;
     }
-    assert_eq!(rig.script().connections, 0);
-    assert_eq!(rig.write_for(20 * PERIOD).await.as_deref(), Some("2"));
+    assert_eq!(rig.script().calls, 0);
+    for _burst in 0..3 {
+        assert_eq!(rig.write_for(20 * PERIOD).await.as_deref(), Some("2"));
+        sleep(3 * PERIOD).await;
+        assert_eq!(rig.next(), None);
+    }
     assert_eq!(rig.script().connections, 1);
-    let route = Arc::downgrade(rig.writes.route.borrow().as_ref().unwrap());
-    sleep(4 * PERIOD).await;
-    assert!(route.upgrade().is_none(), "the connection to the leader is still open");
+}
+
+/// The future of the last call is never polled, and keeps its route.
+#[tokio::test(start_paused = true)]
+async fn an_idle_client_closes_its_route_and_asks_nothing() {
+    let rig = Rig::with_route().await;
+    let route = rig.writes.choose(&put()).unwrap();
+    sleep(TIMEOUT + 2 * PERIOD).await;
+    assert_eq!(Arc::strong_count(&route), 1);
+    let calls = rig.script().calls;
+    sleep(TIMEOUT).await;
+    assert_eq!(rig.script().calls, calls);
     assert_eq!(rig.write_for(PERIOD).await.as_deref(), Some("2"));
 }
 
@@ -137,56 +162,71 @@ async fn a_client_at_the_leader_opens_no_route() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_writes_that_can_be_repeated_are_direct() {
+async fn only_small_writes_that_can_be_repeated_are_direct() {
     let rig = Rig::with_route().await;
     let small = || proposal_of(Op::put("k", "v"));
     let is_direct = |proposal, timeout| rig.writes.choose(&call_of(proposal, timeout)).is_some();
-    assert!(is_direct(small(), TIMEOUT_MIN));
-    assert!(!is_direct(small(), TIMEOUT_MIN / 2));
-    assert!(!is_direct(small().with_origin(None), TIMEOUT_MIN));
-    assert!(!is_direct(proposal_of(Op::put("k", "v").prev()), TIMEOUT_MIN));
+    assert!(is_direct(small(), TIMEOUT));
+    assert!(!is_direct(small(), TIMEOUT_FLOOR));
+    assert!(!is_direct(small().with_origin(None), TIMEOUT));
+    assert!(!is_direct(proposal_of(Op::put("k", "v").prev()), TIMEOUT));
     assert!(rig.writes.choose(&Call { request: Request::Status, ..put() }).is_none());
 }
 
-/// The former leader still considers itself the leader, as it does when it is cut off from the other members.
 #[tokio::test(start_paused = true)]
-async fn the_route_follows_the_leader_that_the_endpoint_names() {
+async fn the_route_leads_to_a_member_that_both_it_and_the_endpoint_name() {
     let rig = Rig::with_route().await;
-    rig.script().leaders = [3, 2, 3];
+    // Member 2 still considers itself the leader, as it does when it is cut off from the others.
+    rig.elect([3, 2, 3]);
     assert_eq!(rig.write_for(2 * PERIOD).await.as_deref(), Some("3"));
-    rig.script().leaders = [1, 2, 3];
+    rig.script().leaders = [3, 2, 2];
     assert_eq!(rig.write_for(2 * PERIOD).await, None);
+    // The client has changed to an endpoint that has missed the election.
+    *rig.script() = Script { leaders: [2; 3], term: 1, ..Script::default() };
+    assert_eq!(rig.write_for(TIMEOUT).await, None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_to_a_leader_that_hangs_leaves_time_for_another_attempt() {
-    let rig = Rig::with_route().await;
-    rig.script().hangs = Some(2);
-    let error = timeout(TIMEOUT_MIN * 2 / 3, rig.send()).await.unwrap().unwrap_err();
-    assert!(error.is_retryable() && error.may_have_applied(), "{error}");
-    assert_eq!(rig.write_for(5 * PERIOD).await, None);
+async fn a_call_to_a_leader_that_hangs_ends_soon_after_the_election() {
+    for successor in [1, 3] {
+        let rig = Rig::with_route().await;
+        rig.script().hangs = Some(2);
+        let election = async {
+            assert_eq!(rig.write_for(2 * PERIOD + STATUS_TIMEOUT).await, None);
+            sleep(Duration::from_secs(2)).await;
+            rig.elect([successor; 3]);
+            Instant::now()
+        };
+        let (written, elected) = futures::join!(rig.send(), election);
+        let error = written.unwrap_err();
+        assert!(error.is_retryable() && error.may_have_applied(), "{error}");
+        assert!(
+            elected.elapsed() <= PERIOD + 2 * STATUS_TIMEOUT + GRACE,
+            "{:?}",
+            elected.elapsed()
+        );
+    }
 }
 
-/// The client stops being busy during the call.
 #[tokio::test(start_paused = true)]
-async fn a_slow_write_is_not_given_up() {
-    let rig = Rig::with_route().await;
-    rig.script().write_takes = Duration::from_secs(5);
-    let meanwhile = async {
-        sleep(Duration::from_secs(4)).await;
-        rig.next()
-    };
-    let (written, next) = futures::join!(rig.send(), meanwhile);
-    written.unwrap();
-    assert_eq!(next, None, "a call in flight keeps the route open only for itself");
+async fn a_slow_write_outlasts_its_route() {
+    for silent in [1, 2] {
+        let rig = Rig::with_route().await;
+        rig.script().write_takes = TIMEOUT / 2;
+        let silence = async {
+            rig.script().hangs = Some(silent);
+            rig.write_for(2 * PERIOD + STATUS_TIMEOUT).await
+        };
+        let (written, next) = futures::join!(rig.send(), silence);
+        assert!(written.is_ok() && next.is_none(), "{written:?}, {next:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_on_a_closed_route_may_still_succeed() {
+async fn a_replaced_leader_may_still_answer() {
     let rig = Rig::with_route().await;
     rig.script().write_takes = GRACE / 2;
-    let route = rig.writes.route.borrow().clone().unwrap();
-    let (written, ()) = futures::join!(rig.send(), async { rig.writes.close(&route) });
+    let (written, _) = futures::join!(rig.send(), async { rig.writes.term.send_replace(2) });
     written.unwrap();
 }
 
@@ -199,16 +239,24 @@ async fn a_failure_of_the_leader_closes_the_route_and_a_rejected_write_does_not(
     rig.script().write_fails = Some(Reason::TooManyRequests);
     rig.send().await.unwrap_err();
     assert_eq!(rig.next(), None);
-    assert!(rig.write_for(2 * PERIOD).await.is_some());
+    assert!(rig.write_for(4 * PERIOD).await.is_some());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_out_of_reach_is_tried_ever_more_rarely() {
-    let rig = Rig::with_leader(2);
-    rig.script().hangs = Some(2);
-    assert_eq!(rig.write_for(Duration::from_secs(60)).await, None);
-    let connections = rig.script().connections;
-    assert!((6..=17).contains(&connections), "{connections}");
-    rig.script().hangs = None;
-    assert!(rig.write_for(PAUSE_MAX + 3 * PERIOD).await.is_some());
+async fn a_leader_that_fails_or_is_out_of_reach_is_tried_ever_more_rarely() {
+    for hangs in [None, Some(2)] {
+        let rig = Rig::with_leader(2);
+        rig.script().hangs = hangs;
+        rig.script().write_fails = Some(Reason::TooManyRequests);
+        let began = Instant::now();
+        while began.elapsed() < Duration::from_secs(60) {
+            if rig.write_for(PERIOD).await.is_some() {
+                rig.send().await.unwrap_err();
+            }
+        }
+        let connections = rig.script().connections;
+        assert!((6..=17).contains(&connections), "{connections}");
+        rig.elect([3; 3]);
+        assert_eq!(rig.write_for(2 * PERIOD + STATUS_TIMEOUT).await.as_deref(), Some("3"));
+    }
 }

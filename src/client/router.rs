@@ -27,7 +27,7 @@
 
 mod direct_writes;
 
-use self::direct_writes::DirectWrites;
+use self::direct_writes::{DirectWrites, Route};
 use super::backoff::{jitter, random};
 use super::sender::Service;
 use crate::api::{Call, Query, Request, Response};
@@ -164,7 +164,7 @@ impl Router {
         let is_long = call.timeout >= FAIR_TIMEOUT
             || matches!(call.request, Request::KeepAlive { .. } | Request::RenewSessions(_));
         let is_watch = matches!(call.request, Request::Watch(_));
-        let (address, answer) = match self.0.direct_writes.choose(&call) {
+        let (address, answer) = match self.0.route_for(&call) {
             Some(route) => {
                 let sent = self.0.direct_writes.send(route, call, is_endpoint_failure).await;
                 // Later serializable reads name the revision of these writes, and should still share their calls.
@@ -274,6 +274,17 @@ impl Inner {
         let endpoints = self.endpoints();
         let current = &endpoints.all[endpoints.current];
         (current.address.clone(), current.stub.clone())
+    }
+
+    /// Returns a route if the call should go directly to the leader. A client whose endpoint is not an advertised
+    /// address gets none: the endpoint may be a proxy or an encrypting tunnel, which writes must not bypass.
+    fn route_for(&self, call: &Call) -> Option<Arc<Route>> {
+        let is_at_member = || {
+            let Endpoints { all, current, advertised, .. } = &*self.endpoints();
+            advertised.contains(&all[*current].address)
+        };
+        let may_be_direct = self.uses_members && call.request.is_write() && is_at_member();
+        may_be_direct.then(|| self.direct_writes.choose(call))?
     }
 
     /// Records the failure of an endpoint. If it is the current one, the router switches to another endpoint.
@@ -620,6 +631,7 @@ fn is_permanent(reason: &Reason) -> bool {
             | Reason::Untrusted { .. }
             | Reason::DiskFailed { .. }
             | Reason::Corrupt { .. }
+            | Reason::UnreadableFormat { .. }
             | Reason::StateDiffers { .. }
             | Reason::AssertionFailed { .. }
     )

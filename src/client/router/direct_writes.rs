@@ -14,15 +14,14 @@
 //!
 //! Invariants
 //! - A write never waits for a route. The task opens one only after the leader has answered over its connection.
-//! - A direct write has a request id, and time for a second attempt. So the client can repeat it through the endpoint.
-//! - Any doubt closes the route: a failed call, a member that does not answer the task, or an endpoint without a leader.
-//!   A closed route takes no new calls, and its calls in flight continue.
-//! - The client gives up a direct call early only if the endpoint knows the leader of a later term. A follower gives up
-//!   a forwarded call by the same rule.
+//! - A direct write has a request id. If its answer is lost, the client repeats it through the endpoint.
+//! - Any doubt closes the route: a failed call, a member that does not answer the task, or an endpoint without a
+//!   leader. A closed route takes no new calls, and its calls in flight continue.
+//! - The client gives up a direct call before its timeout only if the endpoint knows the leader of a later term.
 
 use crate::api::{Call, EncodedProposal, Request, Response};
 use crate::client::backoff::Backoff;
-use crate::client::sender::{ATTEMPT_MIN, Service};
+use crate::client::sender::{ATTEMPT_MIN, Service, TIMEOUT_DEFAULT};
 use crate::error::{Error, Reason};
 use crate::types::{NodeId, Status};
 use futures::future::{Either, select};
@@ -30,7 +29,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tower::ServiceExt;
 
 /// A client is *busy* once it has made this many calls with small writes within a [`PERIOD`], until the next period
@@ -40,11 +39,12 @@ const BUSY_CALLS: u32 = if cfg!(any(test, feature = "sim")) { 3 } else { 32 };
 const PERIOD: Duration = Duration::from_millis(200);
 /// How long a member may take to answer the status request of a check.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(400);
-/// How long a call may still take after its leader was replaced. After an orderly change of the leader it succeeds in
-/// this time, and needs no second attempt.
+/// How long a call may still take after its leader was replaced. After an orderly change of the leader it usually
+/// succeeds in this time, and needs no second attempt.
 const GRACE: Duration = Duration::from_millis(100);
-/// A call is direct only if its timeout is longer. Such a timeout is only a part of the time that its writes have, so
-/// they can be repeated. The clients of a simulation have shorter timeouts.
+/// A call is direct only if its timeout is longer than this. The first attempt of a write gets a third of the write's
+/// timeout, but at least `ATTEMPT_MIN`. So a longer call leaves time for another attempt. The limit is lower in a
+/// simulation, whose clients have short timeouts.
 const TIMEOUT_FLOOR: Duration = if cfg!(feature = "sim") { STATUS_TIMEOUT } else { ATTEMPT_MIN };
 /// The longest pause between two connections to the same leader. A firewall may keep the client from it for good.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -90,11 +90,13 @@ impl DirectWrites {
     pub(super) fn choose(&self, call: &Call) -> Option<Arc<Route>> {
         let Request::Propose { proposals, .. } = &call.request else { return None };
         // A large write would gain little, and would delay the task's checks, which use the same connection.
-        let is_suited = |it: &EncodedProposal| it.origin().is_some() && it.is_small();
+        let is_suited =
+            |it: &EncodedProposal| it.is_small() && it.origin().is_some_and(|origin| !origin.again);
         if call.timeout <= TIMEOUT_FLOOR || !proposals.iter().all(is_suited) {
             return None;
         }
-        // Read the clock under the lock, as the task does. Otherwise the task could become idle unnoticed.
+        // Read the clock under the lock. With an earlier time, `was_idle` could be false although the task has just
+        // seen `checks_until` pass, and the task would not be woken.
         let (mut state, now) = (self.state(), Instant::now());
         let (end, calls) = match state.period_end {
             Some(end) if now < end => (end, state.calls_in_period.saturating_add(1)),
@@ -188,8 +190,8 @@ impl DirectWrites {
         }
     }
 
-    /// Asks the endpoint for the leader, and records the leader's term. `None` if the endpoint does not answer, knows no
-    /// leader or an outdated one, or is the leader itself.
+    /// Asks the endpoint for the leader, and records the leader's term. `None` if the endpoint does not answer, knows
+    /// no leader or an outdated one, or is the leader itself.
     async fn other_leader(&self, endpoint: Service) -> Option<NamedLeader> {
         let Status { id: own, leader, term, members, .. } = *status(endpoint).await?;
         let leader = leader.filter(|_| term >= *self.term.borrow())?;
@@ -217,8 +219,11 @@ async fn leads(route: &Route) -> bool {
 }
 
 async fn status(member: Service) -> Option<Box<Status>> {
-    match member.oneshot(Call { request: Request::Status, timeout: STATUS_TIMEOUT }).await {
-        Ok(Response::Status(status)) => Some(status),
+    // Drop the call instead of giving it the short timeout. A call that times out makes the stub test its connections,
+    // and a short pause of the member could then cost the client the connection of its watches.
+    let answer = member.oneshot(Call { request: Request::Status, timeout: TIMEOUT_DEFAULT });
+    match timeout(STATUS_TIMEOUT, answer).await {
+        Ok(Ok(Response::Status(status))) => Some(status),
         _ => None,
     }
 }

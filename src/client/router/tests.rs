@@ -21,6 +21,12 @@ async fn the_removal_of_one_member_is_a_retryable_error() {
     assert!(matches!(error.reason(), Reason::Unreachable { .. }), "{error}");
 }
 
+/// A member stops at a log entry that only a newer version can read, and other members may have that version.
+#[test]
+fn a_member_that_cannot_read_a_format_is_left() {
+    assert!(is_endpoint_failure(&Reason::UnreadableFormat { detail: String::new() }.into()));
+}
+
 /// A member that has missed membership changes may list only former members. So a list that is not known to be up to
 /// date (`false` below) may add endpoints, but must not remove any.
 #[tokio::test]

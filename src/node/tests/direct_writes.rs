@@ -54,14 +54,19 @@ async fn direct_writes_follow_the_leader_and_none_fails_when_it_ends() {
     assert_eq!(version, puts + 2 * PUTS);
 }
 
+/// The client cannot tell another name of a member from a proxy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_with_only_endpoints_never_writes_directly() {
+async fn a_client_with_only_endpoints_or_behind_a_proxy_never_writes_directly() {
     let group = Group::start(3, Duration::from_millis(500)).await;
     let endpoint = (group.leader().await + 1) % 3;
-    let builder = Client::builder().endpoints([&group.addresses[endpoint]]);
-    let client = builder.only_endpoints().connect().await.unwrap();
-    let began = Instant::now();
-    while began.elapsed() < Duration::from_millis(600) {
-        assert!(!puts_avoid(&client, group.node(endpoint)).await);
+    let address = &group.addresses[endpoint];
+    for builder in [
+        Client::builder().endpoints([address]).only_endpoints(),
+        Client::builder().endpoints([address.replace("127.0.0.1", "localhost")]),
+    ] {
+        let (client, began) = (builder.connect().await.unwrap(), Instant::now());
+        while began.elapsed() < Duration::from_millis(600) {
+            assert!(!puts_avoid(&client, group.node(endpoint)).await);
+        }
     }
 }

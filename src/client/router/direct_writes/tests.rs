@@ -1,7 +1,7 @@
 //! Tests with three scripted members and a paused clock. The client's endpoint is member 1.
 
 use super::*;
-use crate::api::{Applied, Command};
+use crate::api::{Applied, Command, RequestOrigin};
 use crate::client::fake::Fake;
 use crate::types::{Op, Revision, TxnOp};
 use tokio::task::JoinSet;
@@ -162,13 +162,15 @@ async fn a_client_at_the_leader_opens_no_route() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_small_writes_that_can_be_repeated_are_direct() {
+async fn only_the_first_attempt_of_a_small_write_is_direct() {
     let rig = Rig::with_route().await;
     let small = || proposal_of(Op::put("k", "v"));
     let is_direct = |proposal, timeout| rig.writes.choose(&call_of(proposal, timeout)).is_some();
     assert!(is_direct(small(), TIMEOUT));
     assert!(!is_direct(small(), TIMEOUT_FLOOR));
     assert!(!is_direct(small().with_origin(None), TIMEOUT));
+    let repeated = small().origin().map(|origin| RequestOrigin { again: true, ..origin });
+    assert!(!is_direct(small().with_origin(repeated), TIMEOUT));
     assert!(!is_direct(proposal_of(Op::put("k", "v").prev()), TIMEOUT));
     assert!(rig.writes.choose(&Call { request: Request::Status, ..put() }).is_none());
 }

@@ -22,15 +22,15 @@ use super::state_machine::Raft;
 use crate::logging::{Library, quietly};
 use crate::raft::{Payload, Types};
 use futures::future::{Either, select};
-use futures::stream::{BoxStream, Stream, StreamExt, unfold};
+use futures::stream::BoxStream;
 use openraft::errors::Fatal;
-use openraft::raft::{AppendEntriesRequest, WriteResult};
+use openraft::raft::WriteResult;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// The next round does not wait for a round that takes longer than this.
 const ROUND_MAX: Duration = Duration::from_millis(20);
@@ -39,8 +39,6 @@ const ENOUGH_WRITES: usize = 256;
 const ENOUGH_BYTES: usize = 128 << 10;
 /// The most calls that are passed on between two attempts to hold writes.
 const SKIPS_MAX: u32 = 256;
-/// For how long a message with nothing but a commit index waits for the entries of the next round.
-const COMMIT_DELAY: Duration = Duration::from_millis(2);
 
 /// openraft's answers to the writes of a call, in order.
 pub(crate) type WriteAnswers = BoxStream<'static, Result<WriteResult<Types>, Fatal<Types>>>;
@@ -247,30 +245,11 @@ impl GroupCommit {
     }
 
     /// Whether the next round will probably follow the latest one at once.
-    fn expects_round(&self) -> bool {
+    pub(super) fn expects_round(&self) -> bool {
         let rounds = self.rounds();
         let has_company = |round: Round| round.calls > 1 || !rounds.held.is_empty();
         rounds.skips == 0
             && rounds.latest.is_some_and(|it| has_company(it) && Instant::now() < it.until)
-    }
-
-    /// Passes on openraft's messages to one follower. While a round is expected, a message without entries waits for a
-    /// moment, and is left out if the next message comes by then. That one begins at the same entry and carries the
-    /// commit index too, and it does not have to wait for the answer to an earlier message.
-    pub(crate) fn joining_commits(
-        self,
-        appends: impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin,
-    ) -> impl Stream<Item = AppendEntriesRequest<Types>> + Send {
-        unfold((self, appends.fuse()), |(owner, mut appends)| async move {
-            let mut append = appends.next().await?;
-            if append.entries.is_empty()
-                && owner.expects_round()
-                && let Ok(Some(next)) = timeout(COMMIT_DELAY, appends.next()).await
-            {
-                append = next;
-            }
-            Some((append, (owner, appends)))
-        })
     }
 }
 

@@ -5,6 +5,7 @@
 //! [`read_index`] send writes and reads to the leader.
 
 pub(crate) mod client_exits;
+mod commit_delay;
 pub(crate) mod config;
 pub(crate) mod connection_log;
 pub(crate) mod context;

@@ -17,6 +17,7 @@
 //! slower than the rate is therefore aborted ([`TransferLimit`](crate::raft::state::rate_limit::TransferLimit)), and
 //! openraft begins another one with a new view.
 
+use super::commit_delay::delaying_commits;
 use super::config::Timing;
 use super::connection_log::ConnectionLog;
 use super::group_commit::GroupCommit;
@@ -547,7 +548,7 @@ impl RaftNetworkV2<Types> for PeerConnection {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
-        let appends = self.group_commit.clone().joining_commits(appends);
+        let appends = delaying_commits(self.group_commit.clone(), appends);
         stream_append_sequential(self, Box::pin(appends), option)
     }
 

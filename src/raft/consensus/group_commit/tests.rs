@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::api::{Command, Proposal};
-use crate::mvcc::LogPosition;
-use crate::raft::format::log_id;
-use crate::raft::{Entry, EntryPayload, Vote};
+use crate::raft::consensus::commit_delay::tests::append;
+use crate::raft::consensus::commit_delay::{COMMIT_DELAY, delaying_commits};
+use futures::StreamExt;
 use futures::channel::mpsc::unbounded;
 use tokio::time::advance;
 
@@ -99,16 +99,9 @@ async fn without_the_task_no_call_is_held() {
 
 #[tokio::test(start_paused = true)]
 async fn a_commit_index_waits_for_entries_only_briefly_and_only_if_a_round_is_expected() {
-    let id = |index| log_id(LogPosition { term: 1, node: 1, index });
-    let append = |entries: u64| AppendEntriesRequest::<Types> {
-        vote: Vote::new_committed(1, 1),
-        prev_log_id: Some(id(0)),
-        entries: (1..=entries).map(|it| Entry::new(id(it), EntryPayload::Blank)).collect(),
-        leader_commit: Some(id(0)),
-    };
     let (owner, (sender, appends)) = (GroupCommit::default(), unbounded());
     let _open = Open::new(&owner);
-    let mut joined = Box::pin(owner.clone().joining_commits(appends));
+    let mut joined = Box::pin(delaying_commits(owner.clone(), appends));
     let mut first_of = async |entries: &[u64]| {
         entries.iter().for_each(|count| sender.unbounded_send(append(*count)).unwrap());
         let began = Instant::now();

@@ -163,6 +163,10 @@ impl DirectWrites {
         let (mut connected_term, mut next_attempt) = (0, Instant::now());
         loop {
             if self.state().checks_until <= Some(Instant::now()) {
+                if self.state().open.is_some() {
+                    // The route has not failed, so the next one needs no pause.
+                    connected_term = 0;
+                }
                 self.close_if(|_| true);
                 self.became_busy.notified().await;
                 continue;

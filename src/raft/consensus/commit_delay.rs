@@ -9,11 +9,11 @@
 //! with      ├─ entries ─┼─ commit and entries ─┼─ commit and entries ─┤
 //! ```
 //!
-//! The leader expects entries in two cases: [`GroupCommit`] expects a round of several callers, or entries have closely
-//! followed many commit messages in a row, a [`Streak`].
+//! The leader expects entries in two cases: [`GroupCommit`] waits for several callers to write again, or entries have
+//! closely followed many commit messages in a row, a [`Streak`].
 //!
-//! Invariant: a commit message is delayed by at most [`COMMIT_DELAY`]. It is left out only in favour of the next
-//! message, which begins at the same entry and carries the commit index too.
+//! Invariant: a commit message waits for [`COMMIT_DELAY`] at most, which the timer may round up by a millisecond. It is
+//! left out only in favour of the next message, which begins at the same entry and carries the commit index too.
 
 use super::group_commit::GroupCommit;
 use crate::raft::Types;
@@ -25,7 +25,9 @@ use tokio::time::{Instant, timeout};
 /// For how long a commit message waits for the next message.
 pub(super) const COMMIT_DELAY: Duration = Duration::from_millis(2);
 /// Entries follow a commit message *closely* if they come at most this long after the follower's answer to it.
-const CLOSELY: Duration = Duration::from_millis(1);
+const CLOSELY: Duration = Duration::from_micros(500);
+/// After a pause of this length the next writes probably have another caller, so earlier waits no longer count.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(1);
 /// The limits of [`Streak::needed`]. On a fast network, one useless wait costs about as much as `NEEDED_MIN` saved
 /// round trips gain.
 const NEEDED_MIN: u32 = 16;
@@ -36,14 +38,14 @@ type Append = AppendEntriesRequest<Types>;
 /// Predicts whether entries will follow the next commit message.
 ///
 /// The prediction fails for a caller that writes again only after this follower has applied its last write: it may read
-/// or watch there. So each useless wait doubles the streak that is needed, and such a caller is rarely delayed.
+/// or watch there. So each useless wait doubles the streak that is needed, and each useful one lowers it by one.
 #[derive(Debug)]
 struct Streak {
-    /// How many commit messages in a row were closely followed by entries.
+    /// How many of the commit messages that were sent have been closely followed by entries, in a row.
     length: u32,
     /// The length from which on commit messages wait.
     needed: u32,
-    /// Whether the latest message was a commit message.
+    /// Whether the latest message that was sent is a commit message.
     is_after_commit: bool,
 }
 
@@ -54,6 +56,9 @@ impl Streak {
 
     /// Notes a message of openraft, which has come `after` the follower's answer to the previous one.
     fn note_message(&mut self, has_entries: bool, after: Duration) {
+        if after >= FORGOTTEN_AFTER {
+            self.needed = NEEDED_MIN;
+        }
         if self.is_after_commit {
             let is_close = has_entries && after <= CLOSELY;
             self.length = if is_close { self.length.saturating_add(1) } else { 0 };

@@ -155,6 +155,19 @@ async fn an_idle_client_closes_its_route_and_asks_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn each_burst_gets_a_route_at_once() {
+    let rig = Rig::with_leader(2);
+    let timeout = TIMEOUT_FLOOR + PERIOD;
+    let put = call_of(proposal_of(Op::put("k", "v")), timeout);
+    for burst in 1..=10 {
+        (0..BUSY_CALLS).for_each(|_| assert!(rig.writes.choose(&put).is_none()));
+        sleep(PERIOD / 10).await;
+        assert!(rig.writes.choose(&put).is_some(), "burst {burst}");
+        sleep(timeout + 2 * PERIOD).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_at_the_leader_opens_no_route() {
     let rig = Rig::with_leader(1);
     assert_eq!(rig.write_for(5 * PERIOD).await, None);

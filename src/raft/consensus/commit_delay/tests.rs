@@ -90,3 +90,15 @@ async fn a_caller_that_waits_for_the_follower_is_rarely_delayed() {
         assert!((1..=12).contains(&delays), "{delays} delays with {writes_between} writes between");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn useless_waits_are_forgotten_after_a_pause() {
+    let mut replication = Replication::new();
+    for _ in 0..2 * NEEDED_MAX {
+        replication.commit_and_wait(Duration::ZERO).await;
+    }
+    replication.commit_and_wait(FORGOTTEN_AFTER).await;
+    for write in 0..2 * NEEDED_MIN {
+        assert_eq!(replication.commit_and_write().await, write < NEEDED_MIN, "write {write}");
+    }
+}

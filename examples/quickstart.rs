@@ -29,10 +29,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Shorter than the default, so that the example is quick: the locks of a process pass on two heartbeats after its end.
-const HEARTBEAT: Duration = Duration::from_millis(50);
-/// The time to live of the members' sessions: how long a process may be cut off without losing its leadership.
-const TTL: Duration = Duration::from_secs(2);
+/// The time to live of the members' sessions: how long the others wait for a process that is killed or cut off.
+const TTL: Duration = Duration::from_secs(1);
 
 fn main() -> Result {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -114,9 +112,7 @@ fn the_leader_is_killed(group: &mut Group, old: &Leader) -> Result<Leader> {
     let new = group.leader_after(old.token)?;
     let took = since(began);
     assert!(new.index != old.index && new.token > old.token);
-    explain(format!(
-        "The next one leads after {took}: a closed port tells that the process has ended."
-    ));
+    explain(format!("The next one leads after {took}: the session of {TTL:?} has expired."));
     Ok(new)
 }
 
@@ -170,7 +166,7 @@ struct Member {
 #[tokio::main(flavor = "current_thread")]
 async fn member(name: &str, folder: &Path, own: &str, founders: &[String]) -> Result {
     let mut commands = commands(folder);
-    let node = Node::builder(folder.join(name)).listen(own).heartbeat(HEARTBEAT);
+    let node = Node::builder(folder.join(name)).listen(own);
     let node = match node.form(founders).await {
         Err(error) if matches!(error.reason(), Reason::BadAddress { .. }) => {
             report("ready no"); // another process has taken the port meanwhile

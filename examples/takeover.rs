@@ -1,6 +1,6 @@
 //! Measures how soon another process leads after the leading one has ended.
 //!
-//! Three processes form a group and campaign in an election, with the defaults of the library and a session of five seconds.
+//! Three processes form a group and campaign in an election, with the defaults of the library and a session of one second.
 //! The leading one is killed again and again, then its `main` returns, then all three are killed and started again, and then
 //! the leading one is stopped, so that its connections stay open, as if its host was cut off from the network. In the end,
 //! three other processes connect to the group and campaign, and the leading one is killed.
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-const TTL: Duration = Duration::from_secs(5);
+const TTL: Duration = Duration::from_secs(1);
 /// A round that takes longer has failed.
 const TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -214,10 +214,9 @@ impl Drop for Group {
 #[tokio::main]
 async fn member(folder: &Path, own: &str, founders: &[String]) -> Result {
     until_the_end(async {
-        // `bench/cut-off` starts members on addresses that are not loopback.
-        let node = Node::builder(folder).listen(own).plaintext().form(founders).await?;
-        let session = node.client().session(TTL).await?;
+        let node = Node::builder(folder).listen(own).form(founders).await?;
         node.ready().await?;
+        let session = node.client().session(TTL).await?;
         campaign(&session, "worker", own).await
     })
     .await

@@ -101,7 +101,7 @@ named! {
         LevelRaisedTooEarly,
         // Detecting that the process of a member has ended.
         ExitWithoutProof, ExitWithoutGrace, NoSignOfLife, StartEndsOtherSessions, EarlierRenewalsIgnored,
-        LeaderGivesNoSignOfLife,
+        LeaderGivesNoSignOfLife, ExitsDetectedByDefault,
         // Ending the sessions of a remote client after its connection has closed.
         ClientWithoutGrace, OldConnectionCounts, ClientDoesNotPing, ClientOutlivesConnection, BoundWithoutPromise,
         LateRenewalBinds,

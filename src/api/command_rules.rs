@@ -8,14 +8,10 @@ use crate::types::{KeyRange, Op, OpKind, Operand, PutOp, RangeOp, TxnOp, limits}
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::time::Duration;
 
-pub(crate) fn check_command(command: &Command, ttl_floor: Duration) -> Result<(), Reason> {
+pub(crate) fn check_command(command: &Command) -> Result<(), Reason> {
     match command {
         Command::Txn(txn) => check_txn(txn),
-        Command::Grant { ttl, .. } if *ttl < ttl_floor => {
-            Err(Reason::TtlTooSmall { floor: ttl_floor })
-        }
         Command::Grant { ttl, .. } if *ttl > limits::TTL_MAX => Err(Reason::TtlTooLarge),
         Command::Expire { leases, .. } => {
             within(leases.len(), limits::EXPIRE_LEASES_MAX, |actual, limit| {
@@ -351,11 +347,9 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_with_too_short_or_too_long_a_ttl_is_refused() {
-        let floor = Duration::from_secs(3);
-        let grant = |ttl| check_command(&Command::Grant { id: None, ttl }, floor);
-        assert_eq!(grant(Duration::ZERO), Err(Reason::TtlTooSmall { floor }));
-        assert_eq!(grant(floor), Ok(()));
-        assert_eq!(grant(Duration::MAX), Err(Reason::TtlTooLarge));
+    fn a_lease_with_too_long_a_ttl_is_refused() {
+        let grant = |ttl| check_command(&Command::Grant { id: None, ttl });
+        assert_eq!(grant(limits::TTL_MAX), Ok(()));
+        assert_eq!(grant(std::time::Duration::MAX), Err(Reason::TtlTooLarge));
     }
 }

@@ -18,7 +18,6 @@ use crate::codec::layout::{Input, Layout, Malformed};
 use crate::types::{LeaseId, OpKind, PutOp, Shows, TxnOp, limits};
 use bytes::Bytes;
 use std::ops::Range;
-use std::time::Duration;
 
 /// The size of a proposal up to which a client batches it with other writes. Batching saves little for a larger one.
 const SMALL_BYTES: usize = 16 << 10;
@@ -46,8 +45,7 @@ pub(crate) struct EncodedProposal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) kind: CommandKind,
-    /// Whether this process has found the command within the rules. Never set for a grant, whose rules depend on the
-    /// settings of the group.
+    /// Whether this process has found the command within the rules.
     pub(crate) is_valid: bool,
     /// Whether the command is refused while the group has no space left.
     pub(crate) needs_space: bool,
@@ -105,7 +103,7 @@ impl Summary {
         command.each_named_lease(&mut |_| names_leases = true);
         Self {
             kind,
-            is_valid: kind != CommandKind::Grant && check_command(command, Duration::ZERO).is_ok(),
+            is_valid: check_command(command).is_ok(),
             needs_space: command.needs_space(),
             names_leases,
             is_wide,

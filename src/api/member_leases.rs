@@ -1,19 +1,23 @@
 //! Allocates the lease ids of sessions, so that an id shows which process has opened the session.
 //!
-//! A session is a lease that a client renews in the background. When the process of a member exits, the group ends the
-//! sessions that were opened in that process, without waiting for their leases to expire. For that, every member must
-//! be able to find these leases, even after a restart of the whole group. So the lease id encodes the member:
+//! A session is a lease that a client renews in the background. A restarted member revokes the sessions of its earlier
+//! processes, and the leader treats sessions differently from plain leases. For that, every member must be able to
+//! recognize these leases, even after a restart of the whole group. So the lease id encodes the member:
 //!
 //! ```text
 //! 0 1 | 31 bits: hash of group id and member id | 31 bits: a counter, which each process starts at a random value
 //! ```
 //!
+//! Each member has two such ranges. A process uses the *watched* range only if it has set `detect_exits(true)`, and a
+//! leader ends only the leases of that range when it suspects an exit. So a leader with that option, or of version
+//! 0.1.1, cannot end the sessions of a process that has not asked for it.
+//!
 //! A remote client runs in no member's process. Its session leases encode the member id 0, which no member has. So a
 //! newly elected leader can tell from the id alone that a lease is the session of a remote client.
 //!
 //! A plain lease is unlikely to be mistaken for a session lease. If the group chooses the id, it counts up from 1, far
-//! below the session ids, which begin at 2^62. If an application chooses a random id, that id falls into the range of a
-//! given member with a probability of 1 in 2^33.
+//! below the session ids, which begin at 2^62. If an application chooses a random id, that id falls into the ranges of a
+//! given member with a probability of 1 in 2^32.
 //!
 //! No process uses a lease id twice, because a late request of an old session could otherwise affect a new session. A
 //! restarted member reuses an id of its earlier process with a probability of 1 in 2^31 for each session.
@@ -24,41 +28,60 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const MARK: u64 = 1 << 62;
 const NUMBERS: u64 = 1 << 31;
 
-/// The range of ids for the session leases of one member, across all its restarts.
+/// The ranges of ids for the session leases of one member, across all its restarts. Each field is the first id of a
+/// range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MemberLeases(u64);
+pub(crate) struct MemberLeases {
+    watched: u64,
+    unwatched: u64,
+}
 
 /// Allocates the ids of session leases for one process of a member, from its start to its exit.
 #[derive(Debug)]
 pub(crate) struct ProcessLeases {
     member: MemberLeases,
+    /// The first id of the range that this process uses.
+    range: u64,
     first: u64,
     count: AtomicU64,
 }
 
 impl MemberLeases {
     pub(crate) fn new(group: u128, node: u64) -> Self {
-        // Hash the group id and the member id with the mixing function of the SplitMix64 generator.
         let group = (group >> 64) as u64 ^ group as u64;
-        let mut mixed = group ^ node.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        Self(MARK | ((mixed ^ (mixed >> 31)) % MARK / NUMBERS * NUMBERS))
+        Self { watched: range_of(group, node), unwatched: range_of(!group, node) }
     }
 
-    /// The range of ids for the session leases of remote clients.
+    /// The ranges of ids for the session leases of remote clients.
     pub(crate) fn of_remote_clients(group: u128) -> Self {
         Self::new(group, 0)
     }
 
     pub(crate) fn contains(self, lease: LeaseId) -> bool {
-        lease.get() / NUMBERS == self.0 / NUMBERS
+        self.is_watched(lease) || is_in(self.unwatched, lease)
     }
+
+    /// Whether a process of this member has opened the lease as a session, with `detect_exits(true)`.
+    pub(crate) fn is_watched(self, lease: LeaseId) -> bool {
+        is_in(self.watched, lease)
+    }
+}
+
+/// Hashes the two numbers to the first id of a range, with the mixing function of the SplitMix64 generator.
+fn range_of(group: u64, node: u64) -> u64 {
+    let mut mixed = group ^ node.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    MARK | ((mixed ^ (mixed >> 31)) % MARK / NUMBERS * NUMBERS)
+}
+
+fn is_in(range: u64, lease: LeaseId) -> bool {
+    lease.get() / NUMBERS == range / NUMBERS
 }
 
 impl Status {
     /// Tells from the id of a lease which process has opened it as a session. Returns `None` if the lease is not a
-    /// session. Also returns `None` if that process runs quorate 0.1.0 or has set `detect_exits(false)`.
+    /// session. Also returns `None` if that process runs quorate 0.1.0, or 0.1.1 with `detect_exits(false)`.
     ///
     /// ```
     /// # #[tokio::main]
@@ -83,20 +106,27 @@ impl Status {
 
 impl ProcessLeases {
     /// `random` chooses where in the member's range the ids of this process begin.
-    pub(crate) fn new(member: MemberLeases, random: u64) -> Self {
-        Self { member, first: random % NUMBERS, count: AtomicU64::new(0) }
+    pub(crate) fn new(member: MemberLeases, is_watched: bool, random: u64) -> Self {
+        let range = if is_watched { member.watched } else { member.unwatched };
+        Self { member, range, first: random % NUMBERS, count: AtomicU64::new(0) }
+    }
+
+    /// Whether this process uses the watched range.
+    pub(crate) fn is_watched(&self) -> bool {
+        self.range == self.member.watched
     }
 
     /// Allocates the lease id for a new session.
     pub(crate) fn next(&self) -> LeaseId {
         let count = self.count.fetch_add(1, Ordering::SeqCst);
-        LeaseId::from(self.member.0 | ((self.first + count) % NUMBERS))
+        LeaseId::from(self.range | ((self.first + count) % NUMBERS))
     }
 
-    /// Whether the lease id is in this member's range but was not allocated by this process, so it predates a restart.
+    /// Whether the lease id is in this member's ranges but was not allocated by this process, so it predates a restart.
     pub(crate) fn is_of_earlier_process(&self, lease: LeaseId) -> bool {
         let since_first = (lease.get() % NUMBERS + NUMBERS - self.first) % NUMBERS;
-        self.member.contains(lease) && since_first >= self.count.load(Ordering::SeqCst)
+        let is_own = is_in(self.range, lease) && since_first < self.count.load(Ordering::SeqCst);
+        self.member.contains(lease) && !is_own
     }
 }
 
@@ -107,7 +137,8 @@ mod tests {
     #[test]
     fn a_lease_belongs_to_its_member_and_its_process_only() {
         let (one, other) = (MemberLeases::new(7, 1), MemberLeases::new(7, 2));
-        let (earlier, now) = (ProcessLeases::new(one, 5), ProcessLeases::new(one, u64::MAX - 9));
+        let (earlier, now) =
+            (ProcessLeases::new(one, false, 5), ProcessLeases::new(one, false, u64::MAX - 9));
         let leases: Vec<_> = (0..5000).map(|_| now.next()).collect();
         for lease in leases {
             assert!(one.contains(lease) && !other.contains(lease));
@@ -116,5 +147,15 @@ mod tests {
             assert!(i64::try_from(lease.get()).is_ok_and(|id| id > 0), "as etcd's clients expect");
         }
         assert!((0..10_000).all(|chosen| !one.contains(LeaseId::from(chosen))));
+    }
+
+    #[test]
+    fn a_restart_with_another_setting_finds_the_earlier_leases() {
+        let member = MemberLeases::new(7, 1);
+        let [watched, unwatched] = [true, false].map(|it| ProcessLeases::new(member, it, 5));
+        let (of_watched, of_unwatched) = (watched.next(), unwatched.next());
+        assert!(member.is_watched(of_watched) && !member.is_watched(of_unwatched));
+        assert!(watched.is_of_earlier_process(of_unwatched));
+        assert!(unwatched.is_of_earlier_process(of_watched));
     }
 }

@@ -5,16 +5,13 @@ use super::key::check_key;
 use super::{EncodedProposal, Join, QUERIES_MAX, Request, address};
 use crate::error::Reason;
 use crate::types::limits;
-use std::time::Duration;
 
 /// Refuses an invalid request. The check does not read the stored data, so all members come to the same result.
-///
-/// `ttl_floor` is the shortest time to live that this group grants.
-pub(crate) fn check(request: &Request, ttl_floor: Duration) -> Result<(), Reason> {
+pub(crate) fn check(request: &Request) -> Result<(), Reason> {
     match request {
         Request::Propose { proposals, .. } => {
             check_batch(proposals.len())?;
-            proposals.iter().try_for_each(|proposal| check_proposal(proposal, ttl_floor))
+            proposals.iter().try_for_each(check_proposal)
         }
         Request::Query(query) if !query.txn.is_read_only() => {
             Err(Reason::BadOption { detail: "a query cannot write".to_owned() })
@@ -61,14 +58,14 @@ fn check_batch(length: usize) -> Result<(), Reason> {
     within(length, limits::BATCH_MAX, |actual, limit| Reason::TooManyOperations { actual, limit })
 }
 
-fn check_proposal(proposal: &EncodedProposal, ttl_floor: Duration) -> Result<(), Reason> {
+fn check_proposal(proposal: &EncodedProposal) -> Result<(), Reason> {
     let malformed = |what: &str| Reason::Malformed { what: what.to_owned() };
     if proposal.origin().is_some_and(|origin| !origin.is_possible()) {
         return Err(malformed("number of a write"));
     }
     match proposal.summary.is_valid {
         true => Ok(()),
-        false => check_command(&proposal.command().map_err(|_| malformed("command"))?, ttl_floor),
+        false => check_command(&proposal.command().map_err(|_| malformed("command"))?),
     }
 }
 
@@ -92,6 +89,7 @@ mod tests {
     use super::super::Query;
     use super::*;
     use crate::types::{Consistency, Op, TxnOp};
+    use std::time::Duration;
 
     #[test]
     fn queries_in_one_call_read_one_key_each() {
@@ -100,7 +98,7 @@ mod tests {
             consistency: Consistency::Serializable,
             revision_min: None,
         };
-        let together = |queries| check(&Request::Queries(queries), Duration::ZERO);
+        let together = |queries| check(&Request::Queries(queries));
         assert_eq!(together(vec![query(Op::get("a")), query(Op::get("b"))]), Ok(()));
         assert_eq!(together(vec![query(Op::get("a")), query(Op::get(""))]), Err(Reason::EmptyKey));
         for other in [Op::range("a"), Op::put("a", ""), Op::txn([], [Op::get("a")], [])] {

@@ -82,6 +82,7 @@ pub use writes::{Compact, Delete, DeleteIf, DeletePrev, Put, PutIf, PutPrev, Txn
 use crate::error::{Error, Reason, Result};
 use crate::types::{KeyRange, KeyValue, Revision};
 use futures::future::{Either, select};
+use router::Router;
 use runtime::{ForkSafe, RuntimeHandle};
 use sender::{RequestSender, Service};
 use session::keep_alive::KeepAliveTask;
@@ -122,6 +123,8 @@ struct Shared {
 /// no namespace prefix, so the keys that are passed to them must already contain it.
 struct Tasks {
     sender: RequestSender,
+    /// Set for a remote client.
+    router: Option<Router>,
     multiplexer: OnceLock<WatchMultiplexer>,
     keep_alive: OnceLock<KeepAliveTask>,
 }
@@ -140,19 +143,24 @@ impl Client {
         timeout: Duration,
         writes: Arc<SharedWrites>,
     ) -> Self {
-        Self::on(RequestSender::new(service, runtime, timeout, writes))
+        Self::on(RequestSender::new(service, runtime, timeout, writes), None)
     }
 
     /// Creates a client that sends its requests to remote members. It retries a request after a transient failure,
     /// because the next attempt may go to another member.
-    fn remote(service: Service, runtime: RuntimeHandle, timeout: Duration) -> Self {
+    fn remote(
+        service: Service,
+        router: Option<Router>,
+        runtime: RuntimeHandle,
+        timeout: Duration,
+    ) -> Self {
         let writes = SharedWrites::batching(service.clone(), runtime.clone(), true);
-        Self::on(RequestSender::new(service, runtime, timeout, writes).remote())
+        Self::on(RequestSender::new(service, runtime, timeout, writes).remote(), router)
     }
 
-    fn on(sender: RequestSender) -> Self {
+    fn on(sender: RequestSender, router: Option<Router>) -> Self {
         let (multiplexer, keep_alive) = (OnceLock::new(), OnceLock::new());
-        let tasks = Arc::new(Tasks { sender: sender.clone(), multiplexer, keep_alive });
+        let tasks = Arc::new(Tasks { sender: sender.clone(), router, multiplexer, keep_alive });
         Self::of(sender, tasks)
     }
 
@@ -225,9 +233,9 @@ impl Client {
     /// Waits until the group has ended all sessions, locks, leaderships and service registrations that the application
     /// has dropped.
     ///
-    /// Call it before a process with a remote client exits. Destructors leave their requests to a background task,
-    /// which stops with the runtime, perhaps before it has sent them. Other clients would then have to wait for a
-    /// dropped lock until its session expires. In a member, [`Node::shutdown`](crate::Node::shutdown) does this itself.
+    /// Destructors leave their requests to a background task. Call this before [`std::process::exit`], which ends that
+    /// task at once. Other clients would then have to wait for a dropped lock until its session expires. A return from
+    /// `main` needs no such call.
     ///
     /// # Errors
     ///
@@ -292,7 +300,9 @@ impl Client {
 
     fn keep_alive(&self) -> &KeepAliveTask {
         let tasks = &self.shared.tasks;
-        tasks.keep_alive.get_or_init(|| KeepAliveTask::start(tasks.sender.clone()))
+        tasks
+            .keep_alive
+            .get_or_init(|| KeepAliveTask::start(tasks.sender.clone(), tasks.router.clone()))
     }
 
     /// Reads all keys of a range at one revision, in key order. Also returns that revision.

@@ -11,6 +11,7 @@ use super::runtime::RuntimeHandle;
 use super::sender::{Service, TIMEOUT_DEFAULT};
 use crate::api::{Call, Request, Response, address};
 use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::fault::{Bug, bug};
 use crate::types::{Status, limits};
 use crate::wire::{Endpoint, RenewalConnections, RpcClient, Security, check_runtime};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -107,7 +108,7 @@ impl ClientBuilder {
             group: 0,
             timeout,
             security,
-            detects_exits: true,
+            detects_exits: bug(Bug::ExitsDetectedByDefault),
             uses_members: true,
         }
     }
@@ -191,26 +192,13 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets whether the group ends the [sessions](Client::session) of this client as soon as the client's process has
-    /// ended. The default is `true`.
+    /// Lets the group end the [sessions](Client::session) of this client 850 ms after its connection has closed. The
+    /// members need `NodeBuilder::detect_exits(true)` too. The default is `false`.
     ///
-    /// When a process ends, the operating system closes its connections. So the group takes a closed connection as a
-    /// sign of an exit: 850 ms after the close, it ends each session that was last renewed over that connection. A
-    /// client that is still running notices the closed connection, and renews its sessions over another one. If the
-    /// renewal does not succeed within about half a second, the sessions are lost.
-    ///
-    /// Turn this off in any of these cases:
-    ///
-    /// - A round trip takes more than 50 ms, which may leave too little time for that renewal.
-    /// - Something between the client and the group, such as a restarting proxy, can close connections and accept no
-    ///   new ones for half a second.
-    /// - A connection can be closed while this process is paused. The process would notice that too late, and could go
-    ///   on working after another process has taken its lock.
-    ///
-    /// With this turned off, the sessions of a process that has ended last for their time to live.
+    /// **On some networks two processes can then hold one lock.** Read [Guarantees](crate::_docs::guarantees) first.
     ///
     /// ```
-    /// let builder = quorate::Client::builder().endpoints(["10.0.0.1:7401"]).detect_exits(false);
+    /// let builder = quorate::Client::builder().endpoints(["10.0.0.1:7401"]).detect_exits(true);
     /// # let _ = builder;
     /// ```
     pub fn detect_exits(mut self, detects: bool) -> Self {
@@ -278,11 +266,9 @@ impl ClientBuilder {
                         first,
                         &status,
                     );
-                    let runtime = match renewals {
-                        Some(it) => RuntimeHandle::of_remote_client(runtime, status.group, it),
-                        None => RuntimeHandle::new(runtime),
-                    };
-                    return Ok(Client::remote(Service::new(router), runtime, timeout));
+                    let runtime = RuntimeHandle::of_remote_client(runtime, status.group, renewals);
+                    let service = Service::new(router.clone());
+                    return Ok(Client::remote(service, Some(router), runtime, timeout));
                 }
                 Err(error) if error.is_retryable() => {
                     tried.push(describe_failure(&address, &error))

@@ -26,14 +26,20 @@
 //!   their addresses: a configured host name may still resolve to a member.
 
 mod direct_writes;
+mod failures;
+
+pub(super) use self::failures::describe_failure;
 
 use self::direct_writes::{DirectWrites, Route};
+use self::failures::{is_endpoint_failure, is_permanent, may_need_more_time};
 use super::backoff::{jitter, random};
 use super::sender::Service;
 use crate::api::{Call, Query, Request, Response};
 use crate::error::{Error, Reason};
 use crate::types::{Consistency, Status, TxnOp};
-use crate::wire::{Endpoint as WireEndpoint, RenewalConnections, RpcClient, Security};
+use crate::wire::{
+    Endpoint as WireEndpoint, RenewalConnections, RpcClient, Security, propose_blocking,
+};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, ready, select, select_ok};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -67,7 +73,7 @@ const REFRESH_PAUSE: Duration = Duration::from_secs(1);
 
 /// A service that sends each request to the current endpoint. Clones share the endpoints.
 #[derive(Clone, Debug)]
-pub(super) struct Router(Arc<Inner>);
+pub(crate) struct Router(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -94,8 +100,8 @@ struct Endpoints {
     current: usize,
     /// The addresses that the members advertise. An endpoint that is not among them may be a proxy.
     advertised: Vec<String>,
-    /// Whether the client has tried the `advertised` addresses and reached none. If so, the router chooses only among
-    /// the configured endpoints when the current one fails.
+    /// Whether no configured endpoint is an `advertised` address, and the client has not reached one of those yet. If
+    /// so, the router chooses only among the configured endpoints when the current one fails.
     is_behind_proxy: bool,
 }
 
@@ -143,6 +149,10 @@ impl Router {
             task: Mutex::default(),
         }));
         router.0.update_members(status, true);
+        if status.members.is_empty() {
+            // A member of a group that is being founded does not know the members yet. Ask again soon.
+            router.0.failed.notify_one();
+        }
         let refresh = refresh(Arc::downgrade(&router.0), Arc::clone(&router.0.failed));
         lock(&router.0.task).spawn_on(refresh, runtime);
         if uses_members {
@@ -153,16 +163,28 @@ impl Router {
         if uses_members
             && !router.0.configured.iter().any(|address| router.0.is_advertised(address))
         {
+            router.0.endpoints().is_behind_proxy = true;
             lock(&router.0.task).spawn_on(notice_proxy(Arc::downgrade(&router.0)), runtime);
         }
         router
     }
 
+    /// Sends `Propose` requests to all endpoints that the client may use, without the client's runtime. See
+    /// [`propose_blocking`].
+    pub(super) fn propose_blocking(&self, requests: Vec<Request>, limit: Duration) {
+        let addresses = match &*self.0.endpoints() {
+            Endpoints { is_behind_proxy: true, .. } => self.0.configured.clone(),
+            Endpoints { all, .. } => all.iter().map(|it| it.address.clone()).collect(),
+        };
+        propose_blocking(addresses, (self.0.caller(), self.0.security.clone()), requests, limit);
+    }
+
     async fn send(self, call: Call) -> Result<Response, Error> {
-        // A lease renewal always has a short timeout, but an unanswered renewal still counts as a failure of the
+        // A lease renewal can have a short timeout, but an unanswered renewal still counts as a failure of the
         // endpoint: if the client stayed with an endpoint that hangs, it would lose its sessions.
-        let is_long = call.timeout >= FAIR_TIMEOUT
-            || matches!(call.request, Request::KeepAlive { .. } | Request::RenewSessions(_));
+        let is_renewal =
+            matches!(call.request, Request::KeepAlive { .. } | Request::RenewSessions(_));
+        let is_long = call.timeout >= FAIR_TIMEOUT || is_renewal;
         let is_watch = matches!(call.request, Request::Watch(_));
         let (address, answer) = match self.0.route_for(&call) {
             Some(route) => {
@@ -178,7 +200,10 @@ impl Router {
             None => {
                 let (address, stub) = self.0.current();
                 let mut dropped = DroppedCall(Some(Arc::clone(&self.0.failed)));
-                let answer = stub.call(call).await;
+                let answer = match is_renewal {
+                    true => Box::pin(self.renew(&address, &stub, call)).await,
+                    false => stub.call(call).await,
+                };
                 dropped.0 = None;
                 (address, answer)
             }
@@ -220,6 +245,22 @@ impl Router {
         }
     }
 
+    /// Sends a lease renewal. If the answer is late, leaves the endpoint, so that the next renewal goes to another
+    /// member, and goes on waiting.
+    async fn renew(&self, address: &str, stub: &RpcClient, call: Call) -> Result<Response, Error> {
+        let waited = renewal_patience(call.timeout);
+        let mut answer = pin!(stub.call(call));
+        if let Ok(answer) = timeout(waited, answer.as_mut()).await {
+            return answer;
+        }
+        self.0.mark_failed(address, &Reason::DeadlinePassed { waited }.into());
+        // Behind a load balancer, only a new connection leads away from a member that hangs.
+        if !self.0.is_advertised(address) {
+            stub.close_follows();
+        }
+        answer.await
+    }
+
     /// Sends a `Watch` call, which waits for changes. A member that hangs or is cut off sends neither changes nor an
     /// error, so the call also ends when watches move to another endpoint. It returns `None` then.
     async fn watch_changes(&self, call: Call) -> Option<(String, Result<Response, Error>)> {
@@ -239,6 +280,11 @@ impl Router {
             }
         }
     }
+}
+
+/// For how long the router stays with an endpoint that does not answer a renewal with this timeout.
+pub(super) fn renewal_patience(timeout: Duration) -> Duration {
+    timeout / 2
 }
 
 /// A guard that wakes the background task if a request is dropped before its answer comes. The endpoint may hang, so
@@ -453,12 +499,20 @@ impl Inner {
         *current = all.iter().position(|it| it.address == current_address).unwrap_or(0);
     }
 
+    fn caller(&self) -> WireEndpoint {
+        WireEndpoint { group: self.group, ..WireEndpoint::client() }
+    }
+
     fn endpoint(&self, address: &str) -> Endpoint {
-        let identity = WireEndpoint { group: self.group, ..WireEndpoint::client() };
         let (runtime, renewals) = (self.runtime.clone(), self.renewals.clone());
         let security = self.security.clone();
-        let stub =
-            RpcClient::with_renewals(address.to_owned(), identity, security, runtime, renewals);
+        let stub = RpcClient::with_renewals(
+            address.to_owned(),
+            self.caller(),
+            security,
+            runtime,
+            renewals,
+        );
         Endpoint { address: address.to_owned(), stub, failed: None }
     }
 }
@@ -541,7 +595,7 @@ async fn find_routes(router: Weak<Inner>, writes: Arc<DirectWrites>) {
 }
 
 /// Detects whether the client can reach the group only through a proxy. Tries the advertised addresses of the members
-/// until one answers, and sets `is_behind_proxy` as long as none does. Without that flag, the router would switch to
+/// until one answers, and then clears `is_behind_proxy`. Without that flag, the router would switch to
 /// these unreachable addresses after a failure, and the client's sessions could expire in the meantime.
 async fn notice_proxy(router: Weak<Inner>) {
     while let Some(inner) = router.upgrade() {
@@ -553,14 +607,12 @@ async fn notice_proxy(router: Weak<Inner>) {
         let answers: FuturesUnordered<_> = stubs.map(status).collect();
         // The task must not keep the router alive while it waits.
         drop(inner);
-        let is_behind_proxy = !answers.is_empty() && !answers.any(ready).await;
-        if let Some(inner) = router.upgrade() {
-            inner.endpoints().is_behind_proxy = is_behind_proxy;
-        }
-        if !is_behind_proxy {
+        let pause = if answers.is_empty() { REFRESH_PAUSE } else { REFRESH_EVERY };
+        if answers.any(ready).await {
+            router.upgrade().iter().for_each(|inner| inner.endpoints().is_behind_proxy = false);
             return;
         }
-        tokio::time::sleep(jitter(REFRESH_EVERY)).await;
+        tokio::time::sleep(jitter(pause)).await;
     }
 }
 
@@ -584,65 +636,6 @@ async fn check_quorum(stub: &RpcClient) -> Result<(), Error> {
     let (txn, consistency) = (TxnOp::default(), Consistency::Linearizable);
     let request = Request::Query(Query { txn, consistency, revision_min: None });
     stub.call(Call { request, timeout: REFRESH_TIMEOUT }).await.map(drop)
-}
-
-/// Whether the error may be specific to the endpoint that was asked, so that another endpoint may succeed.
-fn is_endpoint_failure(error: &Error) -> bool {
-    match error.reason() {
-        Reason::NoLeader
-        | Reason::NotLeader { .. }
-        | Reason::Unreachable { .. }
-        | Reason::Starting
-        | Reason::DeadlinePassed { .. }
-        | Reason::ConnectionLost
-        | Reason::TooManyRequests
-        | Reason::Closed => true,
-        reason => is_permanent(reason),
-    }
-}
-
-/// Whether the request might have succeeded with a longer timeout.
-fn may_need_more_time(reason: &Reason) -> bool {
-    // Waiting longer helps if a connection is still being established, an election is running, or the member is busy.
-    matches!(
-        reason,
-        Reason::DeadlinePassed { .. }
-            | Reason::Unreachable { .. }
-            | Reason::NoLeader
-            | Reason::NotLeader { .. }
-            | Reason::TooManyRequests
-    )
-}
-
-/// Whether an endpoint that failed for this reason will keep failing for a long time. Other endpoints may still work.
-fn is_permanent(reason: &Reason) -> bool {
-    matches!(
-        reason,
-        Reason::GroupMismatch
-            | Reason::NodeMismatch { .. }
-            | Reason::IncarnationRefused { .. }
-            | Reason::MemberRemoved { .. }
-            | Reason::TimingDiffers
-            | Reason::NoCommonVersion
-            | Reason::VersionsDiffer { .. }
-            | Reason::Malformed { .. }
-            | Reason::Unrecognized { .. }
-            | Reason::PlaintextRefused { .. }
-            | Reason::Untrusted { .. }
-            | Reason::DiskFailed { .. }
-            | Reason::Corrupt { .. }
-            | Reason::UnreadableFormat { .. }
-            | Reason::StateDiffers { .. }
-            | Reason::AssertionFailed { .. }
-    )
-}
-
-/// Describes the failure of an endpoint within an error text.
-pub(super) fn describe_failure(address: &str, error: &Error) -> String {
-    match error.reason() {
-        Reason::Unreachable { detail } => detail.clone(),
-        _ => format!("{address}: {error}"),
-    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

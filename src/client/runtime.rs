@@ -13,9 +13,8 @@
 //! any other end: the runtime drops its tasks ── `EndSignal` is dropped ──▶ the runtime fires its timers, which wakes all requests
 //! ```
 //!
-//! A *session* is a lease that a client renews in the background. With the option `detect_exits`, the group ends a
-//! session early, without waiting for its lease to expire, when the client's process exits. For a remote client, the
-//! group infers the exit from the close of the connection that carried the renewals.
+//! A *session* is a lease that a client renews in the background. The handle also has what the sessions of all clients
+//! of a node share: the ids of their leases, and the counts that the node waits for before it ends.
 //!
 //! After a fork the child process has a copy of the client, but none of the threads that serve it.
 //!
@@ -45,7 +44,7 @@ use std::future::{Future, pending, poll_fn};
 use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::task::Poll;
 use std::time::Duration;
@@ -75,15 +74,33 @@ pub(crate) struct RuntimeHandle {
 /// What the sessions of all clients on a runtime share.
 #[derive(Debug, Default)]
 struct SharedSessions {
-    /// Generates the lease ids for sessions. The group recognizes these ids, and revokes the leases early when this
-    /// process exits. `None` if the option `detect_exits` is off.
+    /// Generates the lease ids by which the group recognizes sessions. `None` only in tests without a group.
     leases: Option<ProcessLeases>,
     /// The connections that carry lease renewals. Set only for a remote client with `detect_exits` on.
     renewals: Option<RenewalConnections>,
     /// How many sessions are alive.
-    alive: AtomicUsize,
+    alive: watch::Sender<usize>,
     /// Set when the node is being shut down, so that all sessions are lost.
     are_over: watch::Sender<bool>,
+}
+
+/// Keeps one session counted as alive until this guard is dropped.
+#[derive(Debug)]
+pub(super) struct CountedSession(Arc<SharedSessions>);
+
+impl SharedSessions {
+    fn count(&self, change: isize) {
+        self.alive.send_modify(|alive| {
+            *alive = alive.saturating_add_signed(change);
+            self.renewals.iter().for_each(|renewals| renewals.set_sessions(*alive));
+        });
+    }
+}
+
+impl Drop for CountedSession {
+    fn drop(&mut self) {
+        self.0.count(-1);
+    }
 }
 
 /// Why a client fails although it was not shut down. The source of an [`Error`] for [`Reason::Closed`].
@@ -148,32 +165,33 @@ impl EndFlag {
 }
 
 impl RuntimeHandle {
+    #[cfg(test)]
     pub(crate) fn new(tokio: Handle) -> Self {
-        Self::of_member(tokio, None)
+        Self::with_leases(tokio, None, None)
     }
 
-    /// Creates the handle for the clients of a member. Their sessions take lease ids from `leases`, so that the group
-    /// can find and revoke these leases when the process ends.
-    pub(crate) fn of_member(tokio: Handle, leases: Option<MemberLeases>) -> Self {
-        Self::with_leases(tokio, leases, None)
+    /// Creates the handle for the clients of a member. Their sessions take lease ids from `leases`, so that the next
+    /// process of the member can find them. With `detects_exits`, the leader may end them if it suspects an exit.
+    pub(crate) fn of_member(tokio: Handle, leases: MemberLeases, detects_exits: bool) -> Self {
+        Self::with_leases(tokio, Some(ProcessLeases::new(leases, detects_exits, random())), None)
     }
 
-    /// Creates the handle for a remote client of `group` with `detect_exits` on: the group ends the client's sessions
-    /// soon after its connections have closed.
+    /// Creates the handle for a remote client of `group`. `renewals` is set if the client has `detect_exits` on.
     pub(super) fn of_remote_client(
         tokio: Handle,
         group: u128,
-        renewals: RenewalConnections,
+        renewals: Option<RenewalConnections>,
     ) -> Self {
-        Self::with_leases(tokio, Some(MemberLeases::of_remote_clients(group)), Some(renewals))
+        let leases = MemberLeases::of_remote_clients(group);
+        let leases = ProcessLeases::new(leases, renewals.is_some(), random());
+        Self::with_leases(tokio, Some(leases), renewals)
     }
 
     fn with_leases(
         tokio: Handle,
-        leases: Option<MemberLeases>,
+        leases: Option<ProcessLeases>,
         renewals: Option<RenewalConnections>,
     ) -> Self {
-        let leases = leases.map(|leases| ProcessLeases::new(leases, random()));
         let sessions = Arc::new(SharedSessions { leases, renewals, ..SharedSessions::default() });
         let ended = EndFlag::default();
         // Create the signal outside of the task. A runtime that has already ended drops the task without running it,
@@ -209,16 +227,22 @@ impl RuntimeHandle {
         self.sessions.leases.as_ref().is_some_and(|leases| leases.is_of_earlier_process(lease))
     }
 
-    /// Whether `detect_exits` is on and a session is alive. The group ends such a session early if this process exits.
-    pub(crate) fn has_sessions(&self) -> bool {
-        self.sessions.leases.is_some() && self.sessions.alive.load(Ordering::Relaxed) > 0
+    /// Whether a session is alive that the leader ends early if it suspects that this process has exited.
+    pub(crate) fn has_watched_sessions(&self) -> bool {
+        let is_watched = self.sessions.leases.as_ref().is_some_and(ProcessLeases::is_watched);
+        is_watched && *self.sessions.alive.borrow() > 0
     }
 
-    /// Updates the total of live sessions after one client has gone from `before` sessions to `now` sessions.
-    pub(super) fn count_sessions(&self, before: usize, now: usize) {
-        let alive = self.sessions.alive.fetch_add(now, Ordering::Relaxed) + now - before;
-        self.sessions.alive.fetch_sub(before, Ordering::Relaxed);
-        self.sessions.renewals.iter().for_each(|renewals| renewals.set_sessions(alive));
+    /// Whether a session is alive, or a cleanup is pending.
+    pub(crate) fn has_sessions_or_cleanups(&self) -> bool {
+        // Read in this order: a session that ends is counted as a cleanup before it stops counting as alive.
+        let has_sessions = *self.sessions.alive.borrow() > 0;
+        has_sessions || *self.cleanups.borrow() > 0
+    }
+
+    pub(super) fn count_session(&self) -> CountedSession {
+        self.sessions.count(1);
+        CountedSession(Arc::clone(&self.sessions))
     }
 
     /// The connections that carry lease renewals. `None` unless this is a remote client with `detect_exits` on.
@@ -231,10 +255,14 @@ impl RuntimeHandle {
         self.sessions.are_over.subscribe()
     }
 
-    /// Marks all sessions as lost, because the node is being shut down.
-    pub(crate) fn end_sessions(&self) {
+    /// Has all sessions marked as lost and then revoked, because the node ends. Completes when the group has confirmed
+    /// that and all other cleanups, or when it has confirmed none for `patience`.
+    pub(crate) async fn end_sessions(&self, patience: Duration) {
         self.was_shut_down.store(true, Ordering::SeqCst);
         self.sessions.are_over.send_replace(true);
+        let mut alive = self.sessions.alive.subscribe();
+        drop(timeout(patience, alive.wait_for(|alive| *alive == 0)).await);
+        self.cleanups_done_or_stalled(patience).await;
     }
 
     /// Completes when no cleanup is pending: no lease revocation or key deletion that a destructor has requested.
@@ -244,7 +272,7 @@ impl RuntimeHandle {
     }
 
     /// Completes when no cleanup is pending, or when the number of pending cleanups has not fallen for `patience`.
-    pub(crate) async fn cleanups_done_or_stalled(&self, patience: Duration) {
+    async fn cleanups_done_or_stalled(&self, patience: Duration) {
         let mut cleanups = self.cleanups.subscribe();
         let mut left = *cleanups.borrow_and_update();
         while left > 0 {

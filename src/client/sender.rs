@@ -437,11 +437,13 @@ impl RequestSender {
     /// unused one.
     async fn register(self) -> Result<Applied> {
         let timeout = ATTEMPT_MIN * ATTEMPT_PART;
-        let registered = self.propose_idempotent(Command::Register.into(), timeout).await;
+        let registered =
+            self.propose_idempotent(Command::Register.into(), timeout, ATTEMPT_MIN).await;
         registered.map(|(applied, _)| applied)
     }
 
-    /// Proposes a command that is harmless to apply more than once, and sends it again until it is answered.
+    /// Proposes a command that is harmless to apply more than once, and sends it again until it is answered. No attempt
+    /// takes longer than `longest`.
     ///
     /// Also returns when the answered attempt was sent. If the command grants a lease, the group starts to count the
     /// time to live after that instant.
@@ -449,14 +451,15 @@ impl RequestSender {
         &self,
         proposal: EncodedProposal,
         timeout: Duration,
+        longest: Duration,
     ) -> Result<(Applied, Instant)> {
         let total = self.timeout_or_default(Some(timeout));
         let deadline = Instant::now() + total;
         let mut backoff = Backoff::retry();
         loop {
             let sent = Instant::now();
-            let answer =
-                self.propose_one(proposal.clone(), attempt_timeout(deadline, total), None).await;
+            let wait = attempt_timeout(deadline, total).min(longest);
+            let answer = self.propose_one(proposal.clone(), wait, None).await;
             let pause = backoff.next();
             match answer.and_then(|outcome| outcome) {
                 Err(error) if is_transient(&error) && time_left(deadline) > pause => {
@@ -518,9 +521,7 @@ impl RequestSender {
         request: Request,
         timeout: Option<Duration>,
     ) -> Result<Response> {
-        // The second argument is the shortest time to live that a lease may have. Pass zero: the client does not know
-        // that limit, and the leader enforces it.
-        api::check(&request, Duration::ZERO)?;
+        api::check(&request)?;
         let timeout = self.timeout_or_default(timeout);
         let is_write = request.is_write();
         if self.has_ended() {
@@ -629,7 +630,7 @@ pub(super) use request;
 /// Validates and encodes a command. `call` validates it too, but by then an invalid write would have made the client
 /// ask the group for a client id.
 fn encode(command: Command) -> Result<EncodedProposal> {
-    api::check_command(&command, Duration::ZERO)?;
+    api::check_command(&command)?;
     Ok(EncodedProposal::of_client(command))
 }
 

@@ -14,7 +14,8 @@
 //! - `lost()` completes before the group can let the lease expire (see `session/state.rs`). So a holder that is cut off
 //!   from the group stops before another client can take its lock.
 //! - A lost session never becomes alive again. Open a new one.
-//! - Dropping the last clone revokes the lease in the background. The destructor does not wait, spawn or panic.
+//! - Dropping the last clone revokes the lease in the background. The destructor does not panic. It waits only after
+//!   the runtime of a remote client has ended (see `session/last_cleanups.rs`).
 //!
 //! A session cannot stop a process that does not check it. For example, a process that was paused past the deadline can
 //! write once more before it notices the loss. So mutual exclusion requires that the protected resource checks fencing
@@ -22,6 +23,7 @@
 
 mod cleanup;
 pub(super) mod keep_alive;
+mod last_cleanups;
 pub(super) mod state;
 
 use super::Client;
@@ -45,17 +47,22 @@ use tokio::time::Instant;
 
 /// How many generated lease ids a client tries for a new session, if the ids turn out to be in use already.
 ///
-/// The client generates the id so that the group can end the session early when the client's process exits. After this
-/// many tries it lets the group choose the id, and the lease then lasts for its whole time to live after an exit.
+/// The client generates the id so that the group can tell that the lease is a session, and of which process. After this
+/// many tries it lets the group choose the id, and the group then treats the session as a plain lease.
 const LEASE_IDS_TRIED: usize = 8;
-/// How long a remote client waits for the leader to learn which connection a new session belongs to.
+/// An attempt to grant the lease of a session may take half of the time to live, or this long if that is more. The
+/// session counts from the start of the attempt, so a later answer would leave no time for the first renewal.
+const GRANT_ATTEMPT_MIN: Duration = Duration::from_millis(500);
+/// How long a remote client with `detect_exits` waits for the leader to learn which connection a new session belongs to.
 const BIND_WITHIN: Duration = Duration::from_secs(1);
 
 /// A lease that is renewed in the background until the session is closed or its last clone is dropped.
 ///
 /// A session counts as lost shortly before the group can let the lease expire. This margin is a tenth of the time to
-/// live, and at least 100 ms. If a remote client loses the session because its connection has closed, the margin is 150
-/// ms, whatever the time to live: see [`ClientBuilder::detect_exits`](crate::client::ClientBuilder::detect_exits).
+/// live, and at least 100 ms.
+///
+/// A process needs no call to end its sessions. When `main` returns or a panic unwinds, the destructors tell the group,
+/// and wait up to half a second for its answer: see [Guarantees](crate::_docs::guarantees).
 ///
 /// All clones see the loss at the same time. So if several tasks share a session, they lose their locks together.
 ///
@@ -101,7 +108,7 @@ struct Inner {
 }
 
 impl Inner {
-    /// Revokes the lease in the background, unless that was done before. Does not wait, spawn or panic.
+    /// Revokes the lease in the background, unless that was done before.
     fn revoke_later(&self) {
         self.revoke_after(Duration::ZERO);
     }
@@ -119,6 +126,7 @@ impl Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         self.revoke_later();
+        self.client.keep_alive().note_dropped();
     }
 }
 
@@ -140,21 +148,13 @@ impl fmt::Debug for Session {
 }
 
 impl Client {
-    /// Opens a session whose lease has the time to live `ttl`. If this process cannot reach the group any more, the
-    /// group deletes the keys of the session after that time.
+    /// Opens a session whose lease has the time to live `ttl`. If this process is killed, paused or cut off, the group
+    /// deletes the keys of the session after that time. If the process ends in an orderly way, it has them deleted at
+    /// once.
     ///
-    /// If only the process ends, and not the host, the group deletes the keys much sooner: after two heartbeats if the
-    /// client belongs to a [`Node`](crate::Node), and after 850 ms if it is remote. Both can be turned off, with
-    /// [`NodeBuilder::detect_exits`](crate::NodeBuilder::detect_exits) and
-    /// [`ClientBuilder::detect_exits`](crate::client::ClientBuilder::detect_exits).
-    ///
-    /// With a short `ttl` the session is lost more easily: it ends if this process is paused for about that long.
-    ///
-    /// No lease can be renewed during a leader change, so the group refuses a `ttl` that is shorter than such a change
-    /// takes. To survive every leader change, a session needs a longer `ttl` than this minimum: 20 heartbeat intervals,
-    /// which is 4 s with the default of 200 ms. The reason is that only a part of `ttl` is left for the change. The
-    /// last renewal may already be a third of `ttl` old when the leader fails, and the session counts as lost a tenth
-    /// of `ttl` before the lease expires.
+    /// The shortest `ttl` is five heartbeats, which is 1 s by default. Such a session survives a crash, a shutdown or a
+    /// move of Raft's leader. It is lost if the leader falls silent, or if this process is paused for half a second.
+    /// [Guarantees](crate::_docs::guarantees) has a table for choosing `ttl`.
     ///
     /// # Errors
     ///
@@ -176,6 +176,9 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn session(&self, ttl: Duration) -> Result<Session> {
+        if *self.sender().runtime().are_sessions_over().borrow() {
+            return Err(self.sender().closed());
+        }
         let until = Instant::now() + self.sender().timeout();
         let granted = self.grant_for_session(ttl, until).await?;
         let (Applied::Granted { id, ttl, .. }, sent) = granted else {
@@ -211,12 +214,13 @@ impl Client {
         loop {
             let id = ids.next();
             let command = Command::Grant { id, ttl };
-            api::check_command(&command, Duration::ZERO)?;
+            api::check_command(&command)?;
             // The grant is sent without a request id, so the group does not deduplicate retries, and each attempt may
             // grant another lease. A deduplicated retry would return the lease of the first attempt, which could have
             // expired by the time the answer comes.
             let left = until.saturating_duration_since(Instant::now());
-            match self.sender().propose_idempotent(command.into(), left).await {
+            let longest = (ttl / 2).max(GRANT_ATTEMPT_MIN);
+            match self.sender().propose_idempotent(command.into(), left, longest).await {
                 // The id is taken, perhaps by an earlier attempt that was not answered. Try the next id.
                 Err(error)
                     if id.is_some() && matches!(error.reason(), Reason::LeaseExists { .. }) => {}
@@ -399,7 +403,7 @@ impl Session {
         is_open
     }
 
-    /// Ends the session for all its clones, and revokes the lease in the background. Does not wait, spawn or panic.
+    /// Ends the session for all its clones, and revokes the lease in the background.
     pub(crate) fn revoke_in_background(&self) {
         self.inner.revoke_later();
     }
@@ -427,7 +431,7 @@ impl Session {
 
     /// Revokes the lease of a lost session in the background. Otherwise its keys would remain until the lease expires.
     /// The revocation is delayed by the session's safety margin (a tenth of the time to live, at least 100 ms), so that
-    /// work that needs the session can stop first. Does not wait, spawn or panic.
+    /// work that needs the session can stop first.
     pub(crate) fn revoke_after_margin(&self) {
         self.inner.revoke_after(self.inner.state.margin());
     }
@@ -445,7 +449,7 @@ impl Session {
 
     /// Deletes a key in the background. If `created` is set, the key is deleted only if it was created at that
     /// revision. If `created` is `None`, the write of the key may still be in flight, so the deletion is repeated for a
-    /// while, and the caller must not reuse the key. Does not wait, spawn or panic.
+    /// while, and the caller must not reuse the key.
     pub(crate) fn delete_in_background(&self, key: Bytes, created: Option<Revision>) {
         if self.client().sender().is_forked() {
             return;

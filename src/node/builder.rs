@@ -6,6 +6,7 @@ use crate::api::address;
 #[cfg(feature = "sim")]
 use crate::api::level::Level;
 use crate::error::{Error, Reason, Result};
+use crate::fault::{Bug, bug};
 use crate::raft::bootstrap::Founders;
 use crate::raft::consensus::config::{History, Quota, Retention, Timing};
 use crate::raft::consensus::group_level::LevelOption;
@@ -105,7 +106,7 @@ impl NodeBuilder {
             map_bytes: map_size::DEFAULT,
             patience: PATIENCE,
             level: LevelOption::default(),
-            detects_exits: true,
+            detects_exits: bug(Bug::ExitsDetectedByDefault),
             slow_request: SLOW_REQUEST,
             profile: MemberProfile::empty(),
         }
@@ -314,22 +315,14 @@ impl NodeBuilder {
         self
     }
 
-    /// Whether the group reacts at once when the process of a member ends: yes by default.
+    /// Lets the group end the [sessions](crate::Client::session) of a process two heartbeats after its port has begun
+    /// to refuse connections, and those of remote clients that ask for it soon after their connection has closed. Set
+    /// it on all members. The default is `false`.
     ///
-    /// When a process ends, the operating system closes its connections, and its port refuses new ones. So the other
-    /// members notice the exit within milliseconds. If the process was the leader, they elect a new leader without
-    /// waiting for the election timeout. The [sessions](crate::Client::session) of the process end after two heartbeats
-    /// without a sign of life, so that other clients can take its locks and leaderships.
-    ///
-    /// Turn this off on all members if a firewall, a sidecar proxy or the like between them can refuse connections to a
-    /// running process, which then appears to have ended. If that process also cannot reach the leader for two
-    /// heartbeats, the group ends its sessions, and two processes can hold the same lock.
-    ///
-    /// The option also covers remote clients. If it is off, this member does not tell the leader when a client's
-    /// connection closes, so the sessions of a client that has exited last for their time to live.
+    /// **On some networks two processes can then hold one lock.** Read [Guarantees](crate::_docs::guarantees) first.
     ///
     /// ```
-    /// let builder = quorate::Node::builder("data").detect_exits(false);
+    /// let builder = quorate::Node::builder("data").detect_exits(true);
     /// # let _ = builder;
     /// ```
     pub fn detect_exits(mut self, detects: bool) -> Self {

@@ -115,11 +115,12 @@ impl Handler for NodeHandler {
 
     fn service(
         &self,
+        from: u64,
         is_member: bool,
         end: SilentEnd,
     ) -> BoxCloneSyncService<Call, Response, Error> {
         let (handler, gateway) = (self.clone(), Arc::new(OnceLock::new()));
-        BoxCloneSyncService::new(ConnectionService { handler, is_member, end, gateway })
+        BoxCloneSyncService::new(ConnectionService { handler, from, is_member, end, gateway })
     }
 
     fn hello(&self, _: PeerKind, hello: &Hello) -> PreambleStatus {
@@ -164,6 +165,8 @@ impl Handler for NodeHandler {
 #[derive(Clone)]
 struct ConnectionService {
     handler: NodeHandler,
+    /// The member id of the caller, or 0 for a client.
+    from: u64,
     /// Whether the caller has authenticated as a member, which some requests need.
     is_member: bool,
     end: SilentEnd,
@@ -194,7 +197,7 @@ impl Service<Call> for ConnectionService {
                 ready(Err(Reason::Starting.into())).boxed()
             }
             (Phase::Serving { shared, .. }, _) => {
-                let gateway = || Gateway::remote(shared, self.end.clone());
+                let gateway = || Gateway::remote(shared, self.from != 0, self.end.clone());
                 self.gateway.get_or_init(gateway).clone().call(call)
             }
             (Phase::Closed, _) => ready(Err(Reason::Closed.into())).boxed(),

@@ -11,8 +11,8 @@
 //!
 //! [`Node::builder`] starts a node. The data folder holds the identity of the member, so a node that is started again
 //! on the same folder is the same member. [`Node::shutdown`] transfers the leadership, and ends all threads, tasks and
-//! sockets of the node. Dropping a node is like a crash of its process. That is safe, because acknowledged writes are
-//! on the disk.
+//! sockets of the node. Dropping a node ends its sessions, and is otherwise like a crash of its process. That is safe,
+//! because acknowledged writes are on the disk.
 //!
 //! Several nodes can run in one process, each with its own data folder.
 
@@ -65,6 +65,10 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const GRACE: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 5000 });
 
 /// A member of a group, running inside this process.
+///
+/// Dropping a node ends the sessions of its clients, so that other processes get their locks at once. If there are any,
+/// the destructor blocks until the group has confirmed that, for at most half a second. [`shutdown`](Self::shutdown)
+/// does the same without blocking.
 ///
 /// ```
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -262,12 +266,9 @@ impl Node {
     /// Shuts the node down: finishes the writes that are under way, transfers the leadership to another member, and
     /// closes all sockets and files.
     ///
-    /// Before the shutdown, drop the sessions, locks and registrations of this node's clients, or
-    /// [`close`](crate::Session::close) the sessions. The shutdown first waits for the group to release what was
-    /// dropped. It stops waiting if no release completes for ten heartbeats.
-    ///
-    /// Sessions, locks and registrations that the application still holds are reported as lost. The group keeps them,
-    /// like all others that were not released, until the other members notice that this node has ended.
+    /// The shutdown first ends all sessions of this node's clients, and with them their locks and registrations. A
+    /// session that the application still holds is reported as lost, and its work has 100 ms to stop before another
+    /// process can take its locks. The shutdown stops waiting for the group if no release completes for ten heartbeats.
     ///
     /// # Errors
     ///
@@ -358,6 +359,7 @@ impl Drop for Node {
             let _leaked = ManuallyDrop::new((self.running.take(), self.runtime.own.take(), writes));
             return;
         }
+        self.end_sessions_blocking();
         self.client_runtime.end();
         drop(self.running.as_ref().map(|it| ReleaseState(Arc::clone(&it.member.context.state))));
     }
@@ -376,18 +378,14 @@ impl Drop for ReleaseState {
 impl RunningNode {
     async fn shutdown(self, client_runtime: RuntimeHandle) -> Result<()> {
         let Self { member, server, handler, lock, session_tasks } = self;
-        // Releasing dropped locks and sessions takes writes. Wait for these writes before the leadership is
-        // transferred, because afterwards the node accepts no writes.
-        let patience = member.context.timing.patience();
-        let cleanups_done = async {
-            client_runtime.cleanups_done_or_stalled(patience).await;
+        // Ending sessions takes writes. Wait for these writes before the leadership is transferred, because afterwards
+        // the node accepts no writes.
+        let sessions_ended = async {
+            client_runtime.end_sessions(member.context.timing.patience()).await;
             Ok(())
         };
-        let _ = unless_failed(member.failed(), cleanups_done).await;
+        let _ = unless_failed(member.failed(), sessions_ended).await;
         hand_over::before_shutdown(&member.context).await;
-        // Tell the application that its sessions are lost before closing the port. The other members take a closed port
-        // to mean that this process has ended, and end its sessions, so that other clients can take its locks.
-        client_runtime.end_sessions();
         drop(session_tasks);
         handler.close();
         member.context.client_exits.turn_off();

@@ -91,7 +91,7 @@ pub struct NodeOptions {
     pub patience: Option<Duration>,
     /// How long a request must take to be logged as slow: [`NodeBuilder::slow_request`].
     pub slow_request: Option<Duration>,
-    /// Whether the group reacts at once when a process ends: [`NodeBuilder::detect_exits`].
+    /// Whether sessions end when their process seems to have ended: [`NodeBuilder::detect_exits`].
     pub detect_exits: Option<bool>,
     /// The maximum size of keys, history and leases, in bytes: [`NodeBuilder::quota`].
     pub quota: Option<u64>,

@@ -1,17 +1,18 @@
 //! Makes the sessions of a node's clients last as long as the node's process, and no longer.
 //!
-//! A session is a lease that its client keeps renewing. When the process of a member has ended, the group ends the
-//! sessions of that process without waiting for their time to live. To keep its sessions, a running process therefore
-//! gives a sign of life whenever the leader could suspect that the process has ended. A starting process ends the
-//! sessions that earlier processes on the same data folder have left.
+//! A session is a lease that its client keeps renewing.
 //!
 //! ```text
-//! the leader's last connection closes, the leader changes, or it is silent ─▶ connect to all members: one of them may lead
-//! this node starts ─▶ wait until it has caught up ─▶ revoke the leases of earlier processes on this folder
+//! this node ends ───▶ its sessions count as lost ─▶ revoke their leases
+//! this node starts ─▶ revoke the leases of earlier processes on this folder
 //! ```
 //!
 //! Ending the earlier sessions is safe: this process holds the lock of the folder, so each earlier process on this
 //! folder has ended.
+//!
+//! With `detect_exits(true)` the leader also ends the sessions of a process that only seems to have ended. To keep its
+//! sessions, a running process then connects to all members whenever the leader could suspect it: when the leader's
+//! last connection closes, when the leader changes, and when it is silent.
 
 use super::Node;
 use crate::client::Client;
@@ -34,6 +35,8 @@ use tokio::time::{sleep, timeout};
 const SILENT_HALVES: u32 = 3;
 /// The maximum number of revocations that are in flight at the same time.
 const REVOKED_AT_ONCE: usize = 64;
+/// How long the destructor of a node waits for the group to end the node's sessions.
+const DROP_WAIT_MAX: Duration = Duration::from_millis(500);
 
 impl Node {
     pub(super) fn start_session_tasks(&mut self) {
@@ -45,10 +48,29 @@ impl Node {
         tasks.spawn_on(show_life_in_doubt(Arc::clone(context), runtime), &tokio);
         tasks.spawn_on(revoke_earlier_sessions(Arc::clone(context), client), &tokio);
     }
+
+    /// For the destructor: ends the sessions of this node's clients, and blocks until the group has confirmed that. The
+    /// wait is needed because the process may exit right after the destructor.
+    pub(super) fn end_sessions_blocking(&self) {
+        // In a simulation the node has no threads of its own, which could do the work.
+        let has_threads = self.runtime.own.is_some();
+        if !has_threads || self.running.is_none() || !self.client_runtime.has_sessions_or_cleanups()
+        {
+            return;
+        }
+        let (done, is_done) = std::sync::mpsc::channel::<()>();
+        let (runtime, mut task) = (self.client_runtime.clone(), JoinSet::new());
+        let end = async move {
+            runtime.end_sessions(DROP_WAIT_MAX).await;
+            drop(done);
+        };
+        task.spawn_on(end, &self.runtime.handle());
+        let _ = is_done.recv_timeout(DROP_WAIT_MAX);
+    }
 }
 
-/// While this process has sessions, connects to all members whenever the leader could suspect that the process has
-/// ended. The leader counts the connection as a sign of life.
+/// While this process has sessions with `detect_exits`, connects to all members whenever the leader could suspect that
+/// the process has ended. The leader counts the connection as a sign of life.
 async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle) {
     let (mut left, mut leadership) = (context.exits.left(), context.leader.changes());
     let heartbeat = context.timing.heartbeat;
@@ -70,7 +92,7 @@ async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle)
         let left_to_wait = limit.checked_sub(silent_for).filter(|left| !left.is_zero());
         let is_silent = now.leader.is_none() || left_to_wait.is_none();
         let is_in_doubt = is_silent || has_leader_left || now != last;
-        if runtime.has_sessions() && is_in_doubt && !bug(Bug::NoSignOfLife) {
+        if runtime.has_watched_sessions() && is_in_doubt && !bug(Bug::NoSignOfLife) {
             while connections.try_join_next().is_some() {}
             connect_to_all(&context, &mut connections);
         }
@@ -113,24 +135,35 @@ async fn revoke_earlier_sessions(context: Arc<MemberContext>, client: Client) {
 }
 
 async fn try_to_revoke(context: &Arc<MemberContext>, client: &Client) -> Result<()> {
+    // The state on the disk has all but the newest sessions, so these need not wait until this member has caught up.
+    let known = revoke_known(context, client).await?;
     let confirmed = context.read_index.confirm().await?;
     context.applied(confirmed.index).await?;
+    let (node, sessions) = (context.identity.node, known + revoke_known(context, client).await?);
+    if sessions > 0 {
+        tracing::info!(node, sessions, "the sessions of this member's earlier process are revoked");
+    }
+    Ok(())
+}
+
+/// Revokes the sessions of earlier processes that are in this member's state. Returns how many still existed.
+async fn revoke_known(context: &Arc<MemberContext>, client: &Client) -> Result<usize> {
     let state = Arc::clone(&context.state);
     let leases = run_blocking(move || state.view()?.leases()).await??;
     let is_earlier = |lease: &_| {
         client.sender().runtime().is_of_earlier_process(*lease) || bug(Bug::StartEndsOtherSessions)
     };
     let earlier: Vec<_> = leases.into_iter().map(|(lease, _)| lease).filter(is_earlier).collect();
+    let mut count = 0;
     for leases in earlier.chunks(REVOKED_AT_ONCE) {
         let revoked = leases.iter().map(|lease| client.lease_revoke(*lease).into_future());
         for revoked in join_all(revoked).await {
             match revoked {
-                Err(error) if !matches!(error.reason(), Reason::LeaseNotFound { .. }) => {
-                    return Err(error);
-                }
-                Ok(()) | Err(_) => {}
+                Ok(()) => count += 1,
+                Err(error) if matches!(error.reason(), Reason::LeaseNotFound { .. }) => {}
+                Err(error) => return Err(error),
             }
         }
     }
-    Ok(())
+    Ok(count)
 }

@@ -52,8 +52,9 @@ impl NodeBuilder {
         match runtime.run(self.clone().run(start)).await {
             Ok(running) => {
                 let Identity { group, node, .. } = running.member.context.identity;
-                let leases = self.detects_exits.then(|| MemberLeases::new(group, node));
-                let client_runtime = RuntimeHandle::of_member(runtime.handle(), leases);
+                let leases = MemberLeases::new(group, node);
+                let client_runtime =
+                    RuntimeHandle::of_member(runtime.handle(), leases, self.detects_exits);
                 let batches = Gateway::for_batches(Arc::clone(&running.member.context));
                 let writes =
                     SharedWrites::batching(Service::new(batches), client_runtime.clone(), false);

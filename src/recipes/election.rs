@@ -187,7 +187,11 @@ impl Election {
                 Ok(leadership) => ResignOnDrop(Arc::new(leadership)),
                 Err(error) if matches!(error.reason(), Reason::SessionLost) => {
                     self.session.client().sender().sleep(backoff.next()).await;
-                    election = election.with_live_session().await?;
+                    if !election.session.is_alive() {
+                        election = election.with_new_session().await?;
+                        // Otherwise a candidate that never leads would campaign later after each lost session.
+                        backoff.reset();
+                    }
                     continue;
                 }
                 Err(error) if may_succeed_later(&error) => {
@@ -271,11 +275,8 @@ impl Election {
         .boxed())
     }
 
-    /// Returns the same election, with a new session if its current session is lost.
-    async fn with_live_session(&self) -> Result<Self> {
-        if self.session.is_alive() {
-            return Ok(self.clone());
-        }
+    /// Returns the same election with a new session. Call this after its session was lost.
+    async fn with_new_session(&self) -> Result<Self> {
         // Revoke the lost session's lease, which deletes this candidate's old entry in the queue. Otherwise the new
         // entry would have to wait behind the old one until that lease expires.
         self.session.revoke_after_margin();

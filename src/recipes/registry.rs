@@ -324,6 +324,15 @@ impl Drop for Registration {
     }
 }
 
+/// Revokes the lease of a session in the background when it is dropped, even if other clones of the session exist.
+struct RevokeOnDrop(Session);
+
+impl Drop for RevokeOnDrop {
+    fn drop(&mut self) {
+        self.0.revoke_in_background();
+    }
+}
+
 impl Entry {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -357,8 +366,11 @@ impl Entry {
         loop {
             let holder = self.state().holder.clone();
             holder.lost().await;
-            drop(holder);
             let again = async {
+                // Revoke the lost session only after the write. Its lease may still hold the key, and consumers would
+                // miss the instance in between. The application's own session is left to the application.
+                let is_own = holder.lease_id() != self.session.lease_id();
+                let _lost = is_own.then(|| RevokeOnDrop(holder));
                 let successor = self.session.successor().await?;
                 if !self.take_over(&successor) {
                     return Err(Reason::SessionLost.into());
@@ -393,13 +405,7 @@ impl Entry {
         let mut state = self.state();
         let is_on = state.end.is_none() && self.session.add_successor(successor);
         if is_on {
-            let before = std::mem::replace(&mut state.holder, successor.clone());
-            drop(state);
-            // Revoke the lease of the previous session, unless that session is the application's. The session is lost,
-            // but its lease may still exist in the group. If the revocation deletes the key, `renew` writes it again.
-            if before.lease_id() != self.session.lease_id() {
-                before.revoke_in_background();
-            }
+            state.holder = successor.clone();
         }
         is_on
     }

@@ -224,7 +224,7 @@ impl QueueEntry {
         Ok(())
     }
 
-    /// Removes the entry in the background. Does not wait, spawn or panic.
+    /// Removes the entry in the background.
     pub(super) fn remove_later(&self) {
         if !self.removed.swap(true, Ordering::Relaxed) {
             // If an unanswered write may still create the key again, delete the key whatever its create revision is.

@@ -93,7 +93,7 @@ pub enum GroupEvent {
 pub enum LeaderLoss {
     /// The leader has handed the leadership over: for a shutdown, on request, or because its disk has stalled.
     HandedOver,
-    /// The leader's process has ended: its port refuses connections.
+    /// The leader's process seems to have ended: a new connection to its address has failed.
     ProcessEnded,
     /// The leader has sent no message for an election timeout.
     Silent,

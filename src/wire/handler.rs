@@ -17,13 +17,15 @@ pub(crate) trait Handler: Send + Sync + 'static {
     /// Decides whether to accept a connection, given the caller's first handshake message.
     fn welcome(&self, preamble: &Preamble) -> Welcome;
 
-    /// Creates the service that handles the calls of one Rpc connection. `is_member` tells whether the caller has
-    /// proved that it is a member. The server sets `end` if it closes the connection to a silent or unreachable caller.
+    /// Creates the service that handles the calls of one Rpc connection. `from` is the member id that the caller has
+    /// sent, or 0 for a client. `is_member` tells whether the caller has proved that it may act as a member. The server
+    /// sets `end` if it closes the connection to a silent or unreachable caller.
     ///
     /// The future of a call is dropped when its deadline passes, and when its caller cancels it or disconnects. Work
     /// that must be finished therefore needs a task of its own.
     fn service(
         &self,
+        from: u64,
         is_member: bool,
         end: SilentEnd,
     ) -> BoxCloneSyncService<Call, Response, Error>;

@@ -225,7 +225,7 @@ async fn serve_connection(
     match kind {
         ConnectionKind::Rpc => {
             let end = SilentEnd::default();
-            let service = context.handler.service(is_member, end.clone());
+            let service = context.handler.service(caller, is_member, end.clone());
             let handler = (service, end, context.handler.traffic());
             serve_rpc(connection, level, handler, &context.limits, shutdown).await;
         }

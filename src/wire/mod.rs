@@ -29,6 +29,7 @@
 //! | [`rpc`], [`transport`], [`unsent`] | calls of clients, over tarpc |
 //! | [`peer`] | calls between members: Raft messages and snapshots |
 //! | [`limits`] | all sizes, numbers and times, with their reasons |
+//! | [`blocking`] | writes of a client whose runtime has ended |
 //! | [`runtime`] | what a client needs from its tokio runtime |
 //!
 //! Invariants
@@ -43,6 +44,7 @@
 //! This module does not repeat a request that may have been received, does not choose between servers, and does not
 //! know which member leads. Without certificates it does not authenticate callers: it trusts the ids that they send.
 
+mod blocking;
 mod connection;
 mod dial;
 mod frame;
@@ -67,6 +69,7 @@ mod tls;
 mod transport;
 mod unsent;
 
+pub(crate) use blocking::propose_blocking;
 pub(crate) use dial::{identify, show_life};
 #[cfg(feature = "bench")]
 pub(crate) use frame::{framed, unframed};

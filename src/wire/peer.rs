@@ -168,6 +168,17 @@ impl PeerClient {
         }
     }
 
+    /// Creates another client of the same member, with a connection of its own.
+    pub(crate) fn another(&self) -> Self {
+        let Dialer { address, security } = self.dialer.clone();
+        Self::new(self.kind, address, security, self.introduce.clone())
+    }
+
+    /// Connects before the first call. If this fails or is dropped, the call connects.
+    pub(crate) async fn connect_ahead(&mut self) {
+        self.connection = self.connect().await.ok();
+    }
+
     /// Closes the connection if the callee does not support this format level. The next call then makes a new
     /// handshake, which fails unless the callee was upgraded.
     pub(crate) fn require_level(&mut self, level: Level) {

@@ -158,6 +158,7 @@ impl Handler for TestHandler {
 
     fn service(
         &self,
+        _: u64,
         _: bool,
         _: crate::wire::SilentEnd,
     ) -> BoxCloneSyncService<Call, Response, Error> {

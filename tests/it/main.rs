@@ -22,3 +22,4 @@ mod recipes;
 mod released;
 mod runtimes;
 mod sessions;
+mod takeover;

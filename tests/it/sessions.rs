@@ -1,4 +1,4 @@
-//! Sessions whose connections close because their process has ended or for other reasons.
+//! With `detect_exits(true)`: sessions whose connections close because their process has ended or for other reasons.
 
 use crate::kit::proxy::{Line, Proxy};
 use crate::kit::trio::Trio;
@@ -13,7 +13,7 @@ const TTL: Duration = Duration::from_secs(600);
 /// The group has ended the sessions of a closed connection by then, unless they were renewed.
 const GRACE: Duration = Duration::from_millis(1200);
 
-/// A client in a runtime of its own. Ending it closes its connections but not its session, as at the end of a process.
+/// A client in a runtime of its own. Ending it closes its connections but not its session, as if its process was killed.
 struct Holder {
     runtime: tokio::runtime::Runtime,
     session: Session,
@@ -29,8 +29,17 @@ impl Holder {
     async fn end(self) -> LeaseId {
         let runtime = self.runtime;
         tokio::task::spawn_blocking(move || drop(runtime)).await.unwrap();
-        self.session.lease_id()
+        abandon(self.session)
     }
+}
+
+/// Leaks a session, because its destructor would revoke the lease.
+fn abandon(session: Session) -> LeaseId {
+    std::mem::ManuallyDrop::new(session).lease_id()
+}
+
+fn detecting<A: Into<String>>(endpoints: impl IntoIterator<Item = A>) -> ClientBuilder {
+    Client::builder().endpoints(endpoints).detect_exits(true)
 }
 
 /// Waits until the members use the newest formats: the first ones do not bind sessions to connections.
@@ -44,7 +53,7 @@ async fn level_has_risen(nodes: &[&Node]) {
 }
 
 async fn start() -> Trio {
-    let group = Trio::calm().await;
+    let group = Trio::detecting_exits().await;
     level_has_risen(&[0, 1, 2].map(|member| group.node(member))).await;
     group
 }
@@ -69,7 +78,7 @@ async fn assert_alive(session: &Session) {
 #[tokio::test]
 async fn the_sessions_of_a_remote_client_end_with_its_process_also_under_a_new_leader() {
     let mut group = start().await;
-    let builder = |member: usize| Client::builder().endpoints([&group.addresses[member]]);
+    let builder = |member: usize| detecting([&group.addresses[member]]);
     let holders = join_all((0..3).map(|member| Holder::open(builder(member)))).await;
     let kept = Holder::open(builder(0).detect_exits(false)).await.end().await;
     let (leader, _) = group.leader_and_term().await;
@@ -93,8 +102,8 @@ async fn a_session_ends_with_a_process_that_has_only_just_opened_it() {
             // This runtime runs no task after `block_on` has returned.
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            let session = async { Client::connect([address]).await?.session(TTL).await };
-            runtime.block_on(session).unwrap().lease_id()
+            let session = async { detecting([address]).connect().await?.session(TTL).await };
+            abandon(runtime.block_on(session).unwrap())
         })
     });
     for lease in join_all(leases).await {
@@ -106,7 +115,7 @@ async fn a_session_ends_with_a_process_that_has_only_just_opened_it() {
 #[tokio::test]
 async fn a_session_does_not_end_with_another_client_that_has_renewed_its_lease() {
     let group = start().await;
-    let builder = || Client::builder().endpoints(&group.addresses);
+    let builder = || detecting(&group.addresses);
     let session = builder().connect().await.unwrap().session(TTL).await.unwrap();
     let other = Holder::open(builder()).await;
     other.session.client().lease_keep_alive(session.lease_id()).await.unwrap();
@@ -121,10 +130,10 @@ async fn behind_a_load_balancer_a_session_survives_resets_and_is_lost_before_its
     let (folder, port) = (tempfile::tempdir().unwrap(), addresses(1).remove(0));
     let (advertised, balancer) = (Proxy::to(&port).await, Proxy::to(&port).await);
     let builder = Node::builder(folder.path()).listen(&port).advertise(&advertised.address);
-    let node = builder.form([&advertised.address]).await.unwrap();
+    let node = builder.detect_exits(true).form([&advertised.address]).await.unwrap();
     level_has_risen(&[&node]).await;
     advertised.set(Line::Dead);
-    let client = Client::connect([&balancer.address]).await.unwrap();
+    let client = detecting([&balancer.address]).connect().await.unwrap();
     let (session, _watch) =
         (client.session(TTL).await.unwrap(), client.watch("key").await.unwrap());
     balancer.cut();
@@ -147,14 +156,14 @@ async fn proxies_that_close_idle_connections_cost_no_session_during_a_rolling_re
     let start = async |member: usize| {
         let builder = Node::builder(folder.path().join(member.to_string())).heartbeat(CALM);
         let builder = builder.listen(&ports[member]).advertise(&advertised[member]);
-        let node = builder.form(&advertised).await.unwrap();
+        let node = builder.detect_exits(true).form(&advertised).await.unwrap();
         node.ready().await.unwrap();
         let session = node.client().session(TTL).await.unwrap();
         (node, session)
     };
     let mut members = join_all((0..3).map(&start)).await;
     level_has_risen(&[0, 1, 2].map(|member| &members[member].0)).await;
-    let remote = Client::connect(&advertised).await.unwrap().session(TTL).await.unwrap();
+    let remote = detecting(&advertised).connect().await.unwrap().session(TTL).await.unwrap();
     sleep(CALM * 5 + GRACE).await;
     for member in 0..3 {
         join_all(members.iter().map(|(_, session)| assert_alive(session))).await;
@@ -170,7 +179,7 @@ async fn proxies_that_close_idle_connections_cost_no_session_during_a_rolling_re
 async fn a_client_keeps_its_sessions_when_its_connections_close_or_members_restart() {
     let mut group = start().await;
     let proxy = Proxy::to(&group.addresses[1]).await;
-    let client = Client::connect([proxy.address.clone()]).await.unwrap();
+    let client = detecting([proxy.address.clone()]).connect().await.unwrap();
     let session = client.session(TTL).await.unwrap();
     let lock = session.lock("job").await.unwrap();
     for _ in 0..3 {

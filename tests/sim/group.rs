@@ -54,6 +54,8 @@ pub struct Setup {
     pub defragmentation_pause: Option<Duration>,
     /// Whether the clients only take locks, under the faults that concern sessions.
     pub is_takeover: bool,
+    /// Whether members and clients set `detect_exits(true)`. The faults then keep to the networks on which that is safe.
+    pub detects_exits: bool,
     /// Whether faults begin early and follow each other closely, and the run ends soon after the group has recovered.
     pub is_short: bool,
     pub weather: Weather,
@@ -309,6 +311,7 @@ impl Group {
             History::Revisions(count) => builder.keep_revisions(count),
         };
         let builder = if self.setup.is_tight { builder.quota(TIGHT_BYTES) } else { builder };
+        let builder = if self.setup.detects_exits { builder.detect_exits(true) } else { builder };
         let name = format!("m{index}.{}", member.starts);
         let seed = self.setup.seed;
         let (workers, locks) = (self.setup.workers, self.setup.is_takeover);
@@ -357,7 +360,7 @@ impl Group {
             let locks = worker == workers || self.setup.is_takeover;
             let worker = Worker::new(&book, seed, format!("remote.w{worker}"), CLIENTS, heartbeat);
             let worker = if locks { worker.locking() } else { worker };
-            work::remote(worker, addresses.clone());
+            work::remote(worker, addresses.clone(), self.setup.detects_exits);
         }
     }
 
@@ -507,8 +510,10 @@ impl Group {
             self.book
                 .say(|| format!("m{index} {}", if paused { "stands still" } else { "goes on" }));
             self.members[index].host.paused = paused;
-            // See `Fault::Refuse`: a process that stands still cannot tell the leader that it lives.
-            self.net.accept_all();
+            if self.setup.detects_exits {
+                // See `Fault::Refuse`: a process that stands still cannot tell the leader that it lives.
+                self.net.accept_all();
+            }
             self.members[index].host.suspended = false;
         }
     }
@@ -518,9 +523,9 @@ impl Group {
         self.clients.paused = paused;
     }
 
-    /// Whether the remote clients would soon notice that a connection was reset.
-    pub fn can_clients_notice(&self) -> bool {
-        !self.clients.paused && self.net.is_good_for(CLIENTS)
+    /// Whether a fault may reset the connections of remote clients. With `detect_exits` they have to notice it soon.
+    pub fn may_reset_clients(&self) -> bool {
+        !self.setup.detects_exits || (!self.clients.paused && self.net.is_good_for(CLIENTS))
     }
 
     /// Pauses a member and its clock until it is told to continue.

@@ -179,13 +179,15 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::ExitWithoutGrace
         | Bug::NoSignOfLife
         | Bug::LeaderGivesNoSignOfLife
-        | Bug::StartEndsOtherSessions
-        | Bug::EarlierRenewalsIgnored
         | Bug::ClientWithoutGrace
         | Bug::OldConnectionCounts
         | Bug::ClientDoesNotPing
         | Bug::LateRenewalBinds
-        | Bug::ClientOutlivesConnection => "takeover",
+        | Bug::BoundWithoutPromise
+        | Bug::ClientOutlivesConnection => "exits",
+        Bug::StartEndsOtherSessions | Bug::EarlierRenewalsIgnored | Bug::ExitsDetectedByDefault => {
+            "takeover"
+        }
         Bug::LevelRaisedTooEarly => "versions",
         Bug::ShrinkWithoutTail | Bug::ShrinkNotSynced => "defragmentation",
         _ => "",

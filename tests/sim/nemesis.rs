@@ -2,6 +2,9 @@
 //!
 //! Each run draws a mix of fault types, so that some runs have many faults of one type, and others a few of each. Each
 //! fault ends after a while, and all have ended at the end of the run.
+//!
+//! Faults combine freely. Only a run with `detect_exits(true)` leaves out the combinations for which that option gives no
+//! guarantee.
 
 use crate::dice::Dice;
 use crate::disk::Trouble;
@@ -52,6 +55,9 @@ enum Fault {
     Refuse,
     /// The same for the leader, which does not notice that its connections have closed.
     RefuseLeader,
+    /// The connections of a member or of the remote clients are reset, and new ones are refused in one direction or both,
+    /// as by a firewall or a sidecar proxy that restarts.
+    Reject,
     /// The connections of all remote clients are reset, and they get no new ones for a while.
     ClientsOut,
     /// The process of the remote clients is paused.
@@ -65,7 +71,8 @@ enum Fault {
 
 /// The faults of normal runs. `Suspend` is only used by runs that search for a certain bug, because sessions give no
 /// guarantees on a suspended machine.
-const ALL: [Fault; 26] = [
+const ALL: [Fault; 27] = [
+    Fault::Reject,
     Fault::MoveLeader,
     Fault::Wipe,
     Fault::Distrust,
@@ -94,8 +101,12 @@ const ALL: [Fault; 26] = [
     Fault::ClientsOut,
 ];
 
-/// The faults of the scenario `takeover`.
-const TAKEOVER: [Fault; 13] = [
+/// The faults of the scenarios `takeover` and `exits`.
+const TAKEOVER: [Fault; 17] = [
+    Fault::Reject,
+    Fault::OneWay,
+    Fault::Bridge,
+    Fault::Loss,
     Fault::RefuseLeader,
     Fault::LateRenewal,
     Fault::MoveLeader,
@@ -125,8 +136,8 @@ pub struct Nemesis {
     /// The ends of the current faults, with their times.
     ends: Vec<(Duration, End)>,
     calm: Weather,
-    /// Until then, no fault keeps clients from noticing that their connections have closed. The group may end their sessions,
-    /// and relies on that.
+    /// With `detect_exits`, no fault keeps clients from noticing that their connections have closed until then. The group
+    /// may end their sessions, and relies on that.
     clients_notice: Duration,
     pub counts: Vec<(String, u64)>,
     /// The number of members that have detected their wrong state hash.
@@ -253,6 +264,11 @@ impl Nemesis {
         !self.clients_notice.is_zero()
     }
 
+    /// Whether a fault may pause the remote clients or drop their packets.
+    fn may_hinder_clients(&self, group: &Group) -> bool {
+        !group.setup.detects_exits || group.now >= self.clients_notice
+    }
+
     /// Ends all faults.
     pub fn heal(&mut self, group: &mut Group) {
         self.mix.clear();
@@ -288,14 +304,27 @@ impl Nemesis {
             None => self.counts.push((format!("{fault:?}"), 1)),
         }
         group.book.say(|| format!("{fault:?} m{victim} until {until:?}"));
-        // A process for which the network refuses connections must be able to tell the leader that it lives.
-        group.net.accept_all();
+        if group.setup.detects_exits {
+            // A process for which the network refuses connections must be able to tell the leader that it lives.
+            group.net.accept_all();
+        }
         match fault {
+            Fault::Reject if group.setup.detects_exits => {}
+            Fault::Reject => {
+                let leader = leader_of(group).unwrap_or(victim);
+                let hosts = [victim as HostId + 1, leader as HostId + 1, CLIENTS];
+                group.net.reject(*self.dice.pick(&hosts));
+                self.clients_notice = group.now + CLIENTS_NOTICE;
+                self.ends.push((until, End::Refusals));
+            }
             Fault::Refuse | Fault::RefuseLeader => {
                 let leader = leader_of(group).filter(|_| fault == Fault::RefuseLeader);
                 let is_slow = |it: &Member| it.is_paused() || it.is_in_trouble || !it.is_running();
                 let is_calm = self.ends.is_empty() && group.now >= self.clients_notice;
-                if is_calm && !group.members.iter().any(is_slow) {
+                if !group.setup.detects_exits {
+                    group.net.refuse(leader.unwrap_or(victim) as HostId + 1, leader.is_some());
+                    self.ends.push((until, End::Refusals));
+                } else if is_calm && !group.members.iter().any(is_slow) {
                     // The grace of two heartbeats is enough only if a round trip is much shorter.
                     let (latency, calm) = (heartbeat / 50, self.calm);
                     group.net.set_weather(Weather { latency: (latency, latency * 2), ..calm });
@@ -310,7 +339,7 @@ impl Nemesis {
             Fault::Loss | Fault::Twice => {
                 let mut weather = self.calm;
                 match fault {
-                    Fault::Loss if group.now < self.clients_notice => {}
+                    Fault::Loss if !self.may_hinder_clients(group) => {}
                     Fault::Loss => weather.loss = self.dice.within(1, 40),
                     _ => weather.twice = self.dice.within(1, 200),
                 }
@@ -334,14 +363,14 @@ impl Nemesis {
                 self.ends.extend([(reset, End::Clients(victim)), (mended, End::Links)]);
             }
             Fault::ClientsOut => {
-                if group.can_clients_notice() {
+                if group.may_reset_clients() {
                     (1..=group.members.len() as HostId).for_each(|it| group.net.reset_clients(it));
                     group.net.keep_clients_out(until);
                     self.clients_notice = group.now + CLIENTS_NOTICE;
                 }
             }
             Fault::ClientPause => {
-                if group.now >= self.clients_notice {
+                if self.may_hinder_clients(group) {
                     group.pause_clients(true);
                     self.ends.push((until, End::ClientPause));
                 }
@@ -481,7 +510,7 @@ impl Nemesis {
             End::Resume(index) => group.pause(index, false),
             End::Refusals => group.net.accept_all(),
             End::Clients(index) => {
-                if group.can_clients_notice() {
+                if group.may_reset_clients() {
                     group.net.reset_clients(index as HostId + 1);
                     self.clients_notice = group.now + CLIENTS_NOTICE;
                 }
@@ -595,7 +624,7 @@ impl Nemesis {
                 }
             }
         }
-        if self.dice.percent(30) && group.now >= self.clients_notice {
+        if self.dice.percent(30) && self.may_hinder_clients(group) {
             group.net.cut(CLIENTS, hosts[0]);
         }
     }

@@ -86,6 +86,8 @@ struct Inner {
     off: BTreeSet<HostId>,
     /// Hosts for which something on the network refuses new connections.
     refused: BTreeSet<HostId>,
+    /// Hosts whose own new connections are refused, as by a sidecar proxy that is down.
+    refusing: BTreeSet<HostId>,
     /// Connections that were reset on one side, and on which that side sends no reset in return for data.
     muted: BTreeSet<u64>,
     /// Until then, the connection requests of clients are lost.
@@ -241,6 +243,7 @@ impl Inner {
             held: BTreeMap::new(),
             off: BTreeSet::new(),
             refused: BTreeSet::new(),
+            refusing: BTreeSet::new(),
             muted: BTreeSet::new(),
             clients_connect: Moment::ZERO,
             counts: Counts::default(),
@@ -360,7 +363,9 @@ impl Inner {
     }
 
     fn knock(&mut self, id: u64, to: SocketAddr) {
-        let is_refused = self.refused.contains(&host_of(to));
+        let caller = self.connections.get(&id).map(|connection| connection.hosts[0]);
+        let is_refused = self.refused.contains(&host_of(to))
+            || caller.is_some_and(|it| self.refusing.contains(&it));
         let is_open = match self.ports.get_mut(&to).filter(|_| !is_refused) {
             Some(port) => {
                 port.waiting.push_back(id);

@@ -5,7 +5,8 @@
 //! | not set | all kinds of clients under all faults |
 //! | `versions` | the same for half as long, with about twice as many faults a second. Each group has members of two levels |
 //! | `defragmentation` | as if not set, with three members that defragment all the time |
-//! | `takeover` | shorter runs in which the clients only take locks, under the faults that concern sessions |
+//! | `takeover` | shorter runs in which the clients only take locks, under the faults that concern sessions, in any combination |
+//! | `exits` | the same with `detect_exits(true)`, without the combinations for which that option gives no guarantee |
 
 use crate::check;
 use crate::dice::Dice;
@@ -19,8 +20,9 @@ pub fn setup(seed: u64) -> Setup {
         "versions" => versions(seed),
         "defragmentation" => Setup { defragmentation_pause: None, ..general(seed, &[3]) },
         "takeover" => takeover(seed),
+        "exits" => Setup { detects_exits: true, ..takeover(seed) },
         other => panic!(
-            "there is no scenario {other:?}: choose versions, takeover, defragmentation, or none"
+            "there is no scenario {other:?}: choose versions, takeover, exits, defragmentation, or none"
         ),
     }
 }
@@ -82,6 +84,7 @@ fn general(seed: u64, sizes: &[usize]) -> Setup {
             .percent(75)
             .then_some(millis(3000)),
         is_takeover: false,
+        detects_exits: false,
         is_short: false,
         snapshot_every: *dice.pick(&[1, 2, 5, 20, 100, 500, 2000]),
         weather: Weather {

@@ -157,7 +157,7 @@ impl Contender<'_> {
 
     async fn connect(&mut self, connection: &Connection) -> Result<(Client, Session), Failure> {
         let builder = connection.builder()?.endpoints(connection.endpoints()?);
-        let client = builder.detect_exits(!self.args.no_detect_exits).connect().await?;
+        let client = builder.detect_exits(self.args.detect_exits).connect().await?;
         let session = self.open_session(&client).await?;
         Ok((client, session))
     }

@@ -35,14 +35,17 @@ pub(crate) struct Args {
     /// The command and its arguments. It finds its fencing token in QUORATE_FENCING_TOKEN
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
-    /// The time to live of the session: how long others wait if this host is cut off
+    /// The time to live of the session: how long others wait if this process is killed or cut off
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = typed::duration)]
     ttl: Duration,
     /// Give up with exit code 124 after this time; 0 does not wait [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = typed::duration)]
     wait: Option<Duration>,
-    /// Keep the session for its time to live when its connection closes, as behind a proxy that restarts
-    #[arg(long)]
+    /// End the session 850 ms after its connection has closed, if the members allow it. Not safe on every network
+    #[arg(long, overrides_with = "no_detect_exits")]
+    detect_exits: bool,
+    /// The default. Accepted for scripts that were written for version 0.1.1
+    #[arg(long, hide = true, overrides_with = "detect_exits")]
     no_detect_exits: bool,
 }
 

@@ -96,7 +96,7 @@ impl Monitor {
     pub(super) fn new(builder: ClientBuilder, endpoints: Vec<String>) -> (Self, Feed) {
         let (asked, view) = (watch::channel(Instant::now()), watch::channel(None));
         let monitor = Self {
-            builder: builder.only_endpoints().detect_exits(false).timeout(ANSWER_TIMEOUT),
+            builder: builder.only_endpoints().timeout(ANSWER_TIMEOUT),
             asked: asked.1,
             view: view.0,
             requests: JoinSet::new(),

@@ -185,8 +185,7 @@ async fn holder_that_is_cut_off_has_no_process_left_when_the_lock_passes_on() {
     let mut forwarding = JoinSet::new();
     forwarding.spawn(forward(Arc::clone(&proxy), direct.clone()));
 
-    // The time to live leaves a margin of a second. That of a closed connection, 150 ms, is too short for a busy machine.
-    let holder = Holder::start(&group, &["--endpoints", &proxied, "--no-detect-exits"]);
+    let holder = Holder::start(&group, &["--endpoints", &proxied]);
     let successor = holder.successor(&group, &["--endpoints", &direct]);
     forwarding.shutdown().await;
     successor.finish().ok();

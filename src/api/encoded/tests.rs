@@ -31,7 +31,7 @@ proptest! {
         let OpKind::Put(put) = &op.0 else { unreachable!() };
         let general = EncodedProposal::from(Proposal { origin, command: single(op.clone()) });
         prop_assert_eq!(general.origin(), origin);
-        let is_valid = crate::api::check_command(&single(op.clone()), Default::default()).is_ok();
+        let is_valid = crate::api::check_command(&single(op.clone())).is_ok();
         prop_assert_eq!(general.plain_put(), is_valid.then(|| put.clone()));
         let short = EncodedProposal::of_plain_put(put).map(|it| it.with_origin(first).with_origin(origin));
         prop_assert_eq!(short, is_valid.then_some(general));
@@ -110,7 +110,7 @@ fn only_a_command_within_the_rules_is_valid_and_it_can_be_decoded() {
         (puts(&keys), false),
         (puts(&["k".to_owned(), "k".to_owned()]), false),
         (single(Op::put("", "v")), false),
-        (Command::Grant { id: None, ttl: Duration::from_secs(10) }, false),
+        (Command::Grant { id: None, ttl: limits::TTL_MAX }, true),
     ] {
         let proposal = EncodedProposal::from(command.clone());
         assert_eq!(proposal.summary.is_valid, is_valid, "{command:?}");

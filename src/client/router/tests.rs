@@ -103,3 +103,15 @@ async fn a_client_that_reaches_no_member_directly_stays_with_its_proxies() {
         assert!(after != before && configured.contains(&after), "{after}");
     }
 }
+
+/// The first member that answers in a new group may not know the members yet.
+#[tokio::test(start_paused = true)]
+async fn a_client_that_learns_the_members_late_stays_with_its_balancer() {
+    let balancer = "127.0.0.1:1".to_owned();
+    let router = router_of(&[balancer.clone(), balancer.clone()]);
+    tokio::task::yield_now().await;
+    let members = (2..=4).map(|port: u64| (port.into(), format!("127.0.0.1:{port}"))).collect();
+    router.0.update_members(&Status { members, ..crate::client::fake::Fake::status_of(1) }, true);
+    router.0.mark_failed(&balancer, &Reason::ConnectionLost.into());
+    assert_eq!(router.0.current().0, balancer);
+}

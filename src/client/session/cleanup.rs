@@ -8,12 +8,20 @@ use crate::api::{Applied, Command, EncodedProposal};
 use crate::client::answers::is_result_of_apply;
 use crate::client::backoff::Backoff;
 use crate::error::Result;
-use crate::types::{Compare, KeyRange, Op, Revision, TxnOp};
+use crate::types::{Compare, KeyRange, Op, Revision, TxnOp, limits};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+/// The most cleanups in one call.
+pub(super) const CLEANUPS_PER_CALL: usize = 256;
+/// For how long the task repeats the deletion of a key whose write was not answered. This is longer than any call can
+/// take, so the write cannot create the key afterwards.
+pub(super) const SEARCH_TIME: Duration =
+    Duration::from_secs(limits::CALL_TIMEOUT_MAX.as_secs() + 30);
 
 /// A revocation or deletion that a destructor has asked for.
 #[derive(Debug)]
@@ -74,6 +82,20 @@ impl Cleanup {
         counted: CountedCleanup,
     ) -> Self {
         Self { action, session, search_until, backoff: Backoff::outage(), _counted: counted }
+    }
+
+    /// Marks a session as lost, and returns the revocation of its lease. The session must count as lost first, because
+    /// another client can take its locks as soon as the lease is revoked.
+    pub(super) fn revocation(
+        session: Arc<SessionState>,
+        from: Instant,
+        counters: &CleanupCounters,
+    ) -> Self {
+        session.lose();
+        // Retry until the lease would have expired anyway, but for at least `SEARCH_TIME`. A short lease can outlive
+        // its time to live, because the time of an outage does not count.
+        let until = from + session.ttl().min(limits::TTL_MAX).max(SEARCH_TIME);
+        Self::new(Action::Revoke { until }, session, None, CountedCleanup::new(counters).0)
     }
 
     pub(super) fn is_needed(&self, now: Instant) -> bool {

@@ -13,21 +13,30 @@
 //! - Each lease is renewed after about a third of its time to live, in one call with all leases that are due at about
 //!   that time.
 //! - A failed renewal is retried quickly, and does not delay other leases.
-//! - The leader *binds* a remote client's session to the connection of its latest renewal. When the member at the other
-//!   end reports that this connection has closed, the leader ends the session soon after.
+//! - A renewal may take until just before the session's deadline. After half of that time the task sends another one,
+//!   which a remote client's router gives to another member. The first answer counts. So neither a slow network nor a
+//!   member that hangs costs the session.
+//! - With `detect_exits(true)`, the leader *binds* a remote client's session to the connection of its latest renewal.
+//!   When the member at the other end reports that this connection has closed, the leader ends the session soon after.
 //! - So after a connection has closed, this task renews all leases at once, over another connection. If that does not
 //!   succeed in time, the sessions count as lost. The exception is a member whose process has exited: it cannot report
 //!   the close, so the sessions keep their usual deadlines.
 //! - A cleanup is a revocation or deletion that a destructor has asked for. It is repeated until it has succeeded, or
 //!   until it is not needed any more because the lease has expired and its keys are gone. The number of cleanups is
 //!   limited.
+//! - When its node ends, the task marks all sessions as lost and then revokes them. When the runtime of a remote client
+//!   ends, the task leaves its cleanups to [`LastCleanups`].
 
-use super::cleanup::{Action, Cleanup, CleanupCounters, CountedCleanup};
-use super::state::SessionState;
+use super::cleanup::{
+    Action, CLEANUPS_PER_CALL, Cleanup, CleanupCounters, CountedCleanup, SEARCH_TIME,
+};
+use super::last_cleanups::LastCleanups;
+use super::state::{MARGIN_MIN, SessionState};
 use crate::api::{Applied, Request, Response, SessionRenewal};
 use crate::client::answers::malformed;
 use crate::client::backoff::Backoff;
-use crate::client::runtime::RuntimeHandle;
+use crate::client::router::{Router, renewal_patience};
+use crate::client::runtime::{CountedSession, RuntimeHandle};
 use crate::client::sender::RequestSender;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{LeaseId, Revision, limits};
@@ -47,11 +56,12 @@ use tokio::time::{Instant, timeout};
 
 /// A lease is renewed after a third of its time to live.
 const RENEW_PART: u32 = 3;
-/// The timeout of a renewal is a fifth of the shortest time to live in the call, but not less than [`ATTEMPT_MIN`].
-const ATTEMPT_PART: u32 = 5;
+/// The shortest timeout of a renewal.
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
-/// The timeout of a renewal just after a connection has closed. It leaves time to try one more endpoint.
-const URGENT_ATTEMPT: Duration = Duration::from_millis(300);
+/// The timeout of a renewal just after a connection has closed. Half of it leaves time to try one more endpoint.
+const URGENT_ATTEMPT: Duration = Duration::from_millis(600);
+/// The task repeats an unanswered renewal this long after the router has left the endpoint.
+const AFTER_SWITCH: Duration = Duration::from_millis(5);
 /// The longest pause before a failed renewal is retried, just after a connection has closed.
 const URGENT_PAUSE: Duration = Duration::from_millis(20);
 /// After a connection has closed, the client probes the member's port for this long, to see if its process has ended.
@@ -63,12 +73,8 @@ const EARLY_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of pending cleanups of a client. A session that asks for a deletion beyond this limit is marked
 /// as lost instead: its lease expires, which deletes all its keys.
 const CLEANUPS_MAX: usize = 65_536;
-const CLEANUPS_PER_CALL: usize = 256;
 /// The timeout of a call with cleanups. It can be short, because sending a cleanup twice is safe.
 const CLEANUPS_TIMEOUT: Duration = Duration::from_secs(3);
-/// For how long the task repeats the deletion of a key whose write was not answered. This is longer than any call can
-/// take, so the write cannot create the key afterwards.
-const SEARCH_TIME: Duration = Duration::from_secs(limits::CALL_TIMEOUT_MAX.as_secs() + 30);
 
 /// A message to the task.
 #[derive(Debug)]
@@ -78,6 +84,7 @@ enum Message {
         session: Arc<SessionState>,
         sent: Instant,
         binding: Option<oneshot::Sender<()>>,
+        counted: CountedSession,
     },
     Forget(LeaseId),
     /// Do a cleanup, but not before this time.
@@ -92,18 +99,23 @@ pub(crate) struct KeepAliveTask {
     messages: mpsc::UnboundedSender<Message>,
     counters: CleanupCounters,
     runtime: RuntimeHandle,
+    /// Set for a remote client.
+    last: Option<Arc<LastCleanups>>,
     task: JoinSet<()>,
 }
 
 impl KeepAliveTask {
-    pub(crate) fn start(sender: RequestSender) -> Self {
+    /// `router` is set for a remote client.
+    pub(crate) fn start(sender: RequestSender, router: Option<Router>) -> Self {
         let (messages, received) = mpsc::unbounded_channel();
         let mut task = JoinSet::new();
         let tokio = sender.tokio().clone();
         let runtime = sender.runtime().clone();
         let counters = CleanupCounters { own: Arc::default(), all: runtime.cleanups().clone() };
-        task.spawn_on(KeepAliveLoop::new(sender, received).run(), &tokio);
-        Self { messages, counters, runtime, task }
+        let last = router.map(|router| Arc::new(LastCleanups::new(router)));
+        let state = KeepAliveLoop::new(sender, received, counters.clone(), last.clone());
+        task.spawn_on(state.run(), &tokio);
+        Self { messages, counters, runtime, last, task }
     }
 
     /// Renews the lease of a session until the session is lost, or until [`forget`](Self::forget). The request that
@@ -117,10 +129,17 @@ impl KeepAliveTask {
         sent: Instant,
     ) -> Result<Option<oneshot::Receiver<()>>> {
         let (binding, bound) = self.runtime.renewals().map(|_| oneshot::channel()).unzip();
+        self.last.iter().for_each(|last| last.note_opened());
+        let counted = self.runtime.count_session();
         self.messages
-            .send(Message::Keep { session, sent, binding })
+            .send(Message::Keep { session, sent, binding, counted })
             .map_err(|_| self.runtime.closed())?;
         Ok(bound)
+    }
+
+    /// Call this once for each call of [`keep`](Self::keep), when the last clone of that session is dropped.
+    pub(super) fn note_dropped(&self) {
+        self.last.iter().for_each(|last| last.note_dropped());
     }
 
     pub(super) fn forget(&self, lease: LeaseId) {
@@ -130,13 +149,8 @@ impl KeepAliveTask {
     /// Marks a session as lost, and revokes its lease in the background after `pause`.
     pub(super) fn revoke(&self, session: Arc<SessionState>, pause: Duration) {
         // Not subject to `CLEANUPS_MAX`: there is at most one revocation for each session.
-        let (counted, _) = CountedCleanup::new(&self.counters);
         let from = Instant::now() + pause;
-        // Retry until the lease would have expired anyway, but for at least `SEARCH_TIME`. A short lease can outlive
-        // its time to live, because after an outage the group gives each lease its full time again.
-        let until = from + session.ttl().min(limits::TTL_MAX).max(SEARCH_TIME);
-        session.lose();
-        self.clean_up(from, Cleanup::new(Action::Revoke { until }, session, None, counted));
+        self.clean_up(from, Cleanup::revocation(session, from, &self.counters));
     }
 
     /// Deletes a key of a session in the background. If `created` is not known, the write of the key may still be in
@@ -160,8 +174,12 @@ impl KeepAliveTask {
     }
 
     fn clean_up(&self, from: Instant, cleanup: Cleanup) {
-        // If this fails, the runtime has ended, and no request can be sent any more.
-        let _ = self.messages.send(Message::CleanUp(from, cleanup));
+        // Sending fails after the runtime has ended.
+        if let Err(unsent) = self.messages.send(Message::CleanUp(from, cleanup))
+            && let (Message::CleanUp(_, cleanup), Some(last)) = (unsent.0, &self.last)
+        {
+            last.send([cleanup]);
+        }
     }
 }
 
@@ -187,30 +205,33 @@ struct KeepAliveLoop {
     closed: Option<Instant>,
     /// Becomes true when the node is being shut down.
     are_over: watch::Receiver<bool>,
-    /// The number of leases that this task last reported to `RuntimeHandle::count_sessions`.
-    counted: usize,
+    counters: CleanupCounters,
+    last: Option<Arc<LastCleanups>>,
     /// Whether the message channel is closed, because all clients and sessions were dropped.
     is_closed: bool,
     leases: BTreeMap<LeaseId, KeptLease>,
-    /// When to renew which lease. A lease whose renewal is in flight is not in here.
+    /// When to renew which lease.
     due: BTreeSet<(Instant, LeaseId)>,
     /// The pending cleanups by due time. The `u64` is a counter that orders cleanups with the same due time.
     cleanups: BTreeMap<(Instant, u64), Cleanup>,
     cleanup_ids: u64,
-    are_cleanups_in_flight: bool,
+    cleanups_in_flight: Vec<Cleanup>,
     calls: FuturesUnordered<BoxFuture<'static, CallResult>>,
 }
 
 /// A lease that is renewed.
 struct KeptLease {
     session: Arc<SessionState>,
-    /// When the next renewal is due; `None` while a renewal is in flight.
-    due: Option<Instant>,
+    /// When the next renewal is due.
+    due: Instant,
+    /// When the latest renewal was sent, unless a renewal has succeeded since.
+    unanswered: Option<Instant>,
     /// When the latest successful renewal was sent.
     renewed: Instant,
     backoff: Backoff,
     /// `Client::session` waits until this is dropped, at the end of the first attempt to bind the session.
     binding: Option<oneshot::Sender<()>>,
+    _counted: CountedSession,
 }
 
 enum CallResult {
@@ -219,10 +240,7 @@ enum CallResult {
         leases: Vec<LeaseId>,
         answer: Result<Response>,
     },
-    Cleanups {
-        cleanups: Vec<Cleanup>,
-        answer: Result<Vec<Result<Applied>>>,
-    },
+    Cleanups(Result<Vec<Result<Applied>>>),
     /// Whether the member at the other end of a closed connection has ended.
     Checked {
         was_open: Instant,
@@ -242,7 +260,12 @@ enum Event {
 }
 
 impl KeepAliveLoop {
-    fn new(sender: RequestSender, messages: mpsc::UnboundedReceiver<Message>) -> Self {
+    fn new(
+        sender: RequestSender,
+        messages: mpsc::UnboundedReceiver<Message>,
+        counters: CleanupCounters,
+        last: Option<Arc<LastCleanups>>,
+    ) -> Self {
         let are_over = sender.runtime().are_sessions_over();
         let renewals = sender.runtime().renewals().cloned();
         Self {
@@ -252,19 +275,20 @@ impl KeepAliveLoop {
             changed: None,
             closed: None,
             are_over,
-            counted: 0,
+            counters,
+            last,
             is_closed: false,
             leases: BTreeMap::new(),
             due: BTreeSet::new(),
             cleanups: BTreeMap::new(),
             cleanup_ids: 0,
-            are_cleanups_in_flight: false,
+            cleanups_in_flight: Vec::new(),
             calls: FuturesUnordered::new(),
         }
     }
 
     async fn run(mut self) {
-        while !(self.is_closed && self.cleanups.is_empty() && !self.are_cleanups_in_flight) {
+        while !(self.is_closed && self.cleanups.is_empty() && self.cleanups_in_flight.is_empty()) {
             match self.next_event().await {
                 Event::Message(Some(message)) => self.handle(message),
                 Event::Message(None) => self.is_closed = true,
@@ -272,9 +296,10 @@ impl KeepAliveLoop {
                     self.handle_renewals(sent, &leases, answer);
                     self.release_connections();
                 }
-                Event::CallEnded(CallResult::Cleanups { cleanups, answer }) => {
-                    self.handle_cleanups(cleanups, answer);
-                }
+                Event::CallEnded(CallResult::Cleanups(answer)) => match answer {
+                    Err(error) if error.kind() == ErrorKind::Closed => return,
+                    answer => self.handle_cleanups(answer),
+                },
                 Event::CallEnded(CallResult::Checked { was_open, noticed, has_ended }) => {
                     // The sessions are at risk only if the member still runs and can report the closed connection.
                     if !has_ended {
@@ -284,7 +309,7 @@ impl KeepAliveLoop {
                 Event::ConnectionsChanged(changes) => {
                     changes.into_iter().for_each(|change| self.renew_all(change));
                 }
-                Event::Over => self.lose_all(),
+                Event::Over => self.revoke_all(),
                 Event::SomethingIsDue => {}
             }
             // Takes all messages that are there, so that one call can serve them together.
@@ -294,14 +319,13 @@ impl KeepAliveLoop {
             let now = Instant::now();
             self.send_renewals(now);
             self.send_cleanups(now);
-            self.count();
         }
     }
 
     async fn next_event(&mut self) -> Event {
         let renewal = self.due.first().map(|(at, _)| *at);
         let cleanup = self.cleanups.first_key_value().map(|((at, _), _)| *at);
-        let cleanup = cleanup.filter(|_| !self.are_cleanups_in_flight);
+        let cleanup = cleanup.filter(|_| self.cleanups_in_flight.is_empty());
         let at = renewal.into_iter().chain(cleanup).min();
         let mut timer = pin!(at.map(tokio::time::sleep_until));
         let mut over = pin!(self.are_over.changed());
@@ -340,7 +364,7 @@ impl KeepAliveLoop {
             Message::Keep { session, .. } if *self.are_over.borrow() => {
                 session.lose_because(self.sender.closed());
             }
-            Message::Keep { session, sent, binding } => {
+            Message::Keep { session, sent, binding, counted: _counted } => {
                 // The grant does not bind the session to the connection of a remote client; only a renewal does. So a
                 // client whose sessions are bound sends the first renewal at once.
                 let at = if self.renewals.is_some() {
@@ -351,7 +375,15 @@ impl KeepAliveLoop {
                 let ceiling = (session.ttl() / 20).min(Duration::from_millis(500));
                 let backoff = Backoff::new(ceiling / 8, ceiling);
                 self.due.insert((at, session.lease()));
-                let kept = KeptLease { session, due: Some(at), renewed: sent, backoff, binding };
+                let kept = KeptLease {
+                    session,
+                    due: at,
+                    unanswered: None,
+                    renewed: sent,
+                    backoff,
+                    binding,
+                    _counted,
+                };
                 self.leases.insert(kept.session.lease(), kept);
             }
             Message::Forget(lease) => self.forget(lease),
@@ -364,9 +396,19 @@ impl KeepAliveLoop {
         }
     }
 
-    fn count(&mut self) {
-        self.sender.runtime().count_sessions(self.counted, self.leases.len());
-        self.counted = self.leases.len();
+    /// Ends all sessions, because the node ends. The application has not dropped them, so their work gets a moment to
+    /// notice the loss and to stop before the leases are revoked.
+    fn revoke_all(&mut self) {
+        let from = Instant::now() + MARGIN_MIN;
+        for ((at, _), cleanup) in std::mem::take(&mut self.cleanups) {
+            self.schedule(at, cleanup);
+        }
+        let closed = self.sender.closed();
+        self.due.clear();
+        for kept in std::mem::take(&mut self.leases).into_values() {
+            kept.session.lose_because(closed.clone());
+            self.schedule(from, Cleanup::revocation(kept.session, from, &self.counters));
+        }
     }
 
     /// Marks all sessions as lost, because nothing renews their leases any more.
@@ -378,9 +420,15 @@ impl KeepAliveLoop {
     }
 
     fn forget(&mut self, lease: LeaseId) {
-        if let Some(at) = self.leases.remove(&lease).and_then(|kept| kept.due) {
-            self.due.remove(&(at, lease));
+        if let Some(kept) = self.leases.remove(&lease) {
+            self.due.remove(&(kept.due, lease));
         }
+    }
+
+    fn renew_at(&mut self, lease: LeaseId, at: Instant) {
+        let Some(kept) = self.leases.get_mut(&lease) else { return };
+        self.due.remove(&(std::mem::replace(&mut kept.due, at), lease));
+        self.due.insert((at, lease));
     }
 
     /// Renews all leases at once, so that the leader binds them to the connection that the client uses now.
@@ -391,8 +439,8 @@ impl KeepAliveLoop {
         let now = Instant::now();
         self.changed = Some(now);
         self.due.clear();
-        for (lease, kept) in self.leases.iter_mut().filter(|(_, kept)| kept.due.is_some()) {
-            kept.due = Some(now);
+        for (lease, kept) in &mut self.leases {
+            kept.due = now;
             kept.backoff.reset();
             self.due.insert((now, *lease));
         }
@@ -436,17 +484,9 @@ impl KeepAliveLoop {
         let until = now + early(first).min(EARLY_MAX);
         let soon = self.due.iter().take_while(|(at, _)| *at <= until);
         let due: Vec<_> = soon.filter(|(at, lease)| *at <= now + early(lease)).copied().collect();
-        let mut leases = Vec::with_capacity(due.len());
-        for (at, lease) in due {
-            self.due.remove(&(at, lease));
-            match self.leases.get_mut(&lease) {
-                Some(kept) if kept.session.is_alive() => {
-                    kept.due = None;
-                    leases.push(lease);
-                }
-                _ => drop(self.leases.remove(&lease)),
-            }
-        }
+        let is_alive = |it: &LeaseId| self.leases.get(it).is_some_and(|it| it.session.is_alive());
+        let (leases, lost): (Vec<_>, Vec<_>) = due.into_iter().map(|it| it.1).partition(is_alive);
+        lost.into_iter().for_each(|lease| self.forget(lease));
         for leases in leases.chunks(limits::BATCH_MAX) {
             self.renew(leases.to_vec());
         }
@@ -458,10 +498,18 @@ impl KeepAliveLoop {
     }
 
     fn renew(&mut self, leases: Vec<LeaseId>) {
-        let kept = leases.iter().filter_map(|lease| self.leases.get(lease));
-        let attempt = kept.map(|kept| kept.session.ttl()).min().map(|ttl| ttl / ATTEMPT_PART);
+        // Read the clock before sending. The client counts the time to live from `sent`, and the group from the later
+        // arrival of the request, so the client treats the session as lost before the group can let the lease expire.
+        let sent = Instant::now();
+        let deadlines = leases.iter().filter_map(|it| self.leases.get(it)?.session.deadline());
+        let left = deadlines.min().map_or(Duration::ZERO, |it| it.saturating_duration_since(sent));
         let longest = if self.is_urgent() { URGENT_ATTEMPT } else { self.sender.timeout() };
-        let timeout = attempt.map(|attempt| attempt.min(longest).max(ATTEMPT_MIN));
+        // End before the deadline, so that the loss of the session can name the error as its cause.
+        let timeout = (left - left / 16).min(longest).max(ATTEMPT_MIN);
+        for lease in &leases {
+            self.leases.entry(*lease).and_modify(|kept| kept.unanswered = Some(sent));
+            self.renew_at(*lease, sent + renewal_patience(timeout) + AFTER_SWITCH);
+        }
         let request = match (leases.clone(), &self.renewals) {
             (leases, Some(_)) => {
                 Request::RenewSessions(SessionRenewal { leases, ..Default::default() })
@@ -469,11 +517,8 @@ impl KeepAliveLoop {
             (leases, None) => Request::KeepAlive { leases, forwarded: false },
         };
         let sender = self.sender.clone();
-        // Read the clock before sending. The client counts the time to live from `sent`, and the group from the later
-        // arrival of the request, so the client treats the session as lost before the group can let the lease expire.
-        let sent = Instant::now();
         self.calls.push(Box::pin(async move {
-            let answer = sender.call(request, timeout).await;
+            let answer = sender.call(request, Some(timeout)).await;
             CallResult::Renewal { sent, leases, answer }
         }));
     }
@@ -497,8 +542,8 @@ impl KeepAliveLoop {
                 // to wait for their deadlines.
                 leases.iter().for_each(|lease| self.lose(*lease, &error));
             }
-            Err(error) => leases.iter().for_each(|lease| self.retry(*lease, error.clone())),
-            Ok(_) => leases.iter().for_each(|lease| self.retry(*lease, malformed("renewal"))),
+            Err(error) => leases.iter().for_each(|lease| self.retry(*lease, sent, error.clone())),
+            Ok(_) => leases.iter().for_each(|lease| self.retry(*lease, sent, malformed("renewal"))),
         }
     }
 
@@ -507,12 +552,14 @@ impl KeepAliveLoop {
             &Ok(ttl) => {
                 let Some(kept) = self.leases.get_mut(&lease) else { return };
                 if !kept.session.renew(sent, ttl) {
-                    self.leases.remove(&lease);
+                    return self.forget(lease);
+                }
+                if sent < kept.renewed {
                     return;
                 }
                 kept.session.set_last_error(None);
                 kept.backoff.reset();
-                kept.renewed = sent;
+                (kept.renewed, kept.unanswered) = (sent, None);
                 // A renewal sent before the latest connection change may have used the old connection: repeat it now.
                 let is_enough = self.changed.is_none_or(|changed| sent >= changed);
                 let at = if is_enough { sent + renewal_pause(ttl) } else { sent };
@@ -522,50 +569,50 @@ impl KeepAliveLoop {
                 // the current term.
                 let has_changes = || self.renewals.as_ref().is_some_and(|it| it.has_changes());
                 kept.binding.take_if(|_| is_enough && !has_changes());
-                kept.due = Some(at);
-                self.due.insert((at, lease));
+                self.renew_at(lease, at);
             }
             Err(reason @ Reason::LeaseNotFound { .. }) => {
-                let Some(kept) = self.leases.remove(&lease) else { return };
+                let Some(kept) = self.leases.get(&lease) else { return };
                 kept.session.set_last_error(Some(Error::new(reason.clone())));
                 if kept.session.is_alive() {
                     tracing::warn!(%lease, "a session is lost: the group has ended its lease");
                 }
                 kept.session.lose();
+                self.forget(lease);
             }
-            Err(reason) => self.retry(lease, Error::new(reason.clone())),
+            Err(reason) => self.retry(lease, sent, Error::new(reason.clone())),
         }
     }
 
-    /// Schedules another renewal after a failed one.
-    fn retry(&mut self, lease: LeaseId, error: Error) {
+    /// Schedules another renewal after the failure of the one that was sent at `sent`.
+    fn retry(&mut self, lease: LeaseId, sent: Instant, error: Error) {
         let longest = if self.is_urgent() { URGENT_PAUSE } else { Duration::MAX };
-        let Some(kept) = self.leases.get_mut(&lease) else { return };
+        let is_open = |kept: &&mut KeptLease| kept.unanswered.is_some();
+        let Some(kept) = self.leases.get_mut(&lease).filter(is_open) else { return };
         kept.session.set_last_error(Some(error));
         kept.binding = None;
-        if !kept.session.is_alive() {
-            self.leases.remove(&lease);
-            return;
+        // If a later renewal is in flight, that one decides about the next.
+        if kept.unanswered == Some(sent) {
+            let at = Instant::now() + kept.backoff.next().min(longest);
+            self.renew_at(lease, at);
         }
-        let at = Instant::now() + kept.backoff.next().min(longest);
-        kept.due = Some(at);
-        self.due.insert((at, lease));
     }
 
     fn lose(&mut self, lease: LeaseId, cause: &Error) {
-        if let Some(kept) = self.leases.remove(&lease) {
-            kept.session.lose_because(cause.clone());
-        }
+        self.leases.get(&lease).iter().for_each(|kept| kept.session.lose_because(cause.clone()));
+        self.forget(lease);
     }
 
     fn schedule(&mut self, at: Instant, cleanup: Cleanup) {
+        // A node that ends waits for all cleanups, so it must not wait for a long pause.
+        let at = if *self.are_over.borrow() { at.min(Instant::now() + MARGIN_MIN) } else { at };
         self.cleanup_ids += 1;
         self.cleanups.insert((at, self.cleanup_ids), cleanup);
     }
 
     /// Sends the due cleanups in one call, unless an earlier call with cleanups is still in flight.
     fn send_cleanups(&mut self, now: Instant) {
-        if self.are_cleanups_in_flight {
+        if !self.cleanups_in_flight.is_empty() {
             return;
         }
         let mut cleanups = Vec::new();
@@ -579,19 +626,17 @@ impl KeepAliveLoop {
         }
         let proposals = cleanups.iter().map(Cleanup::proposal).collect();
         let sender = self.sender.clone();
-        self.are_cleanups_in_flight = true;
+        self.cleanups_in_flight = cleanups;
         self.calls.push(Box::pin(async move {
-            let answer = sender.propose_all(proposals, Some(CLEANUPS_TIMEOUT)).await;
-            CallResult::Cleanups { cleanups, answer }
+            CallResult::Cleanups(sender.propose_all(proposals, Some(CLEANUPS_TIMEOUT)).await)
         }));
     }
 
-    fn handle_cleanups(&mut self, cleanups: Vec<Cleanup>, answer: Result<Vec<Result<Applied>>>) {
-        self.are_cleanups_in_flight = false;
+    fn handle_cleanups(&mut self, answer: Result<Vec<Result<Applied>>>) {
+        let cleanups = std::mem::take(&mut self.cleanups_in_flight);
         let now = Instant::now();
         let outcomes = match answer {
             Ok(outcomes) => outcomes,
-            Err(error) if error.kind() == ErrorKind::Closed => return self.cleanups.clear(),
             Err(error) => cleanups.iter().map(|_| Err(error.clone())).collect(),
         };
         for (mut cleanup, outcome) in cleanups.into_iter().zip(&outcomes) {
@@ -614,6 +659,9 @@ impl Drop for KeepAliveLoop {
             self.handle(message);
         }
         self.lose_all();
-        self.count();
+        if let Some(last) = &self.last {
+            let waiting = std::mem::take(&mut self.cleanups).into_values();
+            last.send(self.cleanups_in_flight.drain(..).chain(waiting));
+        }
     }
 }

@@ -38,7 +38,7 @@ use tokio::time::Instant;
 
 /// The margin is a tenth of the time to live, and at least [`MARGIN_MIN`].
 const MARGIN_PART: u32 = 10;
-const MARGIN_MIN: Duration = Duration::from_millis(100);
+pub(super) const MARGIN_MIN: Duration = Duration::from_millis(100);
 
 /// What a client knows of one of its sessions.
 #[derive(Debug)]
@@ -59,7 +59,10 @@ enum Liveness {
         /// later extends the deadline.
         closed: Option<Instant>,
     },
-    Lost,
+    Lost {
+        /// The deadline that the session had when it was lost.
+        deadline: Instant,
+    },
 }
 
 impl SessionState {
@@ -82,6 +85,13 @@ impl SessionState {
         self.deadline().is_some()
     }
 
+    /// Whether the deadline has passed, so that the lease has expired or is about to.
+    pub(super) fn is_past_deadline(&self) -> bool {
+        let (Liveness::Alive { deadline, .. } | Liveness::Lost { deadline }) =
+            *self.liveness.borrow();
+        deadline <= Instant::now()
+    }
+
     /// How long before the earliest expiry of the lease the session counts as lost, unless a closed connection has
     /// shortened the deadline. Work that needs the session has this long to stop.
     pub(super) fn margin(&self) -> Duration {
@@ -89,7 +99,7 @@ impl SessionState {
     }
 
     /// The deadline, or `None` if the session is lost.
-    fn deadline(&self) -> Option<Instant> {
+    pub(super) fn deadline(&self) -> Option<Instant> {
         if self.process.is_forked() {
             return None;
         }
@@ -101,7 +111,7 @@ impl SessionState {
                 self.expire();
                 None
             }
-            Liveness::Lost => None,
+            Liveness::Lost { .. } => None,
         }
     }
 
@@ -134,9 +144,11 @@ impl SessionState {
 
     /// Marks the session as lost. Returns `false` if it was already marked.
     fn end(&self) -> bool {
-        let end =
-            |liveness: &mut Liveness| std::mem::replace(liveness, Liveness::Lost) != Liveness::Lost;
-        self.liveness.send_if_modified(end)
+        self.liveness.send_if_modified(|liveness| {
+            let Liveness::Alive { deadline, .. } = *liveness else { return false };
+            *liveness = Liveness::Lost { deadline };
+            true
+        })
     }
 
     /// Marks the session as lost because its deadline has passed.
@@ -185,7 +197,7 @@ impl SessionState {
                 *before = (*before).max(Some(closed));
                 true
             }
-            Liveness::Lost => false,
+            Liveness::Lost { .. } => false,
         });
     }
 

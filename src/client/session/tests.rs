@@ -260,15 +260,24 @@ async fn a_failed_close_continues_in_the_background_while_clones_exist() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn opening_a_session_fails_if_the_grant_takes_longer_than_its_ttl() {
+async fn a_grant_that_takes_longer_than_the_ttl_is_repeated() {
     let fake = Fake::new();
-    let ttl = Duration::from_secs(2);
-    fake.next(Kind::Propose, Fault::DelayAnswer(ttl));
-    let error = fake.client().session(ttl).await.unwrap_err();
-    assert_eq!(error.reason(), &Reason::SessionLost);
-    // An attempt that takes too long is given up, and the next one grants another lease.
-    fake.next(Kind::Propose, Fault::Hang);
-    let session = fake.client().session(TTL).await.unwrap();
+    let ttl = Duration::from_secs(1);
+    for fault in [Fault::DelayAnswer(ttl), Fault::Hang] {
+        fake.next(Kind::Propose, fault);
+        let session = fake.client().session(ttl).await.unwrap();
+        sleep(ttl * 3).await;
+        assert!(session.is_alive());
+    }
+}
+
+/// Each answer comes after the next renewal was sent, and still in time.
+#[tokio::test(start_paused = true)]
+async fn a_session_survives_renewals_that_take_most_of_the_time_until_its_deadline() {
+    let fake = Fake::new();
+    let session = open(&fake).await;
+    (0..20).for_each(|_| fake.next(Kind::KeepAlive, Fault::DelayAnswer(TTL * 2 / 5)));
+    sleep(TTL * 3).await;
     assert!(session.is_alive());
 }
 

@@ -57,9 +57,15 @@ impl Timing {
         self.heartbeat * 10
     }
 
-    /// The minimum time to live of a lease: a lease must survive a change of leader.
+    /// The minimum time to live of a plain lease, which must survive an election after the leader has fallen silent.
     pub(crate) fn ttl_floor(self) -> Duration {
         self.patience() * 3 / 2
+    }
+
+    /// The minimum time to live of a session. It is lower than that of a plain lease, because a session tells its
+    /// holder when it is lost. The fixed limit leaves time for a renewal beside the session's margin of 100 ms.
+    pub(crate) fn session_ttl_floor(self) -> Duration {
+        (self.heartbeat * 5).max(Duration::from_millis(300))
     }
 }
 
@@ -186,8 +192,9 @@ pub(crate) fn config(timing: Timing, retention: Retention) -> Config {
         install_snapshot_timeout: 30_000,
         api_channel_size: Some(8192),
         notification_channel_size: Some(retention.notifications),
-        // Replication to a follower that returns after an outage resumes after two heartbeats at the latest.
-        backoff: format!("50ms 100ms ...{}ms", millis(timing.heartbeat * 2).max(200)),
+        // Replication to a follower that returns after an outage resumes after one heartbeat at the latest. A
+        // restarted member ends the sessions of its earlier process only after it has caught up.
+        backoff: format!("50ms 100ms ...{}ms", millis(timing.heartbeat).max(200)),
         removed_leader_step_down: StepDownPolicy::After(500),
         // A follower whose log is shorter than what it has acknowledged has lost data, and must not be trusted.
         allow_log_reversion: None,

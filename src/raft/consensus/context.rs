@@ -16,6 +16,7 @@ use super::runtime::Panic;
 use super::slow_requests::SlowRequests;
 use super::state_machine::Raft;
 use super::vitals::Vitals;
+use crate::api::member_leases::MemberLeases;
 use crate::error::{Error, Reason};
 use crate::raft::bootstrap::BootstrapState;
 use crate::raft::bootstrap::identity::Identity;
@@ -25,7 +26,7 @@ use crate::raft::state::hash_checkpoints::Verdict;
 use crate::raft::state::rate_limit::RateLimiter;
 use crate::raft::state::{State, StateProgress};
 use crate::raft::{Membership, ended};
-use crate::types::{Alarm, Health, NodeId, Problem, Revision, Role, Status};
+use crate::types::{Alarm, Health, LeaseId, NodeId, Problem, Revision, Role, Status};
 use crate::wire::Security;
 use futures::future::{Either, select};
 use openraft::async_runtime::WatchReceiver;
@@ -88,6 +89,16 @@ impl MemberContext {
     /// The newest membership that this member knows, committed or not.
     pub(crate) fn membership(&self) -> Membership {
         self.raft.server_metrics().borrow_watched().membership_config.membership().clone()
+    }
+
+    /// Returns a function that tells whether a lease is a session, of a current member or of a remote client.
+    pub(crate) fn sessions(&self) -> impl Fn(LeaseId) -> bool + use<> {
+        let group = self.identity.group;
+        let mut all = vec![MemberLeases::of_remote_clients(group)];
+        all.extend(self.membership().nodes().map(|(node, _)| MemberLeases::new(group, *node)));
+        // A member that has just started may not know the membership yet.
+        all.push(MemberLeases::new(group, self.identity.node));
+        move |lease| all.iter().any(|leases| leases.contains(lease))
     }
 
     pub(crate) fn progress(&self) -> StateProgress {

@@ -65,7 +65,7 @@ pub(crate) struct LeaderTracker {
     published: watch::Sender<LeadershipTerm>,
     /// When `published` has last changed.
     changed: Mutex<Instant>,
-    /// The RPC clients for calls to the current and earlier leaders, by address.
+    /// The RPC clients for calls to other members, by address.
     clients: Mutex<HashMap<String, RpcClient>>,
     started: Instant,
     /// When each leader has last sent a message, by member id. Two leaders can send for a moment: a replaced leader
@@ -76,6 +76,8 @@ pub(crate) struct LeaderTracker {
     signs: LastSigns,
     /// Notified when a leader sends a message while no leader is known.
     heard_from_leader: Notify,
+    /// Notified when this member should check whether it can still connect to the leader.
+    probe_requested: Notify,
 }
 
 impl LeaderTracker {
@@ -93,6 +95,7 @@ impl LeaderTracker {
             heard: Mutex::default(),
             signs: LastSigns::new(),
             heard_from_leader: Notify::new(),
+            probe_requested: Notify::new(),
         }
     }
 
@@ -117,15 +120,30 @@ impl LeaderTracker {
     /// An RPC client for calls to the leader, if the leader is another member.
     pub(crate) fn client(&self, leadership: &LeadershipTerm) -> Option<RpcClient> {
         let address = leadership.address.as_ref().filter(|_| !leadership.is_me)?;
+        Some(self.client_of(address))
+    }
+
+    /// An RPC client for calls to the member at `address`.
+    pub(crate) fn client_of(&self, address: &str) -> RpcClient {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = clients.get(&**address) {
-            return Some(client.clone());
+        if let Some(client) = clients.get(address) {
+            return client.clone();
         }
         let own = Endpoint::new(self.identity.group, self.identity.node);
         let client =
-            RpcClient::new(address.to_string(), own, self.security.clone(), self.runtime.clone());
-        clients.insert(address.to_string(), client.clone());
-        Some(client)
+            RpcClient::new(address.to_owned(), own, self.security.clone(), self.runtime.clone());
+        clients.insert(address.to_owned(), client.clone());
+        client
+    }
+
+    /// Has this member check soon whether it can still connect to the leader. If it cannot, it starts an election.
+    pub(crate) fn request_probe(&self) {
+        self.probe_requested.notify_one();
+    }
+
+    /// Waits for a call of [`Self::request_probe`]. Only one task may wait.
+    pub(crate) async fn probe_requested(&self) {
+        self.probe_requested.notified().await;
     }
 
     /// Waits until another member has replaced the leader in `leadership`, and then for one more heartbeat. An old

@@ -23,5 +23,6 @@ pub(crate) mod profiles;
 pub(crate) mod read_index;
 pub(crate) mod runtime;
 pub(crate) mod slow_requests;
+mod spare_connections;
 pub(crate) mod state_machine;
 pub(crate) mod vitals;

@@ -23,6 +23,7 @@ use super::connection_log::ConnectionLog;
 use super::group_commit::GroupCommit;
 use super::group_level::GroupLevel;
 use super::process_exits::ProcessExits;
+use super::spare_connections::SpareConnections;
 use super::state_machine::{SnapshotData, SnapshotOf};
 use crate::codec::buffers::reclaimed;
 use crate::codec::layout::Layout;
@@ -179,6 +180,7 @@ pub(crate) struct Network {
     exits: ProcessExits,
     source: SnapshotSource,
     group_commit: GroupCommit,
+    spares: SpareConnections,
 }
 
 /// Shared by all snapshots that this member sends.
@@ -214,6 +216,7 @@ impl Network {
             exits,
             source,
             group_commit,
+            spares: SpareConnections::new(timing.election_max()),
         }
     }
 
@@ -225,8 +228,10 @@ impl Network {
     fn connection(&self, kind: PeerKind, target: u64, peer: &Peer) -> PeerConnection {
         let (own, level) = (self.identity, self.level.clone());
         let endpoint = move || level.endpoint(own);
-        let client =
-            client(kind, (own, endpoint), self.timing, self.security.clone(), (target, peer));
+        let spare = (kind == PeerKind::Raft).then(|| self.spares.take(target, peer)).flatten();
+        let client = spare.unwrap_or_else(|| {
+            client(kind, (own, endpoint), self.timing, self.security.clone(), (target, peer))
+        });
         PeerConnection {
             client,
             own: self.identity.node,
@@ -239,6 +244,7 @@ impl Network {
             exits: self.exits.clone(),
             source: self.source.clone(),
             group_commit: self.group_commit.clone(),
+            spares: self.spares.clone(),
             timeout_factor: 1,
             buffer: Vec::new(),
         }
@@ -300,6 +306,7 @@ pub(crate) struct PeerConnection {
     exits: ProcessExits,
     source: SnapshotSource,
     group_commit: GroupCommit,
+    spares: SpareConnections,
     /// The factor by which timeouts are extended for large messages.
     timeout_factor: u32,
     /// The empty buffer for the next message.
@@ -345,6 +352,32 @@ impl PeerConnection {
         self.level.note(self.target, answer.is_ok().then(|| self.client.level()));
         self.client.require_level(self.level.current());
         answer.and_then(read_answer).map_err(|error| rpc_error(&error))
+    }
+
+    /// Asks for a vote or a pre-vote. openraft drops this value afterwards, so the connection becomes a spare one.
+    async fn ask_for_vote(
+        &mut self,
+        method: u16,
+        request: &VoteRequest<Types>,
+        option: &RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let mut other = self.client.another();
+        let answer = {
+            // A candidate that wins needs two connections, so open the second one meanwhile.
+            let ahead = pin!(async {
+                if method == method::VOTE {
+                    other.connect_ahead().await;
+                }
+                std::future::pending().await
+            });
+            select(pin!(self.call(method, request, option)), ahead).await.factor_first().0?
+        };
+        let (target, unused) = ((self.target, self.peer.clone()), self.client.another());
+        self.spares.put(target.clone(), std::mem::replace(&mut self.client, unused));
+        if method == method::VOTE {
+            self.spares.put(target, other);
+        }
+        Ok(answer)
     }
 
     /// Fails on purpose if the message contains entries that the leader wants to purge because its own log is too
@@ -557,7 +590,7 @@ impl RaftNetworkV2<Types> for PeerConnection {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        audible(self.call(method::VOTE, &rpc, &option)).await
+        audible(self.ask_for_vote(method::VOTE, &rpc, &option)).await
     }
 
     // The default implementation would grant the pre-vote without asking the member.
@@ -566,7 +599,7 @@ impl RaftNetworkV2<Types> for PeerConnection {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        audible(self.call(method::PRE_VOTE, &rpc, &option)).await
+        audible(self.ask_for_vote(method::PRE_VOTE, &rpc, &option)).await
     }
 
     async fn full_snapshot(

@@ -1,6 +1,7 @@
 //! Which processes of other members have ended, as far as this member can know.
 //!
-//! When the process of a member ends, the operating system closes its connections, and its port refuses new ones.
+//! When the process of a member ends, the operating system closes its connections, and its port refuses new ones. A
+//! network can imitate both. So ports are probed only with `detect_exits(true)`; connections are always counted.
 //!
 //! ```text
 //! its last connection closes, or a call fails ─▶ suspected ─▶ does its port refuse connections? ─ yes ─▶ ended since now
@@ -128,6 +129,11 @@ impl ProcessExits {
         });
     }
 
+    /// Forgets all refusals. A member counts as ended again only after a new failed call and a new refusal.
+    pub(crate) fn forget_ended(&self) {
+        self.0.ended.send_modify(BTreeMap::clear);
+    }
+
     /// The members whose ports refuse connections, and since when.
     pub(crate) fn ended(&self) -> watch::Receiver<BTreeMap<u64, Instant>> {
         self.0.ended.subscribe()
@@ -176,7 +182,7 @@ mod tests {
         assert!(!has_ended(&exits, 2));
 
         let (of_it, of_another) = (MemberLeases::new(7, 2), MemberLeases::new(7, 3));
-        let lease = |of| crate::api::member_leases::ProcessLeases::new(of, 1).next();
+        let lease = |of| crate::api::member_leases::ProcessLeases::new(of, true, 1).next();
         exits.note_ended(2);
         exits.renewed(7, &[lease(of_another), LeaseId::from(1)]);
         assert!(has_ended(&exits, 2));

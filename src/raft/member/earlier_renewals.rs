@@ -13,39 +13,40 @@
 //!
 //! So if a client is cut off together with the old leader, its sessions end after their time to live. If the new leader
 //! restarted their time to live instead, they could last twice as long.
+//!
+//! That holds only after an ordinary election. After a longer time without a leader, the group has had no majority, and
+//! running clients could not renew their sessions either. The new leader then subtracts nothing, so that they can
+//! replace their keys before these expire.
 
 use crate::api::level::Level;
-use crate::api::member_leases::MemberLeases;
 use crate::codec::layout::Layout;
 use crate::fault::{Bug, bug};
 use crate::raft::consensus::context::MemberContext;
 use crate::raft::consensus::network::{client, method, read_answer};
-use crate::raft::state::leases::EarlierRenewals;
-use crate::types::LeaseId;
 use crate::wire::PeerKind;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Collects what the new leader of `term` needs to set the deadlines of leases: for how long no earlier leader has
-/// renewed a lease, and which leases belong to sessions. Call this only after a quorum has confirmed the new leader.
-pub(super) async fn earlier_renewals(
-    context: &Arc<MemberContext>,
-    term: u64,
-) -> EarlierRenewals<impl Fn(LeaseId) -> bool + Send + 'static> {
-    let group = context.identity.group;
-    let members = context.membership();
-    let mut sessions: Vec<_> =
-        members.nodes().map(|(node, _)| MemberLeases::new(group, *node)).collect();
-    sessions.push(MemberLeases::of_remote_clients(group));
-    let is_session = move |lease| sessions.iter().any(|sessions| sessions.contains(lease));
-    EarlierRenewals { none_for: none_for(context, term).await, is_session }
+/// An election after the leader has fallen silent takes ten heartbeats and a few round trips. A time without a leader
+/// of more than this many heartbeats counts as an outage.
+const ELECTION_HEARTBEATS: u32 = 15;
+
+/// Counts the time to live of sessions from the last moment at which a leader before `term` can have renewed them. Call
+/// this only after a quorum has confirmed this member as the leader of `term`.
+pub(super) async fn shorten_sessions(context: &Arc<MemberContext>, term: u64) {
+    let none_for = match none_for(context, term).await {
+        _ if bug(Bug::EarlierRenewalsIgnored) => Duration::MAX,
+        outage if outage > context.timing.heartbeat * ELECTION_HEARTBEATS => return,
+        election => election,
+    };
+    context.state.lessor.shorten_sessions(term, none_for, context.sessions());
 }
 
 /// Returns a time span, ending now, in which no leader before `term` has renewed a lease. Asks the other voters, and
 /// waits until those that have answered form a quorum with this member. Returns zero if the answers take longer than
-/// two heartbeats.
+/// an election timeout.
 async fn none_for(context: &Arc<MemberContext>, term: u64) -> Duration {
     let members = context.membership();
     // During joint consensus a quorum needs majorities of two sets of voters. Return zero, which is always safe.
@@ -53,13 +54,10 @@ async fn none_for(context: &Arc<MemberContext>, term: u64) -> Duration {
     if context.level.current() == Level::FIRST {
         return Duration::ZERO;
     }
-    if bug(Bug::EarlierRenewalsIgnored) {
-        return Duration::MAX;
-    }
     let (own, timing) = (context.identity, context.timing);
     let mut shortest = context.leader.earlier_silent_for(term);
     let mut missing = voters.len() / 2 + usize::from(!voters.contains(&own.node));
-    let until = Instant::now() + timing.heartbeat * 2;
+    let until = Instant::now() + timing.election_max();
     let others = members.nodes().filter(|(node, _)| **node != own.node && voters.contains(node));
     let mut asked: FuturesUnordered<_> = others
         .map(|(node, peer)| {
@@ -68,7 +66,7 @@ async fn none_for(context: &Arc<MemberContext>, term: u64) -> Duration {
             let security = context.security.clone();
             let mut peer = client(PeerKind::Raft, endpoint, timing, security, (*node, peer));
             async move {
-                let answer = peer.call(method::LAST_LEADER, term.to_bytes(), timing.heartbeat * 2);
+                let answer = peer.call(method::LAST_LEADER, term.to_bytes(), timing.election_max());
                 answer.await.and_then(read_answer::<Duration>)
             }
         })

@@ -1,22 +1,32 @@
-//! Elects a leader without waiting for an election timeout: after this member's start, and after the leader's process
-//! has ended.
+//! Elects a leader without waiting for an election timeout: after this member's start, and when the leader is
+//! *unreachable*, which means that a new connection to its address fails.
 //!
 //! ```text
-//! this member starts ─────────────────────────────────┬─▶ give way to voters ─▶ for one election timeout,
-//! the leader's process ends ─▶ disable its Raft lease ┘   with lower ids        pre-vote while no member leads
+//! the leader's last connection closes ─┐
+//! a request does not reach the leader ─┼─▶ probe: a handshake ─ fails ─▶ disable the leader's Raft lease ─┐
+//! another voter asks for a pre-vote ───┘                                                                  │
+//! this member starts ─────────────────────────────────────────────────────────────────────────────────────┤
+//!                 for one election timeout, pre-vote while no member leads ◀─ give way to voters with lower ids
 //! ```
+//!
+//! The probe is a handshake, because a proxy accepts connections also for a process that has ended. It finds a leader
+//! that still sends heartbeats behind a closed port too: no follower can forward a request to such a leader.
 //!
 //! A voter refuses votes and pre-votes for some time after it has heard from the leader: this is the leader's *Raft
 //! lease*. So a pre-vote does not disturb a working leader. It succeeds early only if each voter of a majority has
-//! noticed the leader's exit, or has heard from no leader since its own start. An election is safe at any time: at
-//! worst it replaces a running leader, and no data is at risk.
+//! found the leader unreachable, or has heard from no leader since its own start. An election is safe on any network:
+//! at worst it replaces a running leader, and neither data nor sessions end because of it.
 
+use crate::api::level::Levels;
+use crate::error::Reason;
 use crate::fault::{Point, point};
 use crate::logging::{Library, quietly};
 use crate::raft::Vote;
 use crate::raft::consensus::context::MemberContext;
+use crate::raft::consensus::leadership::LeadershipTerm;
+use crate::wire::identify;
 use futures::FutureExt;
-use futures::future::select;
+use futures::future::{Either, select};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use std::collections::BTreeSet;
@@ -24,7 +34,7 @@ use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// Voters ask for votes in the order of their ids, `heartbeat / TURN_PART` apart. If two voters asked at the same time,
 /// the second could depose the first.
@@ -34,62 +44,99 @@ const TURN_PART: u32 = 10;
 const FIRST_PAUSE_PART: u32 = 50;
 const LAST_PAUSE_PART: u32 = 8;
 
-/// The end of the process of this member's leader.
-#[derive(Clone, Copy, PartialEq)]
-struct LeaderExit {
+/// A leader that this member has found unreachable.
+#[derive(Clone, Copy)]
+struct LostLeader {
     /// This member's vote for that leader.
     vote: Vote,
     noticed: Instant,
 }
 
-/// Campaigns after the start, and again after each exit of a leader.
+/// Campaigns after the start, and again whenever the leader is unreachable.
 pub(super) async fn elect_early(context: Arc<MemberContext>) {
-    let mut last: Option<LeaderExit> = None;
+    let mut last: Option<LostLeader> = None;
     loop {
-        let campaign = campaign(&context, last.map(|exit| exit.vote.leader_id.node_id));
+        let campaign = campaign(&context, last.map(|lost| lost.vote));
         let (next, campaign) =
-            (pin!(next_exit(&context, last)), pin!(campaign.then(|_| pending())));
-        let (exit, _) = select(next, campaign).await.factor_first();
-        let (node, member) = (context.identity.node, exit.vote.leader_id.node_id);
+            (pin!(next_loss(&context, last)), pin!(campaign.then(|_| pending())));
+        let (lost, _) = select(next, campaign).await.factor_first();
+        let (node, member) = (context.identity.node, lost.vote.leader_id.node_id);
+        context.vitals.note_unreachable(lost.vote.leader_id.term);
         // Disable the old leader's Raft lease, so that this member can grant votes. openraft does that when it is told
         // of a leadership transfer, so report a transfer from the old leader to itself, which has no other effect.
-        let nowhere = TransferLeaderRequest::new(exit.vote, member, None);
+        let nowhere = TransferLeaderRequest::new(lost.vote, member, None);
         let disabled = quietly(Library::Openraft, context.raft.handle_transfer_leader(nowhere));
         let _ = timeout(context.timing.patience(), disabled).await;
         point(Point::LeaderEnded);
-        if last.replace(exit).is_none_or(|last| last.vote != exit.vote) {
-            tracing::info!(
-                node,
-                member,
-                "the process of the leader has ended: this node starts an election"
-            );
+        if last.replace(lost).is_none_or(|last| last.vote != lost.vote) {
+            tracing::info!(node, member, "the leader is unreachable: this node starts an election");
         }
     }
 }
 
-/// Waits until the leader's process has ended and this member is a voter. Ignores `last`, the previous result.
-async fn next_exit(context: &MemberContext, last: Option<LeaderExit>) -> LeaderExit {
-    let (mut ended, mut leadership) = (context.exits.ended(), context.leader.changes());
+/// Waits until the leader is unreachable and this member is a voter. `last` is the previous result. Its leader is not
+/// probed again for two election timeouts, so that campaigns against a leader that the others reach have pauses.
+async fn next_loss(context: &MemberContext, last: Option<LostLeader>) -> LostLeader {
+    let (mut left, mut leadership) = (context.exits.left(), context.leader.changes());
+    let (heartbeat, patience) = (context.timing.heartbeat, context.timing.patience());
+    let is_new =
+        |vote: &Vote| last.is_none_or(|it| it.vote != *vote || it.noticed.elapsed() > patience);
+    let mut is_requested = false;
     loop {
-        let vote = context.raft.server_metrics().borrow_watched().vote;
-        let noticed = ended.borrow_and_update().get(&vote.leader_id.node_id).copied();
-        if let Some(exit) = noticed.map(|noticed| LeaderExit { vote, noticed })
-            && vote.committed
-            && last != Some(exit)
-            && turn(context, None).is_some()
-        {
-            return exit;
+        left.mark_unchanged();
+        let (now, began) = (leadership.borrow_and_update().clone(), Instant::now());
+        let followed = vote_for(context, &now);
+        let is_disconnected =
+            followed.is_some_and(|vote| !context.exits.is_connected(vote.leader_id.node_id));
+        if let Some(vote) = followed.filter(is_new).filter(|_| is_requested || is_disconnected) {
+            match select(pin!(is_unreachable(context, &now)), pin!(leadership.changed())).await {
+                Either::Left((true, _)) => return LostLeader { vote, noticed: Instant::now() },
+                Either::Left((false, _)) => {}
+                Either::Right(_) => continue,
+            }
         }
+        let again = async move {
+            if is_disconnected {
+                // One probe can miss an exit, because a process may close its port some time after its connections.
+                return sleep_until(began + heartbeat / 4).await;
+            }
+            if is_requested {
+                sleep_until(began + heartbeat).await;
+            }
+            context.leader.probe_requested().await;
+        };
         // `context` owns the senders of both channels, so neither closes.
-        let _ = select(pin!(ended.changed()), pin!(leadership.changed())).await;
+        let changed =
+            async { drop(select(pin!(left.changed()), pin!(leadership.changed())).await) };
+        is_requested = matches!(select(pin!(again), pin!(changed)).await, Either::Left(_));
     }
 }
 
-/// For one election timeout, asks for votes whenever no member leads. `ended` is the leader whose process has ended.
-async fn campaign(context: &MemberContext, ended: Option<u64>) -> Option<()> {
+/// This member's vote for the leader in `leadership`. `None` unless this member is a voter and follows that leader.
+fn vote_for(context: &MemberContext, leadership: &LeadershipTerm) -> Option<Vote> {
+    let vote = context.raft.server_metrics().borrow_watched().vote;
+    let follows = !leadership.is_me && leadership.leader == Some(vote.leader_id.node_id);
+    (follows && vote.committed && turn(context, None).is_some()).then_some(vote)
+}
+
+/// Whether a handshake with the leader fails. The time limit is long, so that a lost packet causes no election.
+async fn is_unreachable(context: &MemberContext, leadership: &LeadershipTerm) -> bool {
+    let Some(address) = &leadership.address else { return false };
+    let handshake = identify(address, &context.security, Levels::ALL);
+    match timeout(context.timing.patience(), handshake).await {
+        // A node that starts or shuts down does not answer with its id.
+        Ok(Ok((_, callee))) => Some(callee.node) != leadership.leader,
+        Ok(Err(error)) => matches!(error.reason(), Reason::Unreachable { .. }),
+        Err(_) => true,
+    }
+}
+
+/// For one election timeout, asks for votes whenever no member leads. `lost` is this member's vote for an unreachable
+/// leader, which does not count as leading.
+async fn campaign(context: &MemberContext, lost: Option<Vote>) -> Option<()> {
     let heartbeat = context.timing.heartbeat;
     let until = Instant::now() + context.timing.election_max();
-    let turn = turn(context, ended)?;
+    let turn = turn(context, lost.map(|vote| vote.leader_id.node_id))?;
     let mut vote = current_vote(context).await?;
     let mut pause = heartbeat / FIRST_PAUSE_PART;
     sleep(turn).await;
@@ -104,8 +151,7 @@ async fn campaign(context: &MemberContext, ended: Option<u64>) -> Option<()> {
             sleep(heartbeat + turn).await;
             continue;
         }
-        let leader = context.leader.current().leader;
-        if leader.is_none_or(|leader| context.exits.ended().borrow().contains_key(&leader)) {
+        if lost == Some(vote) || context.leader.current().leader.is_none() {
             quietly(Library::Openraft, context.raft.trigger().elect(true)).await.ok()?;
         }
         sleep(pause).await;
@@ -114,12 +160,12 @@ async fn campaign(context: &MemberContext, ended: Option<u64>) -> Option<()> {
     Some(())
 }
 
-/// How long this member waits before it asks for votes, so that voters with lower ids, except `ended`, can ask first.
+/// How long this member waits before it asks for votes, so that voters with lower ids, except `lost`, can ask first.
 /// `None` if this member is not a voter, or is the only voter, which openraft elects at once.
-fn turn(context: &MemberContext, ended: Option<u64>) -> Option<Duration> {
+fn turn(context: &MemberContext, lost: Option<u64>) -> Option<Duration> {
     let own = context.identity.node;
     let voters: BTreeSet<u64> = context.membership().voter_ids().collect();
-    let before = voters.range(..own).filter(|id| Some(**id) != ended);
+    let before = voters.range(..own).filter(|id| Some(**id) != lost);
     let turn = before.map(|_| context.timing.heartbeat / TURN_PART).sum();
     (voters.contains(&own) && voters.len() > 1).then_some(turn)
 }

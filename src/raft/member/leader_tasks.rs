@@ -15,7 +15,7 @@
 //!   confirmed it, and its decision is valid only in its term.
 //! - If a proposal fails, the leader decides again instead of repeating it.
 
-use super::earlier_renewals::earlier_renewals;
+use super::earlier_renewals::shorten_sessions;
 use crate::api::{CLIENT_TICKS, Call, Command, HISTORY_TICKS, Proposal, Request};
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::{Library, quietly};
@@ -23,9 +23,12 @@ use crate::mvcc::StateVersion;
 use crate::raft::consensus::config::History;
 use crate::raft::consensus::context::MemberContext;
 use crate::types::{LeaseId, Revision, limits};
+use futures::future::{join, select};
+use openraft::async_runtime::WatchReceiver;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{sleep, timeout};
 
 /// How often the number of revisions in the history is checked.
 const CHECK_HISTORY_EVERY: Duration = Duration::from_secs(1);
@@ -40,18 +43,17 @@ const CLIENT_IDLE: Duration =
 /// when this member stops leading.
 pub(crate) async fn manage_leases(context: Arc<MemberContext>) {
     let mut leadership = context.leader.changes();
-    let mut leads_in: Option<u64> = None;
     loop {
         let now = leadership.borrow_and_update().clone();
-        if leads_in != Some(now.term).filter(|_| now.is_me) {
+        if now.is_me && begin_lease_term(&context, now.term).await {
+            let ended = async { drop(leadership.wait_for(|it| !it.has_lasted_since(&now)).await) };
+            let leads =
+                join(run_lease_clock(&context, now.term), shorten_sessions(&context, now.term));
+            select(pin!(ended), pin!(leads)).await;
             context.state.lessor.end();
-            leads_in = None;
+            continue;
         }
-        if now.is_me && leads_in.is_none() && begin_lease_term(&context, now.term).await {
-            leads_in = Some(now.term);
-        }
-        let retry = now.is_me && leads_in.is_none();
-        let pause = if retry { context.timing.heartbeat } else { Duration::from_secs(3600) };
+        let pause = if now.is_me { context.timing.heartbeat } else { Duration::from_secs(3600) };
         if let Ok(Err(_)) = timeout(pause, leadership.changed()).await {
             return;
         }
@@ -67,12 +69,11 @@ async fn begin_lease_term(context: &Arc<MemberContext>, term: u64) -> bool {
     if !is_own || context.applied(confirmed.index).await.is_err() {
         return false;
     }
-    let earlier = earlier_renewals(context, term).await;
     // Run this on the apply thread. Otherwise a lease could be granted or revoked between reading the leases and
     // tracking them.
     let begun = context.state.in_order(move |state| {
         let leases = state.view()?.leases()?;
-        state.lessor.begin(term, leases, &earlier);
+        state.lessor.begin(term, leases);
         Ok(())
     });
     point(Point::ReignBegun);
@@ -82,6 +83,24 @@ async fn begin_lease_term(context: &Arc<MemberContext>, term: u64) -> bool {
             context.state.fail(fault);
             false
         }
+    }
+}
+
+/// Lets time pass for the leases as long as a majority answers. Never completes.
+async fn run_lease_clock(context: &MemberContext, term: u64) {
+    let (heartbeat, metrics) = (context.timing.heartbeat, context.raft.metrics());
+    let mut last = None;
+    loop {
+        let (answered, is_alone) = {
+            let metrics = metrics.borrow_watched();
+            let mut voters = metrics.membership_config.membership().voter_ids();
+            (metrics.last_quorum_acked, voters.all(|voter| voter == context.identity.node))
+        };
+        // Look for new answers, and not at their age: with a slow disk or network, each answer is old when it arrives.
+        if last.replace(answered) != Some(answered) || is_alone {
+            context.state.lessor.run_clock(term, heartbeat * 2);
+        }
+        sleep(heartbeat / 2).await;
     }
 }
 
@@ -101,14 +120,14 @@ pub(crate) async fn expire(context: Arc<MemberContext>) {
         }
         // Retry even after success: a lease with many keys needs several commands.
         let pause = if is_done { Duration::ZERO } else { context.timing.heartbeat };
-        context.state.lessor.retry(deciding_term, &leases, Instant::now() + pause);
+        context.state.lessor.retry(deciding_term, &leases, pause);
     }
 }
 
 /// Only for the injected bug [`Bug::ExpireOutlivesTerm`]: sends this leader's `Expire` command to the next leader.
 async fn expire_on_next_leader(context: &MemberContext, deciding_term: u64, leases: &[LeaseId]) {
     for _ in 0..100 {
-        tokio::time::sleep(context.timing.heartbeat).await;
+        sleep(context.timing.heartbeat).await;
         let Some(leader) = context.leader.client(&context.leader.current()) else { continue };
         let command = Command::Expire { deciding_term, leases: leases.to_vec() };
         let request = Request::Propose { proposals: vec![command.into()], forwarded: true };
@@ -159,7 +178,7 @@ async fn wait_interval<M: PartialEq>(
         let before = context.leader.current();
         let has_begun = before.is_me && has_caught_up(context).await;
         let begin = mark(&*context.state.version().ok()?);
-        tokio::time::sleep(time / pieces).await;
+        sleep(time / pieces).await;
         let end = mark(&*context.state.version().ok()?);
         if last.as_ref() != Some(&begin) || begin != end {
             led = 0;
@@ -185,7 +204,7 @@ fn pieces(time: Duration) -> u32 {
 /// Compacts the history to the newest `kept` revisions.
 async fn compact_by_count(context: &MemberContext, kept: u64) {
     loop {
-        tokio::time::sleep(CHECK_HISTORY_EVERY).await;
+        sleep(CHECK_HISTORY_EVERY).await;
         let Ok(version) = context.state.version() else { return };
         let first = version.revision().get().saturating_sub(kept);
         let old = first.saturating_sub(version.compact_revision().get());

@@ -106,7 +106,7 @@ pub(crate) struct MemberParts {
     pub(crate) bootstrap: BootstrapState,
     pub(crate) security: Security,
     pub(crate) level: LevelOption,
-    /// Whether to react to the end of other members' processes at once.
+    /// Whether to end sessions when their process seems to have ended.
     pub(crate) detects_exits: bool,
     pub(crate) exits: ProcessExits,
     pub(crate) traffic: Traffic,

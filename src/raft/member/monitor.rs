@@ -300,7 +300,7 @@ fn cause_of_loss(context: &MemberContext, leader: u64, term: u64) -> LeaderLoss 
         LeaderLoss::HandedOver
     } else if context.membership().get_node(&leader).is_none() {
         LeaderLoss::Removed
-    } else if context.exits.ended().borrow().contains_key(&leader) {
+    } else if context.vitals.was_unreachable(term) {
         LeaderLoss::ProcessEnded
     } else if !is_own && context.leader.is_silent(leader) {
         LeaderLoss::Silent

@@ -1,8 +1,8 @@
-//! Detects that the process of another member has ended, and ends the sessions of that process.
+//! For `detect_exits(true)`: detects that the process of another member has ended, and ends its sessions.
 //!
 //! ```text
-//! its port refuses connections ─┬─ it was the leader ─▶ an election, at once (`early_elections`)
-//!                               └─ this member leads ─▶ two heartbeats without a sign of life ─▶ its sessions end
+//! its port refuses connections ─▶ two heartbeats without a sign of life ─▶ a majority confirms this leader
+//!                              ─▶ its port still refuses ─▶ its sessions end
 //! ```
 //!
 //! A *session* is a lease that a process keeps renewing, and under which it holds locks. When the process ends, the
@@ -12,12 +12,16 @@
 //! if a firewall or a proxy refuses connections to its port, a running process gives such a sign: it connects to all
 //! members when the leader is silent or changes, and as the leader when no majority answers it.
 //!
-//! Invariant: a new leader waits the full two heartbeats after its election, even if it noticed the exit earlier.
+//! Invariants
+//! - A new leader waits the full two heartbeats after its election, even if it noticed the exit earlier.
+//! - A leader that reaches no majority drops its suspicions. The fault is then probably on its own side: if its sidecar
+//!   proxy is down, for example, all other members seem to refuse connections.
 
 use crate::api::member_leases::MemberLeases;
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::consensus::context::MemberContext;
 use crate::raft::consensus::leadership::LeadershipTerm;
+use crate::raft::state::leases::log_early_end;
 use crate::wire::refuses_connections;
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -69,22 +73,16 @@ pub(crate) async fn watch_exits(context: Arc<MemberContext>) {
 
 /// Probes the port of `member` to see whether its process has ended. Returns `member`.
 ///
-/// If `member` is the leader, repeats the probe until `member` connects or no longer counts as the leader. One probe
-/// can miss an exit, because a process may close its port some time after its connections. A follower needs no such
-/// loop: the leader keeps calling it, and each failed call causes another probe.
+/// One probe can miss an exit, because a process may close its port some time after its connections. But the leader
+/// keeps calling the member, and each failed call causes another probe.
 async fn check(context: &MemberContext, member: u64) -> u64 {
-    while context.membership().get_node(&member).is_some() {
-        let began = Instant::now();
-        if refuses(context, member).await {
-            context.exits.note_ended(member);
-            break;
-        }
+    let began = Instant::now();
+    if context.membership().get_node(&member).is_some() && refuses(context, member).await {
+        context.exits.note_ended(member);
+    } else {
         // Begin at most four probes per heartbeat. Add no pause after a slow probe, because an exit during a pause is
         // noticed only afterwards.
         sleep_until(began + context.timing.heartbeat / 4).await;
-        if context.leader.current().leader != Some(member) || context.exits.is_connected(member) {
-            break;
-        }
     }
     member
 }
@@ -140,9 +138,16 @@ pub(crate) async fn end_sessions(context: Arc<MemberContext>) {
     }
 }
 
-/// Ends the sessions of a member. Returns `false` if that member gives a sign of life, or if this leader has not loaded
-/// the leases for `term` yet.
+/// Ends the sessions of a member. Returns `false` if that member gives a sign of life, if no majority answers, or if
+/// this leader has not loaded the leases for `term` yet.
 async fn end_sessions_of(context: &MemberContext, term: u64, member: u64, since: Instant) -> bool {
+    // Confirm before the probe. A refusal from before the majority's answer may have come from a fault that is over.
+    let confirmed =
+        timeout(context.timing.heartbeat * GRACE_HEARTBEATS, context.read_index.confirm());
+    if !matches!(confirmed.await, Ok(Ok(_))) {
+        context.exits.forget_ended();
+        return false;
+    }
     if !refuses(context, member).await {
         context.exits.lives(member);
     }
@@ -151,7 +156,12 @@ async fn end_sessions_of(context: &MemberContext, term: u64, member: u64, since:
     }
     point(Point::SessionsEnd);
     let leases = MemberLeases::new(context.identity.group, member);
-    context.state.lessor.end_early(term, |lease| leases.contains(lease))
+    let Some(ended) = context.state.lessor.end_early(term, |lease| leases.is_watched(lease)) else {
+        return false;
+    };
+    let why = format!("the port of member {member} refuses connections, and the member is silent");
+    log_early_end(context.identity.node, &ended, &why);
+    true
 }
 
 /// The term in which this member leads, and when the member was elected.

@@ -65,6 +65,8 @@ pub(crate) struct Gateway {
     /// The connection, if the caller is remote. A remote caller's requests run on the node's runtime, whereas those of
     /// a caller in this process run on the application's runtime.
     pub(super) connection: Option<Arc<ClientConnection>>,
+    /// Whether the caller is another member.
+    pub(super) is_of_member: bool,
     /// Whether writes that would have to wait for a leader or for capacity are returned instead, with an error.
     returns_writes: bool,
 }
@@ -87,7 +89,7 @@ impl tower::Service<Call> for Gateway {
         let arrived = Instant::now();
         let times =
             RequestTimes { arrived, deadline: arrived + timeout.min(limits::CALL_TIMEOUT_MAX) };
-        if let Err(reason) = api::check(&request, self.context.timing.ttl_floor()) {
+        if let Err(reason) = api::check(&request).and_then(|()| self.check_grants(&request)) {
             record_invalid(&self.context, &request);
             return ready(Err(reason.into())).boxed();
         }
@@ -109,7 +111,14 @@ impl Gateway {
     pub(crate) fn new(context: Arc<MemberContext>) -> Self {
         let watch_streams = Arc::new(context.state.watch_streams());
         let own_reads = Arc::new(Semaphore::new(OWN_READS_MAX));
-        Self { context, watch_streams, own_reads, connection: None, returns_writes: false }
+        Self {
+            context,
+            watch_streams,
+            own_reads,
+            connection: None,
+            is_of_member: false,
+            returns_writes: false,
+        }
     }
 
     /// Creates the gateway for the batched writes of the clients in this process. It returns writes that cannot be
@@ -121,9 +130,9 @@ impl Gateway {
     }
 
     /// Creates the gateway for the connection of a remote caller.
-    pub(crate) fn remote(context: Arc<MemberContext>, end: SilentEnd) -> Self {
+    pub(crate) fn remote(context: Arc<MemberContext>, is_of_member: bool, end: SilentEnd) -> Self {
         let connection = Some(Arc::new(context.client_exits.connected(end)));
-        Self { connection, ..Self::new(context) }
+        Self { connection, is_of_member, ..Self::new(context) }
     }
 
     /// Answers a serializable read at once, if this member has reached the query's `revision_min` and the read needs no
@@ -139,7 +148,7 @@ impl Gateway {
             return None;
         }
         let read = record_immediate(&self.context, &query.txn, || {
-            api::check(request, self.context.timing.ttl_floor())?;
+            api::check(request)?;
             self.read(query)
         });
         Some(read.map(Response::Query))
@@ -462,8 +471,10 @@ impl Gateway {
         }
     }
 
-    /// Waits until the leader changes, or for a short pause. Returns whether there is time left.
+    /// After a request has not reached a leader: waits until the leader changes, or for a short pause. Returns whether
+    /// there is time left.
     pub(super) async fn wait_for_change(&self, before: &LeadershipTerm, deadline: Instant) -> bool {
+        self.context.leader.request_probe();
         let mut changes = self.context.leader.changes();
         // Retry soon if the leader has just changed, because a new leader is ready after one round trip to a quorum.
         // The pause grows with the time since the change, so that a long outage does not cause constant retries.

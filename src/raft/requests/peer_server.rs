@@ -206,6 +206,10 @@ impl PeerServer {
         if request.leadership_transfer {
             self.context.vitals.note_hand_over(request.vote.leader_id.term.saturating_sub(1));
         }
+        // The candidate may have found the leader unreachable. This member votes for it only after finding the same.
+        if pre_vote {
+            self.context.leader.request_probe();
+        }
         let raft = &self.context.raft;
         let answer = quietly(Library::Openraft, async {
             if pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await }

@@ -1,20 +1,45 @@
-//! How the gateway, which handles client requests, renews leases and ends the sessions of remote clients.
+//! How the gateway, which handles client requests, checks and renews leases, and ends the sessions of remote clients.
 //!
-//! The leader keeps the deadlines of all leases, so every other member forwards these requests. A *session* is a lease
-//! that a client keeps renewing. The leader *binds* a session to the connection that carried its latest renewal: soon
-//! after that connection closes, the session ends, without waiting for its time to live.
+//! The leader keeps the deadlines of all leases, so every other member forwards these requests. If the leader does not
+//! answer a renewal soon, the member also *relays* it through the other voters, which may still reach the leader.
+//!
+//! A *session* is a lease that a client keeps renewing. With `detect_exits(true)` the leader *binds* a remote client's
+//! session to the connection that carried its latest renewal: soon after that connection closes, the session ends,
+//! without waiting for its time to live.
 
 use super::gateway::Gateway;
 use crate::api::level::Level;
-use crate::api::{Request, Response, SessionRenewal};
+use crate::api::{Call, Command, CommandKind, Request, Response, SessionRenewal};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::meters::names::Count;
-use crate::raft::state::leases::Binding;
+use crate::raft::state::leases::{Binding, log_early_end};
 use crate::types::LeaseId;
-use tokio::time::Instant;
+use futures::future::{Either, ready, select};
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::pin::pin;
+use tokio::time::{Instant, sleep};
+
+/// A renewal is relayed after a third of its timeout, or after this many heartbeats if that is sooner.
+const RELAY_HEARTBEATS: u32 = 3;
 
 impl Gateway {
+    /// Refuses a request that grants a lease whose time to live is too short for the timing of the group.
+    pub(super) fn check_grants(&self, request: &Request) -> Result<(), Reason> {
+        let Request::Propose { proposals, .. } = request else { return Ok(()) };
+        for grant in proposals.iter().filter(|it| it.summary.kind == CommandKind::Grant) {
+            let Ok(Command::Grant { id, ttl }) = grant.command() else { continue };
+            let floor = match id.is_some_and(self.context.sessions()) {
+                true => self.context.timing.session_ttl_floor(),
+                false => self.context.timing.ttl_floor(),
+            };
+            if ttl < floor {
+                return Err(Reason::TtlTooSmall { floor });
+            }
+        }
+        Ok(())
+    }
+
     /// Renews leases for their whole time to live, whatever happens to the caller's connection.
     pub(super) async fn keep_alive(
         &self,
@@ -30,7 +55,41 @@ impl Gateway {
         }
         let to_leader = Request::KeepAlive { leases: leases.clone(), forwarded: true };
         let own = || self.renew_as_leader(&leases, None, deadline);
-        self.on_leader(own, to_leader, forwarded, deadline).await
+        let direct = self.on_leader(own, to_leader, forwarded, deadline);
+        // A renewal from another member is not relayed. Otherwise it could circle among members that miss the leader.
+        if forwarded || self.is_of_member {
+            return direct.await;
+        }
+        match select(pin!(direct), pin!(self.relay(&leases, deadline))).await {
+            Either::Left((answer, _)) => answer,
+            Either::Right((response, _)) => Ok(response),
+        }
+    }
+
+    /// Gives the leader time to answer directly, and then has the other voters forward the renewal. Completes only with
+    /// the leader's answer.
+    async fn relay(&self, leases: &[LeaseId], deadline: Instant) -> Response {
+        let (tracker, heartbeat) = (&self.context.leader, self.context.timing.heartbeat);
+        let left = || deadline.saturating_duration_since(Instant::now());
+        sleep((left() / 3).min(heartbeat * RELAY_HEARTBEATS)).await;
+        loop {
+            tracker.request_probe();
+            let (leadership, members) = (tracker.current(), self.context.membership());
+            let is_other =
+                |id: &u64| *id != self.context.identity.node && Some(*id) != leadership.leader;
+            let others = members.voter_ids().filter(is_other).filter(|_| !leadership.is_me);
+            let calls: FuturesUnordered<_> = others
+                .filter_map(|id| Some(tracker.client_of(&members.get_node(&id)?.address)))
+                .map(|client| {
+                    let request = Request::KeepAlive { leases: leases.to_vec(), forwarded: false };
+                    async move { client.call(Call { request, timeout: left() }).await }
+                })
+                .collect();
+            if let Some(response) = calls.filter_map(|answer| ready(answer.ok())).next().await {
+                return response;
+            }
+            sleep(heartbeat).await;
+        }
     }
 
     /// Renews the sessions of a remote client. The response has the Raft term that the client must send in its next
@@ -105,7 +164,14 @@ impl Gateway {
             return Err(Reason::NoLeader.into());
         }
         point(Point::LeaseConfirmed);
-        let renewed = self.context.state.lessor.renew(confirmed.term, leases, binding);
+        // A new leader loads the leases in the same moment. An error would cost a forwarded renewal two round trips.
+        let renew = || self.context.state.lessor.renew(confirmed.term, leases, binding);
+        let until = deadline.min(Instant::now() + self.context.timing.heartbeat);
+        let mut renewed = renew();
+        while renewed.is_none() && self.context.leader.current().is_me && Instant::now() < until {
+            sleep(self.context.timing.heartbeat / 50).await;
+            renewed = renew();
+        }
         point(Point::LeaseRenewed);
         let accepted = renewed.iter().flatten().filter(|renewal| renewal.is_ok()).count();
         self.context.state.meters.count(Count::LeasesRenewed, accepted as u64);
@@ -115,9 +181,10 @@ impl Gateway {
     /// Ends the sessions that are bound to these connections.
     pub(super) fn end_sessions(&self, connections: &[u64]) -> Result<Response, Error> {
         let connections = connections.iter().copied().collect();
-        match self.context.state.lessor.end_bound_to(&connections) {
-            true => Ok(Response::EndSessions),
-            false => Err(Reason::NoLeader.into()),
-        }
+        let ended = self.context.state.lessor.end_bound_to(&connections).ok_or(Reason::NoLeader)?;
+        let why =
+            "the connection of their client has closed, and the client has not renewed them since";
+        log_early_end(self.context.identity.node, &ended, why);
+        Ok(Response::EndSessions)
     }
 }

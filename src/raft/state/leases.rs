@@ -1,12 +1,12 @@
 //! The deadlines of leases, on the leader.
 //!
-//! The existence of a lease is replicated, its deadline is not. Only the leader measures time, with its own monotonic
-//! clock. When a lease is due, the leader *proposes* its expiry. The proposal is valid only in the term in which the
-//! leader made it.
+//! The existence of a lease is replicated, its deadline is not. Only the leader measures time, with a clock that runs
+//! while a majority answers ([`LeaseClock`]). When a lease is due, the leader *proposes* its expiry. The proposal is
+//! valid only in the term in which the leader made it.
 //!
-//! A *session* is a client's handle that holds a lease and renews it in the background. When the client's process ends,
-//! the leader ends that lease early. To notice this for a remote client, the leader *binds* the lease to the client's
-//! connection: the lease ends after that connection has closed.
+//! A *session* is a client's handle that holds a lease and renews it in the background. With `detect_exits(true)`,
+//! the leader ends that lease early when the client's process seems to have ended. To notice this for a remote client,
+//! the leader *binds* the lease to the client's connection: the lease ends after that connection has closed.
 //!
 //! ```text
 //! granted, ended (applied) ─▶ ┌ leadership term 7 ─────────────┐
@@ -16,14 +16,15 @@
 //!
 //! Invariants
 //! - A lease lasts for at least its time to live after the last renewal that any leader has acknowledged. The only
-//!   exception is the lease of a session whose process has ended.
+//!   exception is the early end with `detect_exits(true)`.
 //! - A new leader does not know the earlier renewals, so it treats every lease as renewed when its leadership began.
-//!   The lease of a session counts as renewed earlier: at the last moment at which an earlier leader can have
-//!   acknowledged a renewal.
+//!   Soon after, it shortens the sessions that it has not renewed: they count as renewed at the last moment at which an
+//!   earlier leader can have acknowledged a renewal.
 //! - A renewal is acknowledged only after a quorum has confirmed this leader, in a round that began after the renewal
 //!   arrived.
 //! - Once a lease is due, it cannot be renewed, even if the proposal of its expiry fails.
 
+use super::lease_clock::LeaseClock;
 use crate::error::Reason;
 use crate::fault::{Bug, bug};
 use crate::mvcc::LeaseChange;
@@ -44,17 +45,6 @@ pub(crate) struct Lessor {
     changed: Notify,
 }
 
-/// What a new leader knows of the renewals by earlier leaders.
-#[derive(Debug)]
-pub(crate) struct EarlierRenewals<F> {
-    /// At least this much time has passed since an earlier leader last acknowledged a renewal.
-    pub(crate) none_for: Duration,
-    /// Tells whether a lease belongs to a session. The new leader gives such a lease its time to live minus `none_for`.
-    /// That is safe: a session relies on its lease only for one time to live after the last acknowledged renewal, and
-    /// at least `none_for` of that time has passed.
-    pub(crate) is_session: F,
-}
-
 /// The time to live of a lease, and how much of it is left.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Remaining {
@@ -73,21 +63,27 @@ pub(crate) struct Binding {
     pub(crate) term: u64,
 }
 
-/// The upper limit for `EarlierRenewals::none_for`: a new leader subtracts at most this from a session's time to live.
+/// A new leader subtracts at most this from a session's time to live.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The most lease ids in one log message.
+const LOGGED_AT_ONCE: usize = 100;
 
 #[derive(Debug)]
 struct TermLeases {
     term: u64,
+    clock: LeaseClock,
     leases: HashMap<LeaseId, Deadline>,
     /// The leases without a pending expiry, ordered by their `Deadline::due`.
-    due: BTreeSet<(Instant, LeaseId)>,
+    due: BTreeSet<(Duration, LeaseId)>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Deadline {
     ttl: Duration,
-    due: Instant,
+    /// A reading of `TermLeases::clock`.
+    due: Duration,
+    /// Whether this leader has granted or renewed the lease.
+    is_renewed: bool,
     /// The lease ends when this connection of a remote client closes.
     connection: Option<u64>,
     /// The highest [`Binding::number`] among the renewals of this lease in this term.
@@ -100,34 +96,52 @@ impl Lessor {
         self.term_leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins a leadership term. Called by the apply thread.
-    pub(crate) fn begin(
+    /// Calls `change` with the leases of `term`, and wakes the task that waits for due leases. Returns `None` if this
+    /// member is not the leader of `term`, or does not know the leases yet.
+    fn change<T>(&self, term: u64, change: impl FnOnce(&mut TermLeases) -> T) -> Option<T> {
+        let changed = self.term_leases().as_mut().filter(|it| it.term == term).map(change);
+        self.changed.notify_one();
+        changed
+    }
+
+    /// Begins a leadership term, in which each lease has its whole time to live. No time passes for the leases until
+    /// [`Self::run_clock`] is called. Called by the apply thread.
+    pub(crate) fn begin(&self, term: u64, leases: Vec<(LeaseId, Duration)>) {
+        let clock = LeaseClock::new();
+        let mut begun = TermLeases { term, clock, leases: HashMap::new(), due: BTreeSet::new() };
+        for (id, ttl) in leases {
+            // The injected bug shortens the time to live.
+            let left = if bug(Bug::NoGraceForNewReign) { ttl / 8 } else { ttl };
+            begun.put(id, Deadline::new(ttl, later(Duration::ZERO, left)));
+        }
+        *self.term_leases() = Some(begun);
+        self.changed.notify_one();
+    }
+
+    /// Lets time pass for the leases during the next `span`. Call this whenever a majority has answered.
+    pub(crate) fn run_clock(&self, term: u64, span: Duration) {
+        self.change(term, |term_leases| term_leases.clock.run_for(span));
+    }
+
+    /// Leaves each session that this leader has not renewed at most its time to live minus `none_for`. At least
+    /// `none_for` must have passed since an earlier leader last acknowledged a renewal. That makes it safe: a session
+    /// relies on its lease only for one time to live after the last acknowledged renewal.
+    pub(crate) fn shorten_sessions(
         &self,
         term: u64,
-        leases: Vec<(LeaseId, Duration)>,
-        earlier: &EarlierRenewals<impl Fn(LeaseId) -> bool>,
+        none_for: Duration,
+        is_session: impl Fn(LeaseId) -> bool,
     ) {
-        let now = Instant::now();
-        let granted: HashMap<LeaseId, Instant> =
-            self.granted().iter().map(|(at, id)| (*id, *at)).collect();
-        let none_for = earlier.none_for.min(SILENCE_MAX);
-        let used = |id| match granted.get(&id) {
-            // The lease may have been granted less than `none_for` ago, so subtract at most its age.
-            Some(at) => (now - *at).min(none_for),
-            None => none_for,
-        };
-        let left = |id, ttl: Duration| match (earlier.is_session)(id) {
-            // The injected bug shortens the time to live.
-            _ if bug(Bug::NoGraceForNewReign) => ttl / 8,
-            true => ttl.saturating_sub(used(id)),
-            false => ttl,
-        };
-        let mut term_leases = TermLeases { term, leases: HashMap::new(), due: BTreeSet::new() };
-        leases
-            .into_iter()
-            .for_each(|(id, ttl)| term_leases.put(id, ttl, later(now, left(id, ttl))));
-        *self.term_leases() = Some(term_leases);
-        self.changed.notify_one();
+        let none_for = none_for.min(SILENCE_MAX);
+        let ages: HashMap<LeaseId, Duration> =
+            self.granted().iter().map(|(at, id)| (*id, at.elapsed())).collect();
+        self.change(term, |term_leases| {
+            term_leases.shorten(|id, lease| {
+                // The lease may have been granted less than `none_for` ago, so subtract at most its age.
+                let used = ages.get(&id).map_or(none_for, |age| none_for.min(*age));
+                (!lease.is_renewed && is_session(id)).then(|| lease.ttl.saturating_sub(used))
+            })
+        });
     }
 
     /// Drops all deadlines: this member is no longer the leader.
@@ -158,7 +172,10 @@ impl Lessor {
         let Some(term_leases) = term_leases.as_mut() else { return };
         for change in changes {
             match change {
-                LeaseChange::Granted { id, ttl } => term_leases.put(*id, *ttl, later(now, *ttl)),
+                LeaseChange::Granted { id, ttl } => {
+                    let due = later(term_leases.clock.now(), *ttl);
+                    term_leases.put(*id, Deadline { is_renewed: true, ..Deadline::new(*ttl, due) });
+                }
                 LeaseChange::Ended { id } => term_leases.take(*id),
             }
         }
@@ -175,7 +192,7 @@ impl Lessor {
     ) -> Option<Vec<Result<Duration, Reason>>> {
         let mut term_leases = self.term_leases();
         let term_leases = term_leases.as_mut().filter(|term_leases| term_leases.term == term)?;
-        let now = Instant::now();
+        let now = term_leases.clock.now();
         Some(ids.iter().map(|id| term_leases.renew(*id, binding, now)).collect())
     }
 
@@ -187,7 +204,7 @@ impl Lessor {
     ) -> Option<Vec<(LeaseId, Option<Remaining>)>> {
         let term_leases = self.term_leases();
         let term_leases = term_leases.as_ref()?;
-        let now = Instant::now();
+        let now = term_leases.clock.now();
         let remaining = |id: &LeaseId| {
             let lease = term_leases.leases.get(id).filter(|lease| lease.is_alive(now))?;
             Some(Remaining { ttl: lease.ttl, left: lease.due - now })
@@ -204,30 +221,27 @@ impl Lessor {
     pub(crate) fn any_due(&self, ids: &[LeaseId]) -> bool {
         let term_leases = self.term_leases();
         let Some(term_leases) = term_leases.as_ref() else { return false };
-        let now = Instant::now();
+        let now = term_leases.clock.now();
         ids.iter().any(|id| term_leases.leases.get(id).is_some_and(|lease| !lease.is_alive(now)))
     }
 
-    /// Makes each lease due now if `has_ended` is true for it. Returns `false` if this member is not the leader of
-    /// `term`, or does not know the leases yet.
-    pub(crate) fn end_early(&self, term: u64, has_ended: impl Fn(LeaseId) -> bool) -> bool {
-        let mut term_leases = self.term_leases();
-        let of_term = term_leases.as_mut().filter(|term_leases| term_leases.term == term);
-        let Some(term_leases) = of_term else { return false };
-        term_leases.end_early(|id, _| has_ended(id));
-        self.changed.notify_one();
-        true
+    /// Makes each lease due now if `has_ended` is true for it, and returns these leases. Returns `None` if this member
+    /// is not the leader of `term`, or does not know the leases yet.
+    pub(crate) fn end_early(
+        &self,
+        term: u64,
+        has_ended: impl Fn(LeaseId) -> bool,
+    ) -> Option<Vec<LeaseId>> {
+        self.change(term, |it| it.shorten(|id, _| has_ended(id).then_some(Duration::ZERO)))
     }
 
-    /// Makes each lease due now if it is bound to one of `connections`. Returns `false` if this member is not the
-    /// leader, or does not know the leases yet.
-    pub(crate) fn end_bound_to(&self, connections: &BTreeSet<u64>) -> bool {
-        let mut term_leases = self.term_leases();
-        let Some(term_leases) = term_leases.as_mut() else { return false };
-        term_leases
-            .end_early(|_, lease| lease.connection.is_some_and(|it| connections.contains(&it)));
-        self.changed.notify_one();
-        true
+    /// Makes each lease due now if it is bound to one of `connections`, and returns these leases. Returns `None` if
+    /// this member is not the leader, or does not know the leases yet.
+    pub(crate) fn end_bound_to(&self, connections: &BTreeSet<u64>) -> Option<Vec<LeaseId>> {
+        let term = self.term_leases().as_ref()?.term;
+        let is_bound =
+            |lease: &Deadline| lease.connection.is_some_and(|it| connections.contains(&it));
+        self.change(term, |it| it.shorten(|_, lease| is_bound(lease).then_some(Duration::ZERO)))
     }
 
     /// Waits until leases are due, and returns them with the term in which this leader found them due.
@@ -240,15 +254,17 @@ impl Lessor {
             let changed = self.changed.notified();
             let next = {
                 let mut term_leases = self.term_leases();
-                let now = Instant::now();
                 match term_leases.as_mut() {
                     None => None,
                     Some(term_leases) => {
-                        let due = term_leases.take_due(now);
+                        let due = term_leases.take_due();
                         if !due.is_empty() {
                             return (term_leases.term, due);
                         }
-                        term_leases.due.first().map(|(at, _)| *at)
+                        term_leases
+                            .due
+                            .first()
+                            .and_then(|(at, _)| term_leases.clock.instant_of(*at))
                     }
                 }
             };
@@ -261,28 +277,37 @@ impl Lessor {
         }
     }
 
-    /// Makes leases due again at `at`. Call this if the proposal to expire them has failed or has left them out.
+    /// Makes leases due again after `pause`. Call this if the proposal to expire them has failed or has left them out.
     /// Ignores leases that have ended.
-    pub(crate) fn retry(&self, term: u64, ids: &[LeaseId], at: Instant) {
-        let mut term_leases = self.term_leases();
-        let Some(term_leases) = term_leases.as_mut().filter(|term_leases| term_leases.term == term)
-        else {
-            return;
-        };
-        for id in ids {
-            if let Some(lease) = term_leases.leases.get_mut(id).filter(|lease| lease.expiring) {
-                // The lease stays marked as expiring, so that it cannot be renewed; only the proposal is repeated.
-                // Store the new time in the lease too, because `take` uses it to find the entry in `term_leases.due`.
-                lease.due = lease.due.max(at);
-                term_leases.due.insert((lease.due, *id));
+    pub(crate) fn retry(&self, term: u64, ids: &[LeaseId], pause: Duration) {
+        self.change(term, |term_leases| {
+            let at = term_leases.clock.now() + pause;
+            for id in ids {
+                if let Some(lease) = term_leases.leases.get_mut(id).filter(|lease| lease.expiring) {
+                    // The lease stays marked as expiring, so that it cannot be renewed; only the proposal is repeated.
+                    // Store the new time in the lease too, because `take` uses it to find the entry in `due`.
+                    lease.due = lease.due.max(at);
+                    term_leases.due.insert((lease.due, *id));
+                }
             }
-        }
-        self.changed.notify_one();
+        });
+    }
+}
+
+/// Logs the sessions that the leader `node` has ended before their time to live has passed.
+pub(crate) fn log_early_end(node: u64, leases: &[LeaseId], why: &str) {
+    for leases in leases.chunks(LOGGED_AT_ONCE) {
+        let leases = leases.iter().map(LeaseId::to_string).collect::<Vec<_>>().join(" ");
+        tracing::warn!(node, leases, "the leader ends sessions early: {why}");
     }
 }
 
 impl Deadline {
-    fn is_alive(&self, now: Instant) -> bool {
+    fn new(ttl: Duration, due: Duration) -> Self {
+        Self { ttl, due, is_renewed: false, connection: None, renewal: 0, expiring: false }
+    }
+
+    fn is_alive(&self, now: Duration) -> bool {
         !self.expiring && now < self.due
     }
 
@@ -307,22 +332,27 @@ impl Deadline {
 }
 
 impl TermLeases {
-    fn put(&mut self, id: LeaseId, ttl: Duration, due: Instant) {
+    fn put(&mut self, id: LeaseId, lease: Deadline) {
         self.take(id);
-        self.leases
-            .insert(id, Deadline { ttl, due, connection: None, renewal: 0, expiring: false });
-        self.due.insert((due, id));
+        self.leases.insert(id, lease);
+        self.due.insert((lease.due, id));
     }
 
-    /// Makes each lease due now if `has_ended` is true for it.
-    fn end_early(&mut self, has_ended: impl Fn(LeaseId, &Deadline) -> bool) {
-        let now = Instant::now();
-        let alive = self.leases.iter_mut().filter(|(_, lease)| lease.is_alive(now));
-        for (id, lease) in alive.filter(|(id, lease)| has_ended(**id, lease)) {
-            self.due.remove(&(lease.due, *id));
-            lease.due = now;
-            self.due.insert((now, *id));
+    /// Leaves each lease at most the time that `left` returns for it. Returns the leases that got shorter, in order.
+    fn shorten(&mut self, left: impl Fn(LeaseId, &Deadline) -> Option<Duration>) -> Vec<LeaseId> {
+        let (now, mut shortened) = (self.clock.now(), Vec::new());
+        for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| lease.is_alive(now)) {
+            if let Some(due) =
+                left(*id, lease).map(|it| later(now, it)).filter(|it| *it < lease.due)
+            {
+                self.due.remove(&(lease.due, *id));
+                lease.due = due;
+                self.due.insert((due, *id));
+                shortened.push(*id);
+            }
         }
+        shortened.sort_unstable();
+        shortened
     }
 
     fn take(&mut self, id: LeaseId) {
@@ -335,12 +365,12 @@ impl TermLeases {
         &mut self,
         id: LeaseId,
         binding: Option<Binding>,
-        now: Instant,
+        now: Duration,
     ) -> Result<Duration, Reason> {
         match self.leases.get_mut(&id) {
             Some(lease) if lease.is_alive(now) => {
                 self.due.remove(&(lease.due, id));
-                lease.due = later(now, lease.ttl);
+                (lease.due, lease.is_renewed) = (later(now, lease.ttl), true);
                 lease.bind(binding, self.term);
                 self.due.insert((lease.due, id));
                 Ok(lease.ttl)
@@ -349,8 +379,8 @@ impl TermLeases {
         }
     }
 
-    fn take_due(&mut self, now: Instant) -> Vec<LeaseId> {
-        let mut due = Vec::new();
+    fn take_due(&mut self) -> Vec<LeaseId> {
+        let (now, mut due) = (self.clock.now(), Vec::new());
         while let Some((at, id)) = self.due.first().copied()
             && at <= now
             && due.len() < limits::EXPIRE_LEASES_MAX
@@ -367,7 +397,7 @@ impl TermLeases {
 }
 
 /// Returns `now + by`, with `by` capped so that the sum cannot overflow.
-fn later(now: Instant, by: Duration) -> Instant {
+fn later(now: Duration, by: Duration) -> Duration {
     now + by.min(limits::TTL_MAX * 2)
 }
 
@@ -381,10 +411,23 @@ mod tests {
         LeaseId::from(number)
     }
 
-    /// Begins a term as if an earlier leader had just renewed all leases, so that each gets its full time to live.
+    /// Begins a term in which a majority always answers.
     fn begin(lessor: &Lessor, term: u64, leases: Vec<(LeaseId, Duration)>) {
-        let earlier = EarlierRenewals { none_for: Duration::ZERO, is_session: |_| true };
-        lessor.begin(term, leases, &earlier);
+        lessor.begin(term, leases);
+        lessor.run_clock(term, Duration::from_secs(3600));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn time_without_a_majority_does_not_count() {
+        let (lessor, second) = (Lessor::default(), Duration::from_secs(1));
+        lessor.begin(7, vec![(id(1), TTL), (id(2), TTL)]);
+        lessor.run_clock(7, second);
+        assert!(tokio::time::timeout(TTL * 3, lessor.due()).await.is_err());
+        lessor.run_clock(7, TTL);
+        assert_eq!(lessor.renew(7, &[id(2)], None).unwrap(), [Ok(TTL)]);
+        let back = Instant::now();
+        assert_eq!(lessor.due().await, (7, vec![id(1)]));
+        assert_eq!(back.elapsed(), TTL - second);
     }
 
     #[tokio::test(start_paused = true)]
@@ -395,17 +438,18 @@ mod tests {
         tokio::time::advance(seconds(3)).await;
         lessor.note(&[LeaseChange::Granted { id: id(2), ttl: TTL }]);
         tokio::time::advance(seconds(1)).await;
-        let earlier = EarlierRenewals { none_for: seconds(2), is_session: |lease| lease != id(3) };
-        lessor.begin(8, (1..=3).map(|number| (id(number), TTL)).collect(), &earlier);
+        begin(&lessor, 8, (1..=4).map(|number| (id(number), TTL)).collect());
+        lessor.renew(8, &[id(4)], None);
+        lessor.shorten_sessions(8, seconds(2), |lease| lease != id(3));
         let left = lessor.remaining(None).unwrap();
         let left: Vec<_> = left.into_iter().map(|(_, left)| left.unwrap().left).collect();
-        assert_eq!(left, [seconds(3), seconds(4), TTL]);
+        assert_eq!(left, [seconds(3), seconds(4), TTL, TTL]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_session_ends_with_the_connection_of_its_latest_renewal_only() {
         let lessor = Lessor::default();
-        assert!(!lessor.end_bound_to(&BTreeSet::from([7])));
+        assert_eq!(lessor.end_bound_to(&BTreeSet::from([7])), None);
         begin(&lessor, 7, (1..=6).map(|number| (id(number), TTL)).collect());
         let over = |connection, number, term| Some(Binding { connection, number, term });
         lessor.renew(7, &[id(1), id(2), id(3), id(6)], over(70, 1, 7));
@@ -415,9 +459,9 @@ mod tests {
         // names an earlier term.
         lessor.renew(7, &[id(4)], over(70, 2, 7));
         lessor.renew(7, &[id(5), id(6)], over(70, 4, 6));
-        assert!(lessor.end_bound_to(&BTreeSet::from([70, 72])));
+        assert_eq!(lessor.end_bound_to(&BTreeSet::from([70, 72])), Some(vec![id(1)]));
         assert_eq!(lessor.due().await, (7, vec![id(1)]));
-        assert!(lessor.end_bound_to(&BTreeSet::from([71])));
+        lessor.end_bound_to(&BTreeSet::from([71]));
         assert_eq!(lessor.due().await, (7, vec![id(2), id(4)]));
     }
 
@@ -449,7 +493,7 @@ mod tests {
         let (term, due) = lessor.due().await;
         let gone = Reason::LeaseNotFound { lease: id(1) };
         assert_eq!(lessor.renew(7, &[id(1)], None).unwrap(), [Err(gone.clone())]);
-        lessor.retry(term, &due, Instant::now() + Duration::from_millis(200));
+        lessor.retry(term, &due, Duration::from_millis(200));
         assert_eq!(lessor.renew(7, &[id(1)], None).unwrap(), [Err(gone)]);
         assert_eq!(lessor.due().await, (7, vec![id(1)]));
         lessor.note(&[LeaseChange::Ended { id: id(1) }]);
@@ -463,7 +507,7 @@ mod tests {
         let lessor = Lessor::default();
         begin(&lessor, 7, vec![(id(1), TTL)]);
         let (term, due) = lessor.due().await;
-        lessor.retry(term, &due, Instant::now() + Duration::from_millis(200));
+        lessor.retry(term, &due, Duration::from_millis(200));
         lessor.note(&[LeaseChange::Ended { id: id(1) }]);
         lessor.note(&[LeaseChange::Granted { id: id(1), ttl: TTL }]);
         let start = Instant::now();
@@ -474,10 +518,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_lease_that_ends_early_is_due_at_once_and_cannot_be_renewed() {
         let lessor = Lessor::default();
-        assert!(!lessor.end_early(7, |_| true));
+        assert_eq!(lessor.end_early(7, |_| true), None);
         begin(&lessor, 7, (1..4).map(|n| (id(n), TTL)).collect());
-        assert!(!lessor.end_early(6, |_| true));
-        assert!(lessor.end_early(7, |lease| lease != id(2)));
+        assert_eq!(lessor.end_early(6, |_| true), None);
+        assert_eq!(lessor.end_early(7, |lease| lease != id(2)), Some(vec![id(1), id(3)]));
         let gone = Err(Reason::LeaseNotFound { lease: id(1) });
         assert_eq!(lessor.renew(7, &[id(1), id(2)], None).unwrap(), [gone, Ok(TTL)]);
         let start = Instant::now();

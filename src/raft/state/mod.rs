@@ -33,6 +33,7 @@ pub(crate) mod draft;
 pub(crate) mod exports;
 mod flush_recorder;
 pub(crate) mod hash_checkpoints;
+mod lease_clock;
 pub(crate) mod leases;
 pub(crate) mod rate_limit;
 #[cfg(test)]

@@ -172,11 +172,8 @@ impl Fake {
     /// A client that behaves as if the group ran in another process. Unlike `client()`, it keeps retrying if a member
     /// has failed.
     pub(crate) fn remote_client(&self) -> Client {
-        Client::remote(
-            self.service(),
-            RuntimeHandle::new(Handle::current()),
-            Duration::from_secs(10),
-        )
+        let runtime = RuntimeHandle::new(Handle::current());
+        Client::remote(self.service(), None, runtime, Duration::from_secs(10))
     }
 
     fn service(&self) -> Service {

@@ -137,7 +137,7 @@ fn request(input: &[u8]) {
     assert_eq!(request.method(), method);
     assert_eq!(again, body, "the encoded body differs: {request:?}");
     // Validate the request as a group with a minimum lease time of three seconds would.
-    let _ = api::check(&request, Duration::from_secs(3));
+    let _ = api::check(&request);
 }
 
 /// Decodes a response as a client does.
@@ -163,7 +163,7 @@ fn command(input: &[u8]) {
     if let (Ok(encoded), Ok(proposal)) = (encoded, decoded) {
         assert_eq!(proposal.to_bytes(), bytes, "the encoded proposal differs: {proposal:?}");
         let proposals = vec![encoded];
-        let _ = api::check(&Request::Propose { proposals, forwarded: false }, Duration::ZERO);
+        let _ = api::check(&Request::Propose { proposals, forwarded: false });
     }
     if let Ok(outcome) = TxnOutcome::from_bytes(bytes.clone()) {
         assert_eq!(outcome.to_bytes(), bytes, "the encoded outcome differs: {outcome:?}");

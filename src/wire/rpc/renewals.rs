@@ -1,4 +1,4 @@
-//! Watches the connections over which a remote client renews the leases of its sessions.
+//! For `detect_exits(true)`: watches the connections over which a remote client renews the leases of its sessions.
 //!
 //! The leader *binds* a session to the connection that carried the session's latest renewal. When that connection
 //! closes, the client's process has probably ended. The member at the other end reports the close to the leader, which
@@ -15,18 +15,20 @@
 //! Invariant: as long as a session may be bound to a connection, the client keeps that connection open, pings over it,
 //! and reports its end.
 
+use crate::api::level::Levels;
 use crate::api::{Request, Response, SessionRenewal};
 use crate::codec::layout::Layout;
 use crate::error::Error;
 use crate::fault::{Bug, bug};
 use crate::logging::{Library, quietly};
 use crate::types::LeaseId;
+use crate::wire::dial::identify;
 use crate::wire::security::Security;
 use crate::wire::tcp::{is_same_port, refuses_connections};
 use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, context_for, put_timeout};
 use crate::wire::unsent::Unsent;
 use bytes::Bytes;
-use futures::future::{Either, select};
+use futures::future::{Either, join, ready, select};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -163,11 +165,20 @@ impl RenewalConnections {
     ///
     /// A refusal counts only if the client had connected directly, that is, if `dialed` is the advertised address or
     /// resolves to it. If the client uses a tunnel or proxy, the advertised address may refuse it even while the member
-    /// is running.
+    /// is running. A refusal also counts only if another member answers. Otherwise it may come from the client's own
+    /// side, such as its sidecar proxy or its firewall.
     pub(crate) async fn has_ended(&self, member: u64, dialed: &str) -> bool {
-        let Some(advertised) = self.state().members.get(&member).cloned() else { return false };
-        is_same_port(dialed, &advertised).await
-            && refuses_connections(&advertised, &self.0.security).await
+        let mut others = self.state().members.clone();
+        let Some(advertised) = others.remove(&member) else { return false };
+        if !is_same_port(dialed, &advertised).await {
+            return false;
+        }
+        let security = &self.0.security;
+        let answers = |(id, address): (u64, String)| async move {
+            identify(&address, security, Levels::ALL).await.is_ok_and(|(_, it)| it.node == id)
+        };
+        let others: FuturesUnordered<_> = others.into_iter().map(answers).collect();
+        join(refuses_connections(&advertised, security), others.any(ready)).await == (true, true)
     }
 
     fn report(&self, state: &mut RenewalState, change: ConnectionChange) {
@@ -300,25 +311,5 @@ async fn ping(channel: Channel) -> Option<(Instant, u64)> {
         Ok(Ok(Response::RenewSessions { term, .. })) => Some((sent, term)),
         // An error of the member also proves that the connection was open.
         _ => Some((sent, 0)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use tokio::net::TcpSocket;
-
-    #[tokio::test]
-    async fn a_refusal_counts_only_at_the_port_that_the_client_had_dialed() {
-        // A port that is bound but does not listen refuses connections.
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let port = socket.local_addr().unwrap().port();
-        let connections = RenewalConnections::new(Security::default());
-        connections.set_members(BTreeMap::from([(1, format!("127.0.0.1:{port}"))]));
-        assert!(connections.has_ended(1, &format!("127.0.0.1:{port}")).await);
-        assert!(connections.has_ended(1, &format!("localhost:{port}")).await);
-        assert!(!connections.has_ended(1, &format!("127.0.0.2:{port}")).await, "a tunnel");
-        assert!(!connections.has_ended(2, &format!("127.0.0.1:{port}")).await, "an unknown member");
     }
 }

@@ -96,6 +96,7 @@ impl Handler for Echoing {
 
     fn service(
         &self,
+        _: u64,
         _: bool,
         _: crate::wire::SilentEnd,
     ) -> BoxCloneSyncService<Call, Response, Error> {

@@ -381,3 +381,20 @@ async fn the_outcome_of_a_cancelled_call_is_unknown_only_if_a_write_was_sent() {
     let error = client.call_until(call, given_up).await.unwrap_err();
     assert_eq!((error.reason(), error.may_have_applied()), (&Reason::LeaderChanged, false));
 }
+
+#[tokio::test]
+async fn a_refusal_shows_an_exit_only_at_the_dialed_port_and_while_another_member_answers() {
+    // A port that is bound but does not listen refuses connections.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let (port, other) = (socket.local_addr().unwrap().port(), Kit::new().await);
+    let (ended, connections) =
+        (format!("127.0.0.1:{port}"), crate::wire::RenewalConnections::new(Security::Loopback));
+    connections.set_members([(1, ended.clone()), (SERVER, other.address.clone())].into());
+    assert!(connections.has_ended(1, &ended).await);
+    assert!(connections.has_ended(1, &format!("localhost:{port}")).await);
+    assert!(!connections.has_ended(1, &format!("127.0.0.2:{port}")).await, "a tunnel");
+    assert!(!connections.has_ended(3, &ended).await, "an unknown member");
+    other.server.shutdown(TIMEOUT).await;
+    assert!(!connections.has_ended(1, &ended).await, "the client's own sidecar may refuse");
+}

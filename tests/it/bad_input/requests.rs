@@ -274,8 +274,11 @@ async fn a_time_to_live_below_or_above_the_limits_is_refused() {
         let text = format!("the time to live is too short: a change of leader needs {TTL_FLOOR:?}");
         let error = refused(client.lease_grant(ttl).await, kind, &text);
         assert_eq!(*error.reason(), Reason::TtlTooSmall { floor: TTL_FLOOR });
-        let error = refused(client.session(ttl).await, kind, &text);
-        assert_eq!(*error.reason(), Reason::TtlTooSmall { floor: TTL_FLOOR });
+    }
+    let floor = HEARTBEAT * 5;
+    for ttl in [Duration::ZERO, Duration::from_nanos(1), floor - Duration::from_millis(1)] {
+        let error = refused(client.session(ttl).await, kind, &format!("needs {floor:?}"));
+        assert_eq!(*error.reason(), Reason::TtlTooSmall { floor });
     }
     for ttl in [limits::TTL_MAX + Duration::from_secs(1), Duration::MAX] {
         let text = "the time to live is longer than 100 years";

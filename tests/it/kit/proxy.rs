@@ -32,7 +32,11 @@ pub(crate) struct Proxy {
 
 impl Proxy {
     pub(crate) async fn to(member: &str) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        Self::at("127.0.0.1:0", member).await
+    }
+
+    pub(crate) async fn at(address: &str, member: &str) -> Self {
+        let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (line, cuts) = (watch::Sender::new(Line::Good), watch::Sender::new(0));
         let forgotten = watch::Sender::new(0);

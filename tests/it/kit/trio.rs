@@ -18,6 +18,7 @@ pub(crate) struct Trio {
     pub(crate) addresses: Vec<String>,
     pub(crate) nodes: [Option<Node>; 3],
     heartbeat: Duration,
+    detects_exits: bool,
 }
 
 impl Trio {
@@ -31,9 +32,18 @@ impl Trio {
         Self::start_at(sorted(), CALM).await
     }
 
+    /// Like [`Self::calm`], with `detect_exits(true)`.
+    pub(crate) async fn detecting_exits() -> Self {
+        Self::start_with(sorted(), CALM, true).await
+    }
+
     pub(crate) async fn start_at(addresses: Vec<String>, heartbeat: Duration) -> Self {
+        Self::start_with(addresses, heartbeat, false).await
+    }
+
+    async fn start_with(addresses: Vec<String>, heartbeat: Duration, detects_exits: bool) -> Self {
         let (folder, nodes) = (tempfile::tempdir().unwrap(), [const { None }; 3]);
-        let mut trio = Self { folder, addresses, nodes, heartbeat };
+        let mut trio = Self { folder, addresses, nodes, heartbeat, detects_exits };
         trio.start_all().await;
         trio
     }
@@ -66,7 +76,9 @@ impl Trio {
 
     /// The builder of a member. The list of founders is still missing.
     pub(crate) fn builder(&self, member: usize) -> NodeBuilder {
-        Node::builder(self.data(member)).heartbeat(self.heartbeat).listen(&self.addresses[member])
+        let builder = Node::builder(self.data(member)).heartbeat(self.heartbeat);
+        let builder = if self.detects_exits { builder.detect_exits(true) } else { builder };
+        builder.listen(&self.addresses[member])
     }
 
     pub(crate) async fn try_start(&self, member: usize) -> Result<Node> {

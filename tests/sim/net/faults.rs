@@ -40,7 +40,7 @@ impl Net {
     /// Has connections to a host refused, although its port is open, until [`Self::accept_all`]. Also resets all its
     /// connections with other members. In half of the cases only the others get the resets, and this host does not notice.
     ///
-    /// The connections of clients stay: the guarantees exclude a network that closes these and refuses new ones as well.
+    /// The connections of clients stay: `detect_exits` excludes a network that closes these and refuses new ones as well.
     ///
     /// If `is_mute`, the host never notices: the network also drops the resets that answer its next messages.
     pub fn refuse(&self, host: HostId, is_mute: bool) {
@@ -63,8 +63,28 @@ impl Net {
         }
     }
 
+    /// Resets all connections of a host, and refuses new ones to it, from it, or both, until [`Self::accept_all`]. Each
+    /// reset reaches both sides or one of them, and the other side may never notice it.
+    pub fn reject(&self, host: HostId) {
+        let mut inner = self.inner();
+        let direction = inner.dice.roll(3);
+        inner.refused.extend((direction != 0).then_some(host));
+        inner.refusing.extend((direction != 1).then_some(host));
+        let is_mute = inner.dice.percent(50);
+        let of_host = |it: &&u64| {
+            inner.connections[it].hosts.contains(&host)
+                && inner.connections[it].state == State::Open
+        };
+        let found: Vec<u64> = inner.connections.keys().filter(of_host).copied().collect();
+        for id in found {
+            inner.muted.extend(is_mute.then_some(id));
+            inner.reset_some_side(id);
+        }
+    }
+
     pub fn accept_all(&self) {
         let mut inner = self.inner();
+        inner.refusing.clear();
         inner.refused.clear();
         inner.muted.clear();
     }
@@ -83,12 +103,7 @@ impl Net {
             caller >= CLIENT_HOSTS && callee == member && inner.connections[it].state == State::Open
         };
         let found: Vec<u64> = inner.connections.keys().filter(of_member).copied().collect();
-        for id in found {
-            match inner.dice.roll(3) {
-                side @ (0 | 1) => inner.soon(Event::Reset(id, side as usize)),
-                _ => inner.break_off(id),
-            }
-        }
+        found.into_iter().for_each(|id| inner.reset_some_side(id));
     }
 
     /// Loses the connection requests of clients until then. Their open connections work.
@@ -112,6 +127,14 @@ impl Net {
 }
 
 impl Inner {
+    /// Resets a connection on both sides or on one of them.
+    fn reset_some_side(&mut self, id: u64) {
+        match self.dice.roll(3) {
+            side @ (0 | 1) => self.soon(Event::Reset(id, side as usize)),
+            _ => self.break_off(id),
+        }
+    }
+
     fn break_off(&mut self, id: u64) {
         self.counts.resets += 1;
         for side in [0, 1] {

@@ -16,7 +16,8 @@ impl Worker {
     pub(super) async fn lock(&mut self, client: &Client) -> Result<(), Error> {
         // With a long time to live, a client notices a closed connection only if it checks that.
         let longest = if self.only_locks { 200 } else { 60 };
-        let ttl = self.heartbeat * self.dice.within(20, longest) as u32;
+        let (shortest, longest) = if self.dice.percent(25) { (6, 12) } else { (20, longest) };
+        let ttl = self.heartbeat * self.dice.within(shortest, longest) as u32;
         let session = client.session(ttl).await?;
         for _ in 0..self.dice.within(1, 4) {
             let name = format!("lock{}", self.dice.roll(if self.only_locks { 4 } else { 2 }));

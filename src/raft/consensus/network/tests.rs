@@ -97,6 +97,7 @@ impl Handler for Peer {
 
     fn service(
         &self,
+        _: u64,
         _: bool,
         _: crate::wire::SilentEnd,
     ) -> BoxCloneSyncService<Call, Response, Error> {

@@ -185,6 +185,7 @@ impl Handler for Peers {
     /// Answers with a member list that contains only the fake member.
     fn service(
         &self,
+        _: u64,
         _: bool,
         _: crate::wire::SilentEnd,
     ) -> BoxCloneSyncService<Call, Response, Error> {

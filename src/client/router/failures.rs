@@ -1,0 +1,62 @@
+//! What the error of a request says about the endpoint that was asked.
+
+use crate::error::{Error, Reason};
+
+/// Whether the error may be specific to the endpoint that was asked, so that another endpoint may succeed.
+pub(super) fn is_endpoint_failure(error: &Error) -> bool {
+    match error.reason() {
+        Reason::NoLeader
+        | Reason::NotLeader { .. }
+        | Reason::Unreachable { .. }
+        | Reason::Starting
+        | Reason::DeadlinePassed { .. }
+        | Reason::ConnectionLost
+        | Reason::TooManyRequests
+        | Reason::Closed => true,
+        reason => is_permanent(reason),
+    }
+}
+
+/// Whether the request might have succeeded with a longer timeout.
+pub(super) fn may_need_more_time(reason: &Reason) -> bool {
+    // Waiting longer helps if a connection is still being established, an election is running, or the member is busy.
+    matches!(
+        reason,
+        Reason::DeadlinePassed { .. }
+            | Reason::Unreachable { .. }
+            | Reason::NoLeader
+            | Reason::NotLeader { .. }
+            | Reason::TooManyRequests
+    )
+}
+
+/// Whether an endpoint that failed for this reason will keep failing for a long time. Other endpoints may still work.
+pub(super) fn is_permanent(reason: &Reason) -> bool {
+    matches!(
+        reason,
+        Reason::GroupMismatch
+            | Reason::NodeMismatch { .. }
+            | Reason::IncarnationRefused { .. }
+            | Reason::MemberRemoved { .. }
+            | Reason::TimingDiffers
+            | Reason::NoCommonVersion
+            | Reason::VersionsDiffer { .. }
+            | Reason::Malformed { .. }
+            | Reason::Unrecognized { .. }
+            | Reason::PlaintextRefused { .. }
+            | Reason::Untrusted { .. }
+            | Reason::DiskFailed { .. }
+            | Reason::Corrupt { .. }
+            | Reason::UnreadableFormat { .. }
+            | Reason::StateDiffers { .. }
+            | Reason::AssertionFailed { .. }
+    )
+}
+
+/// Describes the failure of an endpoint within an error text.
+pub(crate) fn describe_failure(address: &str, error: &Error) -> String {
+    match error.reason() {
+        Reason::Unreachable { detail } => detail.clone(),
+        _ => format!("{address}: {error}"),
+    }
+}

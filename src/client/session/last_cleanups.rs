@@ -1,0 +1,84 @@
+//! Sends the cleanups of a remote client after its runtime has ended, as at a return from `main` or after a panic.
+//!
+//! A *cleanup* is the revocation of a lease or the deletion of a key that a destructor has asked for. A task on the
+//! client's runtime usually sends it. But a process that ends drops its runtime at once, and other clients would have
+//! to wait for its locks until the leases expire. So from then on the destructors send the cleanups themselves, and
+//! wait for the answer. They wait for at most [`WAIT_MAX`] in total for each client.
+//!
+//! Invariant: only what the application has dropped is released. The runtime drops its tasks in any order, so a task
+//! that holds a lock may still have to run destructors that need the lock. Its guard is dropped after them.
+
+use super::cleanup::{CLEANUPS_PER_CALL, Cleanup};
+use crate::api::Request;
+use crate::client::router::Router;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// How long all destructors of one client together wait for the group.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+/// Once the destructors have waited this long, they leave their cleanups to the destructor of the last session. A
+/// connection for each of a thousand sessions would take longer than [`WAIT_MAX`].
+const SINGLY_MAX: Duration = Duration::from_millis(100);
+
+/// The cleanups of one remote client that no task can send any more.
+#[derive(Debug)]
+pub(super) struct LastCleanups {
+    router: Router,
+    state: Mutex<Pending>,
+}
+
+#[derive(Debug, Default)]
+struct Pending {
+    cleanups: Vec<Cleanup>,
+    /// The number of sessions that the application has not dropped yet.
+    sessions: usize,
+    waited: Duration,
+}
+
+impl LastCleanups {
+    pub(super) fn new(router: Router) -> Self {
+        Self { router, state: Mutex::default() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, Pending> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn note_opened(&self) {
+        self.state().sessions += 1;
+    }
+
+    /// Records that the last clone of a session was dropped. Blocks only if [`Self::send`] has left cleanups.
+    pub(super) fn note_dropped(&self) {
+        self.state().sessions -= 1;
+        self.send([]);
+    }
+
+    /// Sends cleanups, and blocks until the group has answered.
+    pub(super) fn send(&self, cleanups: impl IntoIterator<Item = Cleanup>) {
+        // The lock is held during the wait, so that destructors on several threads share one limit.
+        let mut state = self.state();
+        state.cleanups.extend(cleanups);
+        if state.sessions > 0 && state.waited >= SINGLY_MAX {
+            return;
+        }
+        let mut cleanups = std::mem::take(&mut state.cleanups);
+        // Without this check, a process with many clients would wait for an unreachable group once for each of them.
+        cleanups.retain(|cleanup| !cleanup.session.is_past_deadline());
+        let left = WAIT_MAX.saturating_sub(state.waited);
+        if cleanups.is_empty() || left.is_zero() {
+            return;
+        }
+        let requests = cleanups.chunks(CLEANUPS_PER_CALL).map(|cleanups| Request::Propose {
+            proposals: cleanups.iter().map(Cleanup::proposal).collect(),
+            forwarded: false,
+        });
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the wait blocks a thread, also if a test has paused the clock"
+        )]
+        let began = Instant::now();
+        self.router.propose_blocking(requests.collect(), left);
+        state.waited += began.elapsed();
+    }
+}

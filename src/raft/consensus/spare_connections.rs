@@ -1,0 +1,55 @@
+//! Keeps the connections of an election for its next step.
+//!
+//! openraft asks for a new connection for each pre-vote, for each vote, and for the messages of the new leader. A
+//! handshake takes three round trips, and more with TLS. Without reuse, an election between distant members would take
+//! longer than a session can wait for its renewal.
+
+use crate::raft::Peer;
+use crate::wire::PeerClient;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The most spare connections to one member: a new leader needs one for entries and one for heartbeats.
+const PER_MEMBER: usize = 2;
+
+/// Connections to members that have just answered a request for a vote. Clones share them.
+#[derive(Clone, Debug)]
+pub(super) struct SpareConnections {
+    /// An older connection is not used, because the network may have dropped it without notice.
+    age_max: Duration,
+    spares: Arc<Mutex<Vec<Spare>>>,
+}
+
+#[derive(Debug)]
+struct Spare {
+    target: (u64, Peer),
+    answered: Instant,
+    client: PeerClient,
+}
+
+impl SpareConnections {
+    pub(super) fn new(age_max: Duration) -> Self {
+        Self { age_max, spares: Arc::default() }
+    }
+
+    /// Closes the connections that are too old, and returns the others.
+    fn fresh(&self) -> MutexGuard<'_, Vec<Spare>> {
+        let mut spares = self.spares.lock().unwrap_or_else(PoisonError::into_inner);
+        spares.retain(|spare| spare.answered.elapsed() < self.age_max);
+        spares
+    }
+
+    pub(super) fn put(&self, target: (u64, Peer), client: PeerClient) {
+        let mut spares = self.fresh();
+        if spares.iter().filter(|spare| spare.target == target).count() < PER_MEMBER {
+            spares.push(Spare { target, answered: Instant::now(), client });
+        }
+    }
+
+    pub(super) fn take(&self, id: u64, peer: &Peer) -> Option<PeerClient> {
+        let mut spares = self.fresh();
+        let at = spares.iter().position(|spare| spare.target.0 == id && spare.target.1 == *peer)?;
+        Some(spares.remove(at).client)
+    }
+}

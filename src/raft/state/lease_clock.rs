@@ -1,0 +1,66 @@
+//! The clock by which the leader measures leases. It runs only while a majority answers the leader.
+//!
+//! No lease can be renewed without a majority. If that time counted, all leases would expire at once when the majority
+//! returns, before their holders could renew or replace them.
+//!
+//! Invariant: the clock never runs faster than the monotonic clock, and never jumps. So it makes no lease shorter.
+
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A clock that stops unless [`run_for`](Self::run_for) is called regularly. Its readings count from its creation.
+#[derive(Debug)]
+pub(super) struct LeaseClock {
+    /// The reading at `since`.
+    reading: Duration,
+    since: Instant,
+    /// For how long the clock runs after `since`.
+    runs_for: Duration,
+}
+
+impl LeaseClock {
+    /// Creates a clock that has stopped.
+    pub(super) fn new() -> Self {
+        Self { reading: Duration::ZERO, since: Instant::now(), runs_for: Duration::ZERO }
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.reading_at(Instant::now())
+    }
+
+    fn reading_at(&self, at: Instant) -> Duration {
+        self.reading + at.saturating_duration_since(self.since).min(self.runs_for)
+    }
+
+    /// Lets the clock run for `span` from now on.
+    pub(super) fn run_for(&mut self, span: Duration) {
+        let since = Instant::now();
+        *self = Self { reading: self.reading_at(since), since, runs_for: span };
+    }
+
+    /// When the clock will show `reading`, or `None` if it stops before that.
+    pub(super) fn instant_of(&self, reading: Duration) -> Option<Instant> {
+        let ahead = reading.saturating_sub(self.reading);
+        (ahead <= self.runs_for).then(|| self.since + ahead)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::advance;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_clock_that_has_stopped_continues_without_a_jump() {
+        let (mut clock, second) = (LeaseClock::new(), Duration::from_secs(1));
+        clock.run_for(second * 2);
+        advance(second).await;
+        assert_eq!(clock.now(), second);
+        assert_eq!(clock.instant_of(second * 2), Some(Instant::now() + second));
+        assert_eq!(clock.instant_of(second * 3), None);
+        advance(second * 60).await;
+        clock.run_for(second * 2);
+        assert_eq!(clock.now(), second * 2);
+        assert_eq!(clock.instant_of(second * 3), Some(Instant::now() + second));
+    }
+}

@@ -1,0 +1,60 @@
+//! Writes from a destructor, after the runtime of the client has ended.
+
+use super::preamble::Endpoint;
+use super::rpc::RpcClient;
+use super::security::Security;
+use crate::api::{Call, Request, Response};
+use crate::error::{Error, Reason};
+use futures::future::ready;
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::time::Duration;
+use tokio::runtime::{Builder, Handle};
+use tokio::time::timeout;
+
+/// Sends `Propose` requests to all `addresses` at once, so they must be harmless to apply more than once. Blocks until
+/// the group has applied them through one address, until all addresses have failed, or for `limit`. Never panics.
+pub(crate) fn propose_blocking(
+    addresses: Vec<String>,
+    (caller, security): (Endpoint, Security),
+    requests: Vec<Request>,
+    limit: Duration,
+) {
+    // The simulation has only one thread.
+    #[cfg(feature = "sim")]
+    if crate::sim::world().is_some() {
+        return;
+    }
+    let (done, is_done) = std::sync::mpsc::channel::<()>();
+    let send = async move {
+        let client = |address| RpcClient::new(address, caller, security.clone(), Handle::current());
+        let calls: FuturesUnordered<_> =
+            addresses.into_iter().map(|it| propose(client(it), &requests, limit)).collect();
+        let _ = timeout(limit, calls.any(ready)).await;
+        drop(done);
+    };
+    // A thread is needed because the caller may be inside a runtime, where `block_on` would panic.
+    let thread = std::thread::Builder::new().name("quorate-end".to_owned()).spawn(move || {
+        if let Ok(runtime) = Builder::new_current_thread().enable_all().build() {
+            runtime.block_on(send);
+            // Do not wait for the lookup of a host name.
+            runtime.shutdown_background();
+        }
+    });
+    if thread.is_ok() {
+        let _ = is_done.recv_timeout(limit);
+    }
+}
+
+/// Sends the requests one after the other. Returns `false` if another member may do better.
+async fn propose(client: RpcClient, requests: &[Request], timeout: Duration) -> bool {
+    // A lease that is not found has been revoked through another address, or has expired.
+    let has_failed = |error: &Error| !matches!(error.reason(), Reason::LeaseNotFound { .. });
+    for request in requests {
+        match client.call(Call { request: request.clone(), timeout }).await {
+            Ok(Response::Propose(outcomes))
+                if !outcomes.iter().any(|outcome| outcome.as_ref().is_err_and(has_failed)) => {}
+            _ => return false,
+        }
+    }
+    true
+}

@@ -1,16 +1,19 @@
 # One door to everything. `make verify` writes nothing but target/; `make fix` may change the sources.
 
 SHELL := bash
+# The commits of the released versions: 0.1.0 and 0.1.1.
+RELEASED = 5fdf7b6 5570fb80
 # .ci/run sets it to `time`.
 TIMED ?=
 
 # How long `make fuzz` stays with each target.
 SECONDS ?= 60
 
-.PHONY: verify etcd-messages etcd-clients etcd-clients-install etcd-clients-try thorough package deploy-files semver upgrade upgrade-build upgrade-run sim sim-build sim-long takeover power bugs crash fix audit fuzz
+.PHONY: verify etcd-messages etcd-clients etcd-clients-install etcd-clients-try thorough package deploy-files semver upgrade upgrade-build upgrade-run sim sim-build sim-long takeover network network-worst power bugs crash fix audit fuzz
 
 # Selected together, they share one build of their dependencies.
-OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service
+OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
+	-p quorate-network-faults
 
 # Clippy checks all code once with all test features, and then the library as applications build it: as a member and as a
 # remote client, without the features that tests enable in dependencies.
@@ -59,11 +62,13 @@ etcd-clients-try:
 	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
 	etcd/clients/run try $(abspath $(or $(CARGO_TARGET_DIR),target))/debug/quorate-etcd
 
-# Programs that were written against the released version have to compile with this one, whatever its number says. The
+# Programs that were written against a released version have to compile with this one, whatever its number says. The
 # features that are not named here are exempt from all promises.
 semver:
 	@cargo semver-checks --version || { echo 'install it with `cargo install cargo-semver-checks --locked`'; exit 1; }
-	cargo semver-checks --baseline-rev 5fdf7b6 --release-type minor --default-features --features tls,discover
+	cargo semver-checks -p quorate --baseline-rev 5fdf7b6 --release-type minor --default-features --features tls,discover
+	cargo semver-checks -p quorate --baseline-rev 5570fb80 --release-type minor --default-features --features tls,discover,metrics
+	cargo semver-checks -p quorate-etcd --baseline-rev 5570fb80 --release-type minor --default-features
 
 # Whole groups in one thread, under faults: SEEDS of them, or again the one that is SEED, saying what happens.
 # tests/sim/scenario.rs has the values of SCENARIO.
@@ -83,13 +88,36 @@ LONG = cargo test --locked --profile sim --config profile.sim.incremental=false 
 sim-long:
 	SEEDS=1000 $(LONG)
 	SEEDS=10000 SCENARIO=takeover $(LONG)
+	SEEDS=2000 SCENARIO=exits $(LONG)
 	SEEDS=5000 SCENARIO=versions $(LONG)
 
+# Real processes under the faults of a real network, with sessions of TTL seconds. It needs root, iproute2 and nftables.
+# `tests/network/run --help` explains the values of FAULTS, and the further OPTIONS.
+TTL ?= 5
+FAULTS ?= all
+JOBS ?= 8
+NETWORK = tests/network/run $(or $(CARGO_TARGET_DIR),target)/release/quorate-network-faults --jobs $(JOBS) $(OPTIONS)
+network:
+	cargo build --locked --release -p quorate-network-faults
+	$(NETWORK) --ttl $(TTL) $(FAULTS)
+
+# The three scenarios in which a network imitates the end of a process best. The program is the one of `make verify`.
+network-worst:
+	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
+	$(subst /release/,/debug/,$(NETWORK)) --ttl $(TTL) --rounds 2 --roles l,hl proxy:1@mesh c-proxy:7@mesh c-reset-in:7
+
 # How soon another process leads, and how soon the group accepts writes again after the end of its leader.
-ROUNDS ?= 50
+ROUNDS ?= 20
 takeover:
-	cargo run --locked --example takeover -- $(ROUNDS)
-	bench/cut-off $(or $(CARGO_TARGET_DIR),target)/debug/examples/takeover $(ROUNDS)
+	cargo build --locked --release -p quorate-network-faults
+	for role in hf hl; do \
+		$(NETWORK) --ttl 1 --rounds $(ROUNDS) --roles $$role kill:3 kill:3@mesh pod:3 stop:3 drop:3 || exit 1; \
+		$(NETWORK) --ttl 5 --rounds $(ROUNDS) --roles $$role shutdown return panic kill:0 || exit 1; \
+		$(NETWORK) --ttl 5 --rounds $(ROUNDS) --roles $$role --detect-exits kill:2 || exit 1; \
+	done
+	$(NETWORK) --ttl 1 --rounds $(ROUNDS) c-kill:3 c-kill:3@mesh c-pod:3 c-stop:3 c-drop:3
+	$(NETWORK) --ttl 5 --rounds $(ROUNDS) c-return c-panic
+	$(NETWORK) --ttl 5 --rounds $(ROUNDS) --detect-exits c-kill:2
 	cargo run --locked --release -p quorate-bench -- \
 		compare --quick --workloads failover --peers none --heartbeat-ms 200 --rounds $(ROUNDS)
 
@@ -131,28 +159,34 @@ fuzz:
 			-max_total_time=$(SECONDS) -timeout=30 -print_final_stats=1 || failed="$$failed $$target"; \
 	done; test -z "$$failed" || { echo "findings in:$$failed"; exit 1; }
 
-# Members of a released version are upgraded to this one, one by one under writes, and back. The same program is built
-# against both versions, each with its own lock file. In each version its manifest finds the library three folders above.
-RELEASED = 5fdf7b6
-OLD = target/released/$(RELEASED)
+# Members of each released version are upgraded to this one, one by one under writes, and back. The same program is built
+# against each version, with that version's lock file. In each version its manifest finds the library three folders above.
 MEMBER = target/released/member
 UPGRADE_TEST = cargo test --manifest-path $(MEMBER)/Cargo.toml --features levels --target-dir target/outside/build
 upgrade: upgrade-build
 	$(MAKE) upgrade-run
 
 upgrade-build:
-	@git cat-file -e $(RELEASED)^{commit} 2> /dev/null || \
-		{ echo "The released version $(RELEASED) is not in this clone. Get it with: git fetch --unshallow"; exit 1; }
-	mkdir -p $(OLD)/target/released
-	git archive $(RELEASED) | tar -x -C $(OLD)
-	rm -rf $(OLD)/$(MEMBER) $(MEMBER)
-	cp -r tests/released/member $(OLD)/target/released
+	set -e; for version in $(RELEASED); do \
+		git cat-file -e $$version^{commit} 2> /dev/null || \
+			{ echo "The released version $$version is not in this clone. Get it with: git fetch --unshallow"; exit 1; }; \
+		old=target/released/$$version; \
+		mkdir -p $$old/target/released; \
+		git archive $$version | tar -x -C $$old; \
+		rm -rf $$old/$(MEMBER); \
+		cp -r tests/released/member $$old/target/released; \
+		cp $$old/Cargo.lock $$old/$(MEMBER); \
+		cargo build --manifest-path $$old/$(MEMBER)/Cargo.toml --target-dir target/outside/build; \
+		cp target/outside/build/debug/released-member target/released/member-$$version; \
+	done
+	rm -rf $(MEMBER)
 	cp -r tests/released/member target/released
-	cp $(OLD)/Cargo.lock $(OLD)/$(MEMBER)
 	cp Cargo.lock $(MEMBER)
-	cargo build --manifest-path $(OLD)/$(MEMBER)/Cargo.toml --target-dir target/outside/build
-	cp target/outside/build/debug/released-member target/released/old-member
 	$(UPGRADE_TEST) --no-run
 
 upgrade-run:
-	OLD_MEMBER=$(CURDIR)/target/released/old-member $(UPGRADE_TEST) -- --nocapture --test-threads 1
+	set -e; for version in $(RELEASED); do \
+		echo "from $$version:"; \
+		OLD_VERSION=$$version OLD_MEMBER=$(CURDIR)/target/released/member-$$version \
+			$(UPGRADE_TEST) -- --nocapture --test-threads 1; \
+	done

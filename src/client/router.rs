@@ -254,8 +254,9 @@ impl Router {
             return answer;
         }
         self.0.mark_failed(address, &Reason::DeadlinePassed { waited }.into());
-        // Behind a load balancer, only a new connection leads away from a member that hangs.
-        if !self.0.is_advertised(address) {
+        // Behind a load balancer, only a new connection leads away from a member that hangs. That costs the watches
+        // their registrations, so do it only if the client has no other endpoint.
+        if self.0.current().0 == address && !self.0.is_advertised(address) {
             stub.close_follows();
         }
         answer.await

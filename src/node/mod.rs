@@ -68,7 +68,8 @@ const GRACE: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 5000 
 ///
 /// Dropping a node ends the sessions of its clients, so that other processes get their locks at once. If there are any,
 /// the destructor blocks until the group has confirmed that, for at most half a second. [`shutdown`](Self::shutdown)
-/// does the same without blocking.
+/// does the same without blocking. Prefer it on a runtime with one thread, where a task that holds a lock could not
+/// react to the loss until the destructor has returned.
 ///
 /// ```
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -298,13 +299,22 @@ impl Node {
 
     async fn shutdown_inner(mut self) -> Result<()> {
         self.check_process()?;
+        // Ending sessions takes writes, which the node does not accept after it has transferred the leadership. Do this
+        // while `running` is set, so that the destructor finishes it if this future is dropped.
+        let (clients, patience) = (self.client_runtime.clone(), self.shared().timing.patience());
+        let sessions_ended = async move {
+            clients.end_sessions(patience).await;
+            Ok(())
+        };
+        let _ =
+            self.runtime.run(unless_failed(self.running().member.failed(), sessions_ended)).await;
         let running = self.running.take().expect("a node runs until it is shut down");
         let _release = ReleaseState(Arc::clone(&running.member.context.state));
-        let (writes, client_runtime) = (Arc::clone(&self.writes), self.client_runtime.clone());
+        let writes = Arc::clone(&self.writes);
         let shutdown = async move {
             // Writes that wait for a batch are under way too, but the member does not know of them yet.
             writes.drain().await;
-            running.shutdown(client_runtime).await
+            running.shutdown().await
         };
         let done = self.runtime.run(shutdown).await;
         self.client_runtime.end();
@@ -376,15 +386,8 @@ impl Drop for ReleaseState {
 }
 
 impl RunningNode {
-    async fn shutdown(self, client_runtime: RuntimeHandle) -> Result<()> {
+    async fn shutdown(self) -> Result<()> {
         let Self { member, server, handler, lock, session_tasks } = self;
-        // Ending sessions takes writes. Wait for these writes before the leadership is transferred, because afterwards
-        // the node accepts no writes.
-        let sessions_ended = async {
-            client_runtime.end_sessions(member.context.timing.patience()).await;
-            Ok(())
-        };
-        let _ = unless_failed(member.failed(), sessions_ended).await;
         hand_over::before_shutdown(&member.context).await;
         drop(session_tasks);
         handler.close();

@@ -136,6 +136,7 @@ async fn revoke_earlier_sessions(context: Arc<MemberContext>, client: Client) {
 
 async fn try_to_revoke(context: &Arc<MemberContext>, client: &Client) -> Result<()> {
     // The state on the disk has all but the newest sessions, so these need not wait until this member has caught up.
+    // A copy of the folder at another address revokes nothing: a member forwards writes only after a leader has reached it.
     let known = revoke_known(context, client).await?;
     let confirmed = context.read_index.confirm().await?;
     context.applied(confirmed.index).await?;

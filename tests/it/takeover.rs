@@ -80,6 +80,15 @@ async fn a_node_that_is_shut_down_or_dropped_gives_up_the_locks_that_are_still_h
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_that_is_cancelled_still_ends_the_sessions() {
+    let mut group = Trio::calm().await;
+    let session = group.client(0).session(TTL).await.unwrap();
+    let shutdown = Box::pin(group.nodes[0].take().unwrap().shutdown());
+    drop(futures::future::select(shutdown, Box::pin(session.lost())).await);
+    until_no_lease_is_left(&group.client(1)).await;
+}
+
 /// Runs `main` as `#[tokio::main]` does, on a thread of its own, and returns whether it has panicked.
 async fn run_process<F: Future>(
     runtime: std::io::Result<Runtime>,

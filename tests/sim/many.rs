@@ -183,7 +183,6 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::OldConnectionCounts
         | Bug::ClientDoesNotPing
         | Bug::LateRenewalBinds
-        | Bug::BoundWithoutPromise
         | Bug::ClientOutlivesConnection => "exits",
         Bug::StartEndsOtherSessions | Bug::EarlierRenewalsIgnored | Bug::ExitsDetectedByDefault => {
             "takeover"

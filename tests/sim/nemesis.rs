@@ -358,7 +358,7 @@ impl Nemesis {
                 for other in (0..group.members.len()).filter(|other| *other != victim) {
                     group.net.cut(victim as HostId + 1, other as HostId + 1);
                 }
-                let reset = group.now + beats(&mut self.dice, 1, 10);
+                let reset = group.now + beats(&mut self.dice, 1, 25);
                 let mended = reset + beats(&mut self.dice, 1, 4);
                 self.ends.extend([(reset, End::Clients(victim)), (mended, End::Links)]);
             }

@@ -2,7 +2,7 @@
 //!
 //! | `SCENARIO` | runs |
 //! |---|---|
-//! | not set | all kinds of clients under all faults |
+//! | not set | all kinds of clients under all faults. A quarter of the runs have `detect_exits(true)` |
 //! | `versions` | the same for half as long, with about twice as many faults a second. Each group has members of two levels |
 //! | `defragmentation` | as if not set, with three members that defragment all the time |
 //! | `takeover` | shorter runs in which the clients only take locks, under the faults that concern sessions, in any combination |
@@ -39,6 +39,7 @@ fn takeover(seed: u64) -> Setup {
     let setup = general(seed, &[1, 2, 3, 3, 3, 3, 3, 5]);
     Setup {
         is_takeover: true,
+        detects_exits: false,
         is_short: true,
         history: History::All,
         is_tight: false,
@@ -84,7 +85,7 @@ fn general(seed: u64, sizes: &[usize]) -> Setup {
             .percent(75)
             .then_some(millis(3000)),
         is_takeover: false,
-        detects_exits: false,
+        detects_exits: Dice::new(seed).fork("exits").percent(25),
         is_short: false,
         snapshot_every: *dice.pick(&[1, 2, 5, 20, 100, 500, 2000]),
         weather: Weather {

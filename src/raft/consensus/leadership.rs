@@ -78,6 +78,8 @@ pub(crate) struct LeaderTracker {
     heard_from_leader: Notify,
     /// Notified when this member should check whether it can still connect to the leader.
     probe_requested: Notify,
+    /// Since when only other members have got renewals through to the leader for this one.
+    relayed_since: Mutex<Option<Instant>>,
 }
 
 impl LeaderTracker {
@@ -96,6 +98,7 @@ impl LeaderTracker {
             signs: LastSigns::new(),
             heard_from_leader: Notify::new(),
             probe_requested: Notify::new(),
+            relayed_since: Mutex::default(),
         }
     }
 
@@ -139,6 +142,18 @@ impl LeaderTracker {
     /// Has this member check soon whether it can still connect to the leader. If it cannot, it starts an election.
     pub(crate) fn request_probe(&self) {
         self.probe_requested.notify_one();
+    }
+
+    /// Records that the leader has answered a renewal, either directly or through another member.
+    pub(crate) fn note_renewal(&self, is_relayed: bool) {
+        let mut since = self.relayed_since.lock().unwrap_or_else(PoisonError::into_inner);
+        *since = is_relayed.then(|| since.unwrap_or_else(Instant::now));
+    }
+
+    /// For how long the leader has answered this member's renewals only through other members.
+    pub(crate) fn relayed_for(&self) -> Duration {
+        let since = self.relayed_since.lock().unwrap_or_else(PoisonError::into_inner);
+        since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Waits for a call of [`Self::request_probe`]. Only one task may wait.

@@ -16,7 +16,8 @@ const PER_MEMBER: usize = 2;
 /// Connections to members that have just answered a request for a vote. Clones share them.
 #[derive(Clone, Debug)]
 pub(super) struct SpareConnections {
-    /// An older connection is not used, because the network may have dropped it without notice.
+    /// An older connection is not used, because the network may have dropped it without notice. It stays open until
+    /// the next election, or until the other member closes it as idle.
     age_max: Duration,
     spares: Arc<Mutex<Vec<Spare>>>,
 }

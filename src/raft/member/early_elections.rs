@@ -15,7 +15,7 @@
 //! A voter refuses votes and pre-votes for some time after it has heard from the leader: this is the leader's *Raft
 //! lease*. So a pre-vote does not disturb a working leader. It succeeds early only if each voter of a majority has
 //! found the leader unreachable, or has heard from no leader since its own start. An election is safe on any network:
-//! at worst it replaces a running leader, and neither data nor sessions end because of it.
+//! at worst it replaces a running leader, and no data is at risk.
 
 use crate::api::level::Levels;
 use crate::error::Reason;

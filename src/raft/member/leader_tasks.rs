@@ -97,7 +97,9 @@ async fn run_lease_clock(context: &MemberContext, term: u64) {
             (metrics.last_quorum_acked, voters.all(|voter| voter == context.identity.node))
         };
         // Look for new answers, and not at their age: with a slow disk or network, each answer is old when it arrives.
-        if last.replace(answered) != Some(answered) || is_alone {
+        let has_majority = last.replace(answered) != Some(answered) || is_alone;
+        // The injected bug needs a leader that is cut off and still finds leases due.
+        if has_majority || bug(Bug::ExpireOutlivesTerm) {
             context.state.lessor.run_clock(term, heartbeat * 2);
         }
         sleep(heartbeat / 2).await;

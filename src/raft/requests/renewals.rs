@@ -22,6 +22,9 @@ use tokio::time::{Instant, sleep};
 
 /// A renewal is relayed after a third of its timeout, or after this many heartbeats if that is sooner.
 const RELAY_HEARTBEATS: u32 = 3;
+/// A member stops relaying after this many heartbeats without a direct answer. It cannot write, so its clients can
+/// neither release their locks nor learn that they have got one. Their sessions would block other clients for ever.
+const RELAY_HEARTBEATS_MAX: u32 = 150;
 
 impl Gateway {
     /// Refuses a request that grants a lease whose time to live is too short for the timing of the group.
@@ -60,10 +63,13 @@ impl Gateway {
         if forwarded || self.is_of_member {
             return direct.await;
         }
-        match select(pin!(direct), pin!(self.relay(&leases, deadline))).await {
-            Either::Left((answer, _)) => answer,
-            Either::Right((response, _)) => Ok(response),
-        }
+        let (answer, is_relayed) =
+            match select(pin!(direct), pin!(self.relay(&leases, deadline))).await {
+                Either::Left((answer, _)) => (answer?, false),
+                Either::Right((answer, _)) => (answer, true),
+            };
+        self.context.leader.note_renewal(is_relayed);
+        Ok(answer)
     }
 
     /// Gives the leader time to answer directly, and then has the other voters forward the renewal. Completes only with
@@ -75,9 +81,11 @@ impl Gateway {
         loop {
             tracker.request_probe();
             let (leadership, members) = (tracker.current(), self.context.membership());
+            let may_relay =
+                !leadership.is_me && tracker.relayed_for() < heartbeat * RELAY_HEARTBEATS_MAX;
             let is_other =
                 |id: &u64| *id != self.context.identity.node && Some(*id) != leadership.leader;
-            let others = members.voter_ids().filter(is_other).filter(|_| !leadership.is_me);
+            let others = members.voter_ids().filter(is_other).filter(|_| may_relay);
             let calls: FuturesUnordered<_> = others
                 .filter_map(|id| Some(tracker.client_of(&members.get_node(&id)?.address)))
                 .map(|client| {

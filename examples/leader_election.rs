@@ -24,8 +24,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 const ADDRESSES: [&str; 3] = ["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
-/// The next candidate leads half a second after the process of a leader has ended, and after this time if the leader is
-/// cut off from the others. With a shorter time a short pause is enough to lose the leadership.
+/// The next candidate leads after this time if the leader is killed or cut off from the others. With a shorter time a
+/// short pause is enough to lose the leadership.
 const TTL: Duration = Duration::from_secs(4);
 
 #[tokio::main]

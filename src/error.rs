@@ -174,7 +174,7 @@ pub enum Reason {
     LeaseProvided,
     /// The time to live is too short: the lease would expire during a change of leader.
     TtlTooSmall {
-        /// The shortest time to live that this group grants.
+        /// The shortest time to live that this group grants. It is shorter for a session than for a plain lease.
         floor: Duration,
     },
     /// The time to live is longer than 100 years.

@@ -126,6 +126,7 @@ pub mod _docs {
     pub mod health {}
     #[doc = include_str!("../docs/metrics.md")]
     pub mod metrics {}
+    #[doc = "[docs/guarantees.md]: guarantees\n\n"]
     #[doc = include_str!("../docs/options.md")]
     pub mod options {}
     #[doc = "[docs/guarantees.md]: guarantees\n[docs/recovery.md]: recovery\n[docs/ui.md]: ui\n\n"]

@@ -44,7 +44,7 @@ use tokio::task::JoinSet;
 
 /// The registration of a service instance. Made by [`Session::register`].
 ///
-/// Dropping it removes the instance in the background. If the process ends, the group removes the instance when the
+/// Dropping it removes the instance in the background. If the process is killed, the group removes the instance when the
 /// lease of the session expires.
 ///
 /// If the session is lost, a background task registers the instance again as soon as the group can be reached, with the

@@ -102,6 +102,9 @@ def ending(name, about, order=None, is_pod=False):
         time.sleep(max(0, began + seconds - now()))
         if is_pod:
             lab.add_host(victim)
+            if victim in lab.proxies:
+                lab.proxies[victim].end()
+                lab.start_proxy(victim)
         lab.start(victim)
 
 

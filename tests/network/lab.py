@@ -92,8 +92,7 @@ class Lab:
                 self.nft(name, "only_lb", input=f"ip saddr {self.set(CLIENTS)} drop")
         proxied = {"front": MEMBERS, "mesh": MEMBERS + CLIENTS, "lb": ["lb"]}.get(network, [])
         for name in proxied:
-            self.proxies[name] = self.new_proxy(name)
-            self.proxies[name].order("listen")
+            self.start_proxy(name)
         for name in MEMBERS + CLIENTS:
             if is_late and name in CLIENTS:
                 self.until("the group works", lambda: all(self.live[it].poll().session for it in MEMBERS))
@@ -154,6 +153,10 @@ class Lab:
         proxy = Process(self, f"proxy-{name}", name, "proxy", *arguments)
         self.until("a proxy starts", lambda: proxy.poll().events)
         return proxy
+
+    def start_proxy(self, name):
+        self.proxies[name] = self.new_proxy(name)
+        self.proxies[name].order("listen")
 
     def start(self, name):
         addresses = [f"{member}:{PORT}" for member in MEMBERS]

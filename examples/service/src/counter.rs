@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const VALUE: &str = "counter/value";
-/// If the leader of the election is cut off, another process leads after this time.
+/// If the leader of the election is killed or cut off, another process leads after this time.
 const TTL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Serialize, Deserialize)]

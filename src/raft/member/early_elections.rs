@@ -106,8 +106,9 @@ async fn next_loss(context: &MemberContext, last: Option<LostLeader>) -> LostLea
             context.leader.probe_requested().await;
         };
         // `context` owns the senders of both channels, so neither closes.
-        let changed =
-            async { drop(select(pin!(left.changed()), pin!(leadership.changed())).await) };
+        let changed = async {
+            select(pin!(left.changed()), pin!(leadership.changed())).await;
+        };
         is_requested = matches!(select(pin!(again), pin!(changed)).await, Either::Left(_));
     }
 }

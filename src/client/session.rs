@@ -153,7 +153,7 @@ impl Client {
     /// once.
     ///
     /// The shortest `ttl` is five heartbeats, which is 1 s by default. Such a session survives a crash, a shutdown or a
-    /// move of Raft's leader. It is lost if the leader falls silent, or if this process is paused for half a second.
+    /// move of Raft's leader. It is lost if the leader falls silent, or if this process is paused for over 0.55 s.
     /// [Guarantees](crate::_docs::guarantees) has a table for choosing `ttl`.
     ///
     /// # Errors

@@ -196,8 +196,8 @@ impl NodeBuilder {
     /// on all members.
     ///
     /// If a leader falls silent without its process ending, a new leader is elected nine to ten intervals after the
-    /// last heartbeat. The shortest lease lasts for fifteen intervals. With slow disks choose a longer interval,
-    /// because a member syncs its log before it answers a heartbeat.
+    /// last heartbeat. The shortest session lasts for five intervals, and the shortest plain lease for fifteen. With
+    /// slow disks choose a longer interval, because a member syncs its log before it answers a heartbeat.
     pub fn heartbeat(mut self, every: Duration) -> Self {
         self.timing.heartbeat = every;
         self

@@ -44,8 +44,8 @@ pub(crate) struct Args {
     /// End the session 850 ms after its connection has closed, if the members allow it. Not safe on every network
     #[arg(long, overrides_with = "no_detect_exits")]
     detect_exits: bool,
-    /// The default. Accepted for scripts that were written for version 0.1.1
-    #[arg(long, hide = true, overrides_with = "detect_exits")]
+    /// Keep the session for its time to live when its connection closes [default]
+    #[arg(long, overrides_with = "detect_exits")]
     no_detect_exits: bool,
 }
 

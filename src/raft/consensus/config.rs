@@ -193,7 +193,7 @@ pub(crate) fn config(timing: Timing, retention: Retention) -> Config {
         api_channel_size: Some(8192),
         notification_channel_size: Some(retention.notifications),
         // Replication to a follower that returns after an outage resumes after one heartbeat at the latest. A
-        // restarted member ends the sessions of its earlier process only after it has caught up.
+        // restarted member ends the newest sessions of its earlier process only after it has caught up.
         backoff: format!("50ms 100ms ...{}ms", millis(timing.heartbeat).max(200)),
         removed_leader_step_down: StepDownPolicy::After(500),
         // A follower whose log is shorter than what it has acknowledged has lost data, and must not be trusted.

@@ -136,7 +136,6 @@ fn request(input: &[u8]) {
     request.write_body(&mut again);
     assert_eq!(request.method(), method);
     assert_eq!(again, body, "the encoded body differs: {request:?}");
-    // Validate the request as a group with a minimum lease time of three seconds would.
     let _ = api::check(&request);
 }
 

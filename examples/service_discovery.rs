@@ -37,9 +37,9 @@ async fn main() -> Result<()> {
 
     let caller = Client::connect([address.clone()]).await?;
     let mut billing = caller.discover::<Instance>("billing").await?;
-    let (first, kept) = instance(&node, "10.0.0.1:80").await?;
-    let (second, leaving) = instance(&node, "10.0.0.2:80").await?;
-    let (third, dying) = instance(&node, "10.0.0.3:80").await?;
+    let (first, kept) = instance(&address, "10.0.0.1:80").await?;
+    let (second, leaving) = instance(&address, "10.0.0.2:80").await?;
+    let (third, dying) = instance(&address, "10.0.0.3:80").await?;
     wait_for_list(&mut billing, &["10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80"]).await?;
 
     let own = billing.get(kept.id()).expect("it is there");
@@ -62,7 +62,7 @@ async fn main() -> Result<()> {
     println!("the group is down, and the caller keeps its list");
 
     let node = start(folder.path(), &address).await?;
-    let (fourth, new) = instance(&node, "10.0.0.4:80").await?;
+    let (fourth, new) = instance(&address, "10.0.0.4:80").await?;
     while billing.get(new.id()).is_none() {
         billing.changed().await?;
     }
@@ -77,8 +77,8 @@ async fn start(folder: &Path, address: &str) -> Result<Node> {
 
 /// Registers an instance. In production each instance is a process with a client of its own. If the session is lost,
 /// because the machine was suspended for example, the instance is registered again automatically.
-async fn instance(node: &Node, address: &str) -> Result<(Session, Registration)> {
-    let session = node.client().session(TTL).await?;
+async fn instance(group: &str, address: &str) -> Result<(Session, Registration)> {
+    let session = Client::connect([group]).await?.session(TTL).await?;
     let version = "1.4.2".to_owned();
     let instance = Instance { address: address.to_owned(), version, weight: 10 };
     let registration = session.register("billing", &instance).await?;

@@ -2,7 +2,7 @@
 
 SHELL := bash
 # The commits of the released versions: 0.1.0 and 0.1.1.
-RELEASED = 5fdf7b6 5570fb80
+RELEASED ?= 5fdf7b6 5570fb80
 # .ci/run sets it to `time`.
 TIMED ?=
 

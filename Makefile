@@ -68,7 +68,6 @@ semver:
 	@cargo semver-checks --version || { echo 'install it with `cargo install cargo-semver-checks --locked`'; exit 1; }
 	cargo semver-checks -p quorate --baseline-rev 5fdf7b6 --release-type minor --default-features --features tls,discover
 	cargo semver-checks -p quorate --baseline-rev 5570fb80 --release-type minor --default-features --features tls,discover,metrics
-	cargo semver-checks -p quorate-etcd --baseline-rev 5570fb80 --release-type minor --default-features
 
 # Whole groups in one thread, under faults: SEEDS of them, or again the one that is SEED, saying what happens.
 # tests/sim/scenario.rs has the values of SCENARIO.

@@ -31,10 +31,12 @@ type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Resu
 #[tokio::main]
 async fn main() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let node = Node::builder(folder.path()).solo().await?;
+    let node = Node::builder(folder.path()).listen("127.0.0.1:0").solo().await?;
+    // The instances are remote clients. Sessions of the node's own clients would end with its shutdown below.
+    let remote = Client::connect([node.local_address().ok_or("it listens")?.to_string()]).await?;
     let mut instances = Vec::new();
     for name in ["Ada", "Grace", "Edsger"] {
-        instances.push(Instance::start(&node.client(), name).await?);
+        instances.push(Instance::start(&remote, name).await?);
     }
     let mut tasks = JoinSet::new();
     let (channel, mut known) = channel(&node.client(), &mut tasks).await?;

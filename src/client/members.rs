@@ -87,7 +87,11 @@ impl Client {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let folder = tempfile::tempdir()?;
     /// use quorate::Node;
-    /// # let free = || std::net::TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr());
+    /// # let free = || { // the closed connection keeps the port from other tests, in TIME_WAIT
+    /// #     let port = std::net::TcpListener::bind("127.0.0.1:0")?;
+    /// #     let _caller = std::net::TcpStream::connect(port.local_addr()?)?;
+    /// #     port.accept()?.0.local_addr()
+    /// # };
     /// # let addresses = [free()?, free()?, free()?].map(|address| address.to_string());
     /// # let member = |n: usize| {
     /// #     let address = addresses[n].clone();

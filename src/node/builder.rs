@@ -450,7 +450,11 @@ impl NodeBuilder {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let folder = tempfile::tempdir()?;
     /// use quorate::Node;
-    /// # let free = || std::net::TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr());
+    /// # let free = || { // the closed connection keeps the port from other tests, in TIME_WAIT
+    /// #     let port = std::net::TcpListener::bind("127.0.0.1:0")?;
+    /// #     let _caller = std::net::TcpStream::connect(port.local_addr()?)?;
+    /// #     port.accept()?.0.local_addr()
+    /// # };
     /// # let addresses = [free()?, free()?, free()?].map(|address| address.to_string());
     ///
     /// // Three members in one process, for this example. In production each has a process of its own.
@@ -514,7 +518,11 @@ impl NodeBuilder {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let folder = tempfile::tempdir()?;
     /// use quorate::Node;
-    /// # let free = || std::net::TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr());
+    /// # let free = || { // the closed connection keeps the port from other tests, in TIME_WAIT
+    /// #     let port = std::net::TcpListener::bind("127.0.0.1:0")?;
+    /// #     let _caller = std::net::TcpStream::connect(port.local_addr()?)?;
+    /// #     port.accept()?.0.local_addr()
+    /// # };
     /// # let [first, second] = [free()?, free()?].map(|address| address.to_string());
     ///
     /// let founder = Node::builder(folder.path().join("1")).listen(&first).form([&first]).await?;

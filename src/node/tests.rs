@@ -22,6 +22,7 @@ use crate::raft::bootstrap::identity::Identity;
 use crate::raft::log::tests::seam::{self, Disk};
 use crate::raft::requests::peer_server::PeerServer;
 use crate::types::{Consistency, KeyRange, Op, Revision};
+use crate::wire::ports::{free_address, free_addresses};
 use bytes::Bytes;
 use futures::FutureExt;
 use tokio::task::JoinSet;
@@ -136,12 +137,7 @@ async fn a_panic_in_openraft_is_reported_as_the_cause_of_the_failure() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ready_fails_when_the_disk_fails_instead_of_waiting() {
     let folders: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
-    let addresses: Vec<String> = (0..3)
-        .map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap())
-        .collect::<Vec<_>>()
-        .iter()
-        .map(|port| port.local_addr().unwrap().to_string())
-        .collect();
+    let addresses = free_addresses(3);
     let starts = folders.iter().zip(&addresses).map(|(folder, address)| {
         let builder = Node::builder(folder.path()).listen(address.clone()).heartbeat(HEARTBEAT * 2);
         builder.form(addresses.clone())
@@ -246,13 +242,13 @@ async fn the_largest_durations_mean_no_time_limit() {
     let node = never().patience(Duration::MAX).solo().await.unwrap();
     node.client().put("k", "v").await.unwrap();
     node.shutdown().await.unwrap();
-    let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let address = free_address();
     let group =
         Node::builder(folder.path().join("group")).heartbeat(HEARTBEAT).patience(Duration::MAX);
-    let node = group.listen(address.to_string()).form([address.to_string()]).await.unwrap();
+    let node = group.listen(&address).form([&address]).await.unwrap();
     let joins = Node::builder(folder.path().join("joins")).heartbeat(HEARTBEAT);
-    let own = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let joins = joins.listen(own.to_string()).patience(Duration::MAX).join([address.to_string()]);
+    let own = free_address();
+    let joins = joins.listen(own).patience(Duration::MAX).join([address]);
     timeout(LONG, joins).await.expect("it hangs").unwrap().shutdown().await.unwrap();
     node.shutdown().await.unwrap();
 }
@@ -596,11 +592,7 @@ async fn a_mostly_free_file_becomes_smaller_automatically() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_leader_completes_an_interrupted_change_of_the_members() {
     let folders: Vec<_> = (0..4).map(|_| tempfile::tempdir().unwrap()).collect();
-    let ports: Vec<_> =
-        (0..4).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let addresses: Vec<String> =
-        ports.iter().map(|port| port.local_addr().unwrap().to_string()).collect();
-    drop(ports);
+    let addresses = free_addresses(4);
     let builder = |node: usize| {
         Node::builder(folders[node].path()).listen(&addresses[node]).heartbeat(HEARTBEAT)
     };

@@ -55,6 +55,9 @@ mod handler;
 pub(crate) mod limits;
 mod listener;
 mod peer;
+#[cfg(test)]
+#[path = "../testing/ports.rs"]
+pub(crate) mod ports;
 mod preamble;
 mod request_buffers;
 mod rpc;

@@ -289,6 +289,7 @@ pub(super) fn unreachable(address: &str, error: &io::Error) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::ports::free_address;
     use futures::future::{Either, select};
 
     /// The test imitates a host name with two addresses, the first of which drops all packets.
@@ -312,14 +313,14 @@ mod tests {
             timeout(CANDIDATE_TIMEOUT / 2, found).await.expect("the next is tried").unwrap();
         drop(found);
         // If the first address refuses the connection, `connect_first` goes on to the next address.
-        let refusing = address(&listen(1));
+        let refusing = free_address().parse().unwrap();
         assert!(connect_first([refusing, address(&alive)]).await.is_ok());
         assert!(connect_first([refusing, refusing]).await.is_err());
     }
 
     #[tokio::test]
     async fn a_port_refuses_connections_when_its_process_has_ended() {
-        let listener = listen("127.0.0.1:0".parse().unwrap()).unwrap();
+        let listener = listen(free_address().parse().unwrap()).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let refuses = || refuses_connections(&address, &Security::Loopback);
         assert!(!refuses().await, "it waits for a preamble");
@@ -386,6 +387,7 @@ mod tests {
     }
 
     /// `localhost`, for example, has 127.0.0.1 and ::1, and a caller may know only one of them.
+    #[cfg(target_os = "linux")] // other systems have no 127.0.0.2
     #[tokio::test]
     async fn a_name_with_two_addresses_opens_a_port_on_both() {
         let port = |host: &str| SocketAddr::new(host.parse().unwrap(), 0);
@@ -404,7 +406,7 @@ mod tests {
     #[tokio::test]
     async fn the_error_of_a_port_in_use_names_the_address() {
         let bind = |address: String| async move { bind(&address, &Security::Loopback).await };
-        let taken = bind("127.0.0.1:0".to_owned()).await.unwrap();
+        let taken = bind(free_address()).await.unwrap();
         let address = taken.local_address().unwrap().to_string();
         let error = bind(address.clone()).await.unwrap_err();
         assert!(

@@ -6,6 +6,7 @@ mod batching;
 mod calls;
 #[cfg(feature = "tls")]
 mod certificates;
+mod free_ports;
 mod hostile;
 mod peers;
 mod shutdown;
@@ -201,7 +202,7 @@ impl Kit {
     }
 
     async fn within(bounds: ServerLimits) -> Self {
-        Self::at("127.0.0.1:0", bounds).await
+        Self::at(&ports::free_address(), bounds).await
     }
 
     async fn at(address: &str, bounds: ServerLimits) -> Self {

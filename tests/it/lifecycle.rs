@@ -1,6 +1,6 @@
 //! Starting and stopping nodes: no threads, files or ports are leaked, and a dropped node can be started again.
 
-use crate::kit::{HEARTBEAT, is_thorough, until};
+use crate::kit::{HEARTBEAT, free_address, is_thorough, until};
 use quorate::{Client, ErrorKind, KeyRange, Node, Op};
 use std::fs;
 use std::path::Path;
@@ -12,6 +12,7 @@ use std::time::Duration;
 ///
 /// The rounds run in a process of their own, because other tests have threads and files too.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "it counts in /proc")]
 fn starts_and_stops_leak_no_threads_or_files() {
     let status = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "lifecycle::starts_and_stops", "--nocapture", "--quiet"])
@@ -27,31 +28,29 @@ fn starts_and_stops() {
     if std::env::var("QUORATE_TEST_LIFECYCLE").is_err() {
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
+    let (folder, address) = (tempfile::tempdir().unwrap(), free_address());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         // The first rounds create what stays for the life of the process, such as LMDB's table of environments.
         for _ in 0..3 {
-            round(folder.path()).await;
+            round(folder.path(), &address).await;
         }
         let before = at_rest();
         let rounds = if is_thorough() { 200 } else { 30 };
         for _ in 0..rounds {
-            round(folder.path()).await;
+            round(folder.path(), &address).await;
         }
         assert_eq!(before, at_rest(), "threads and files; the threads are {:?}", names());
     });
 }
 
-async fn round(folder: &Path) {
-    let node =
-        Node::builder(folder).listen("127.0.0.1:0").heartbeat(HEARTBEAT).solo().await.unwrap();
-    let address = node.local_address().unwrap();
+async fn round(folder: &Path, address: &str) {
+    let node = Node::builder(folder).listen(address).heartbeat(HEARTBEAT).solo().await.unwrap();
     let client = node.client();
     let mut watch = client.watch(KeyRange::prefix("k")).await.unwrap();
     let session = client.session(Duration::from_secs(2)).await.unwrap();
     let lock = session.lock("round").await.unwrap();
-    let remote = Client::connect([address.to_string()]).await.unwrap();
+    let remote = Client::connect([address]).await.unwrap();
     remote.put("k", "v").await.unwrap();
     watch.recv().await.unwrap();
     lock.release().await.unwrap();

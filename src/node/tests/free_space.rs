@@ -119,11 +119,7 @@ async fn a_backup_is_given_up_when_the_file_grows_too_much() {
 }
 
 pub(super) async fn three(folder: &Path, edit: impl Fn(NodeBuilder) -> NodeBuilder) -> Vec<Node> {
-    let ports: Vec<_> =
-        (0..3).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let addresses: Vec<String> =
-        ports.iter().map(|port| port.local_addr().unwrap().to_string()).collect();
-    drop(ports);
+    let addresses = free_addresses(3);
     let start = |index: usize| {
         let builder = Node::builder(folder.join(index.to_string())).heartbeat(HEARTBEAT);
         edit(builder.listen(&*addresses[index])).form(addresses.clone())

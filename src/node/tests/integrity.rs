@@ -18,10 +18,7 @@ struct Group {
 
 impl Group {
     async fn start(count: usize) -> Self {
-        let ports: Vec<_> =
-            (0..count).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let addresses = ports.iter().map(|port| port.local_addr().unwrap().to_string()).collect();
-        drop(ports);
+        let addresses = free_addresses(count);
         let folder = tempfile::tempdir().unwrap();
         let mut group = Self { folder, addresses, nodes: (0..count).map(|_| None).collect() };
         group.start_all().await;

@@ -30,9 +30,7 @@ async fn shutdown(nodes: Vec<Node>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_level_rises_as_soon_as_no_member_holds_it() {
     let folder = tempfile::tempdir().unwrap();
-    let ports = [0; 3].map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    let addresses = ports.each_ref().map(|port| port.local_addr().unwrap().to_string());
-    drop(ports);
+    let addresses = [(); 3].map(|()| free_address());
     let nodes = three(folder.path(), &addresses, true).await;
     nodes[0].client().put("k", "v").await.unwrap();
     tokio::time::sleep(SETTLED).await;
@@ -55,9 +53,7 @@ async fn the_level_rises_as_soon_as_no_member_holds_it() {
     let nodes = three(folder.path(), &addresses, true).await;
     assert!(nodes.iter().all(|it| it.status().format_level == newest));
     // A new member begins with an empty state at the first level, and must reach the level of the group.
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = port.local_addr().unwrap().to_string();
-    drop(port);
+    let address = free_address();
     let builder = Node::builder(folder.path().join("joins")).heartbeat(HEARTBEAT);
     let joins = builder.listen(address).hold_format_level().join(&addresses);
     let joins = timeout(LONG, joins).await.expect("it hangs").unwrap();

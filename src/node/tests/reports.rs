@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::logging::tests::{process_log, warnings};
+pub(super) use crate::wire::ports::free_addresses;
 use futures::future::try_join_all;
 use std::io::Write;
 use std::process::Command as Process;
@@ -63,12 +64,6 @@ impl Group {
         };
         until("one leads", || self.nodes.iter().position(leads)).await
     }
-}
-
-pub(super) fn free_addresses(count: usize) -> Vec<String> {
-    let port = |_| std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let ports: Vec<_> = (0..count).map(port).collect();
-    ports.iter().map(|port| port.local_addr().unwrap().to_string()).collect()
 }
 
 /// Waits until `state` returns a value.

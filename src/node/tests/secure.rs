@@ -15,11 +15,7 @@ struct Group {
 
 impl Group {
     async fn start(tls: &[Tls]) -> Self {
-        let ports: Vec<_> =
-            tls.iter().map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let addresses: Vec<String> =
-            ports.iter().map(|port| port.local_addr().unwrap().to_string()).collect();
-        drop(ports);
+        let addresses = free_addresses(tls.len());
         let mut group = Self { folder: tempfile::tempdir().unwrap(), addresses, nodes: Vec::new() };
         let starts =
             (0..tls.len()).map(|n| group.builder(n, &tls[n]).form(group.addresses.clone()));
@@ -78,8 +74,7 @@ async fn a_group_with_tls_forms_serves_clients_accepts_a_member_and_restarts() {
     for n in 0..120 {
         client.put(format!("n/{n}"), vec![7; 1000]).await.unwrap();
     }
-    let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    group.addresses.push(address.to_string());
+    group.addresses.push(free_address());
     let seeds = &group.addresses[..3];
     let plain = Node::builder(group.folder.path().join("plain"))
         .listen(&*group.addresses[3])

@@ -230,7 +230,7 @@ async fn a_silent_caller_delays_others_only_until_its_handshake_times_out() {
 
 /// An open port, on which a test plays the server.
 async fn fake() -> (tcp::BoundPort, String) {
-    let port = tcp::bind("127.0.0.1:0", &Security::Loopback).await.unwrap();
+    let port = tcp::bind(&ports::free_address(), &Security::Loopback).await.unwrap();
     let address = port.local_address().unwrap().to_string();
     (port, address)
 }

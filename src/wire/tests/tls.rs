@@ -8,7 +8,7 @@ const CLIENT: &[&str] = &["worker.example.com"];
 
 async fn server(tls: &Tls) -> Kit {
     tls.check().unwrap();
-    Kit::with("127.0.0.1:0", Security::Tls(tls.clone()), ServerLimits::default()).await
+    Kit::with(&ports::free_address(), Security::Tls(tls.clone()), ServerLimits::default()).await
 }
 
 fn client(kit: &Kit, tls: &Tls) -> RpcClient {
@@ -275,7 +275,7 @@ async fn a_tls_handshake_that_does_not_end_is_aborted() {
     member.check().unwrap();
     let security = Security::Tls(member);
     let bounds = ServerLimits { handshake: BRIEF, ..ServerLimits::default() };
-    let kit = Kit::with("127.0.0.1:0", security, bounds).await;
+    let kit = Kit::with(&ports::free_address(), security, bounds).await;
     let mut silent = kit.raw().await;
     assert_closed(&mut silent).await;
     let mut other = kit.raw().await;

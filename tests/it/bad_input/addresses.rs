@@ -100,10 +100,7 @@ async fn an_invalid_address_is_refused_at_once_and_named() {
 #[tokio::test]
 async fn founders_with_different_spellings_of_their_list_form_one_group() {
     let folder = tempfile::tempdir().unwrap();
-    let [a, b, c] = [(); 3].map(|()| {
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        port.local_addr().unwrap().port()
-    });
+    let [a, b, c] = [(); 3].map(|()| crate::kit::free_port());
     let lists = [
         vec![format!("127.0.0.1:{a}, 127.0.0.1:{b},\n127.0.0.1:{c}\n")],
         vec![format!("localhost:{c}"), format!("http://LOCALHOST:{a}/"), format!("localhost.:{b}")],

@@ -52,12 +52,8 @@ async fn an_invalid_list_of_founders_is_refused_and_creates_nothing() {
 #[tokio::test]
 async fn a_founder_that_is_listed_with_two_addresses_is_refused() {
     let folder = tempfile::tempdir().unwrap();
-    let address = {
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        port.local_addr().unwrap()
-    };
-    let own = address.to_string();
-    let alias = format!("localhost:{}", address.port());
+    let port = crate::kit::free_port();
+    let (own, alias) = (format!("127.0.0.1:{port}"), format!("localhost:{port}"));
     let error = form(folder.path(), &own, &[&own, &alias]).await.unwrap_err();
     // If "localhost" resolves to another address first, the founder is only unreachable.
     if error.kind() != ErrorKind::Unavailable {

@@ -77,7 +77,7 @@ async fn a_port_in_use_is_refused_and_the_folder_stays_usable() {
     let kept = Kept::write(&node.client(), "k").await;
     node.shutdown().await.unwrap();
 
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = TcpListener::bind(crate::kit::free_address()).unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let text = format!("cannot listen on {address}: Address already in use");
     let started = builder(folder.path()).listen(&address).solo().await;

@@ -5,14 +5,15 @@ pub(crate) mod damage;
 pub(crate) mod group;
 pub(crate) mod opener;
 pub(crate) mod os;
+#[path = "../../../src/testing/ports.rs"]
+mod ports;
 pub(crate) mod process;
 pub(crate) mod proxy;
 pub(crate) mod raw;
 pub(crate) mod small_disk;
 pub(crate) mod trio;
 
-use std::net::TcpListener;
-use std::sync::atomic::{AtomicU32, Ordering};
+pub(crate) use ports::{free_address, free_addresses as addresses, free_port};
 use std::time::{Duration, Instant};
 
 /// How long a test waits for a condition. Much longer than normal, for busy machines.
@@ -28,24 +29,6 @@ pub(crate) const CALM: Duration = Duration::from_millis(200);
 /// Whether `make thorough` runs the tests. The expensive ones then do more.
 pub(crate) fn is_thorough() -> bool {
     std::env::var_os("THOROUGH").is_some()
-}
-
-/// Loopback addresses with ports that were free a moment ago.
-///
-/// On Linux each call uses its own host address. Outgoing connections use 127.0.0.1, and could otherwise take the port
-/// of a member that is down.
-pub(crate) fn addresses(count: usize) -> Vec<String> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let host = if cfg!(target_os = "linux") {
-        let [_, _, process, _] = (std::process::id() << 8).to_be_bytes();
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        format!("127.{}.{}.{}", process | 1, number >> 8 & 0xff, number & 0xff)
-    } else {
-        "127.0.0.1".to_owned()
-    };
-    let bind = |_| TcpListener::bind(format!("{host}:0")).unwrap();
-    let ports: Vec<TcpListener> = (0..count).map(bind).collect();
-    ports.iter().map(|port| port.local_addr().unwrap().to_string()).collect()
 }
 
 /// Polls until there is an answer.

@@ -43,13 +43,15 @@ pub(crate) fn open_elsewhere(folder: &Path) -> Opened {
 /// The same, as a user who may not write anywhere. Only root can switch to that user; other users keep their own
 /// rights.
 pub(crate) fn open_without_rights(folder: &Path) -> Opened {
-    let is_root = std::fs::metadata("/proc/self").unwrap().uid() == 0;
+    let is_root = tempfile::tempfile().unwrap().metadata().unwrap().uid() == 0;
     open_as(folder, is_root.then_some(UNPRIVILEGED_USER))
 }
 
 fn open_as(folder: &Path, user: Option<u32>) -> Opened {
-    // This path works for any user, even if the directory of the binary is not accessible to that user.
-    let mut command = Command::new("/proc/self/exe");
+    // Linux's path works for any user, even if the directory of the binary is not accessible to that user.
+    let is_linux = cfg!(target_os = "linux");
+    let program = if is_linux { "/proc/self/exe".into() } else { std::env::current_exe().unwrap() };
+    let mut command = Command::new(program);
     command
         .args(["--exact", "kit::opener::opener_process", "--nocapture", "--quiet"])
         .env("QUORATE_TEST_OPEN", folder)

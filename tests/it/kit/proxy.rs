@@ -32,7 +32,7 @@ pub(crate) struct Proxy {
 
 impl Proxy {
     pub(crate) async fn to(member: &str) -> Self {
-        Self::at("127.0.0.1:0", member).await
+        Self::at(&super::free_address(), member).await
     }
 
     pub(crate) async fn at(address: &str, member: &str) -> Self {

@@ -1,0 +1,75 @@
+//! Loopback ports that stay free until a test listens on them, and also while the member of the test is down.
+//!
+//! A port that the system has chosen for port 0 is not safe once its socket is closed: the system may give it to any other
+//! listener or outgoing connection. So these ports lie below the range from which the system chooses.
+//!
+//! Test processes on one machine share the ports out in blocks. A process owns a block while it has bound the UDP port with the
+//! block's first number. It hands out each port once, and keeps its blocks until it exits.
+//!
+//! The tests of all crates, and the benchmarks, include this file with `#[path]`.
+
+#![allow(dead_code, reason = "each crate uses other functions")]
+
+use std::net::{Ipv4Addr, UdpSocket};
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
+use tokio::net::TcpSocket;
+
+/// The system's own range begins at 32768 on Linux, and at 49152 on macOS.
+const PORTS: Range<u16> = 12_000..32_000;
+const BLOCK_PORTS: u16 = 100;
+
+/// The blocks that one process owns.
+pub(crate) struct Blocks {
+    locks: Vec<UdpSocket>,
+    unused: Range<u16>,
+}
+
+impl Blocks {
+    pub(crate) const fn new() -> Self {
+        Self { locks: Vec::new(), unused: 0..0 }
+    }
+
+    pub(crate) fn take_port(&mut self) -> u16 {
+        loop {
+            match self.unused.find(|port| is_free(*port)) {
+                Some(port) => return port,
+                None => self.lock_block(),
+            }
+        }
+    }
+
+    fn lock_block(&mut self) {
+        let blocks = PORTS.step_by(BLOCK_PORTS.into());
+        // Processes begin at different blocks, because members that a killed test has left behind still call their old peers.
+        let start = std::process::id() as usize % blocks.len();
+        let lock = |first| Some((first, UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?));
+        let locked = blocks.clone().skip(start).chain(blocks.take(start)).find_map(lock);
+        let (first, lock) = locked.expect("the tests on this machine have not used up all blocks");
+        self.locks.push(lock);
+        self.unused = first..first + BLOCK_PORTS;
+    }
+}
+
+/// Whether no other program has the port. The socket does not listen: a child process that another thread starts meanwhile has a
+/// copy of it until `exec`, and a copy of a listener would keep the test from binding the port.
+fn is_free(port: u16) -> bool {
+    let socket = TcpSocket::new_v4().expect("the process may open a socket");
+    socket.set_reuseaddr(true).expect("every Unix has this option");
+    socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
+}
+
+/// A port of 127.0.0.1 that no other test and no outgoing connection gets.
+pub(crate) fn free_port() -> u16 {
+    static OWNED: Mutex<Blocks> = Mutex::new(Blocks::new());
+    OWNED.lock().unwrap_or_else(PoisonError::into_inner).take_port()
+}
+
+/// The address of a [`free_port`].
+pub(crate) fn free_address() -> String {
+    format!("127.0.0.1:{}", free_port())
+}
+
+pub(crate) fn free_addresses(count: usize) -> Vec<String> {
+    (0..count).map(|_| free_address()).collect()
+}

@@ -13,11 +13,13 @@
 //! - An error names the option as the user has written it: as a variable, or as a field.
 //! - Reading refuses a wrong value and options that exclude each other. A missing option is refused only by `builder`
 //!   and `start`, because the program may set it after reading.
+//! - A comment or a variable that was left in a path never becomes a new folder (`leftovers.rs`).
 //! - An option that asks for encryption is never ignored: if the program cannot encrypt, it gets an error.
 
 mod check;
 mod fields;
 mod file;
+mod leftovers;
 mod start;
 mod values;
 mod variables;

@@ -12,6 +12,7 @@ mod disk;
 mod folder_backup;
 mod group;
 mod kit;
+mod leftovers;
 mod lifecycle;
 mod log_dir;
 mod majority_lost;

@@ -14,21 +14,21 @@ use std::time::Duration;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 /// Reads variables whose names are given without their prefix.
-fn read(variables: &[(&str, &str)]) -> Result<NodeOptions> {
+pub(crate) fn read(variables: &[(&str, &str)]) -> Result<NodeOptions> {
     let named = variables.iter().map(|(name, value)| (format!("QUORATE_{name}"), value));
     NodeOptions::from_vars("QUORATE_", named)
 }
 
-fn one(name: &str, value: &str) -> NodeOptions {
+pub(crate) fn one(name: &str, value: &str) -> NodeOptions {
     read(&[(name, value)]).unwrap()
 }
 
-fn parse(file: Value) -> Result<NodeOptions, String> {
+pub(crate) fn parse(file: Value) -> Result<NodeOptions, String> {
     serde_json::from_value(file).map_err(|error| error.to_string())
 }
 
 #[track_caller]
-fn bad_option<T: Debug>(result: Result<T>, texts: &[&str]) -> String {
+pub(crate) fn bad_option<T: Debug>(result: Result<T>, texts: &[&str]) -> String {
     let error = refused(result, ErrorKind::InvalidInput, "");
     assert!(matches!(error.reason(), Reason::BadOption { .. }), "{error:?}");
     let said = error.to_string();
@@ -314,17 +314,17 @@ fn a_start_and_a_backup_can_run_in_a_spawned_task() {
 
 /// Collects the warnings of this process.
 #[derive(Clone, Default)]
-struct Warnings(Arc<Mutex<Vec<String>>>);
+pub(crate) struct Warnings(Arc<Mutex<Vec<String>>>);
 
 impl Warnings {
-    fn install() -> Self {
+    pub(crate) fn install() -> Self {
         let warnings = Self::default();
         let subscriber = tracing_subscriber::registry().with(warnings.clone());
         tracing::subscriber::set_global_default(subscriber).unwrap();
         warnings
     }
 
-    fn take(&self) -> Vec<String> {
+    pub(crate) fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock().unwrap())
     }
 }

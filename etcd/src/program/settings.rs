@@ -3,7 +3,7 @@
 use crate::Failure;
 use crate::flags::Flags;
 use crate::urls::Url;
-use quorate::{Node, NodeBuilder, Tls};
+use quorate::{NodeBuilder, NodeOptions, Tls};
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -97,16 +97,11 @@ impl NodeSettings {
         let advertised = if advertised.is_empty() { client_urls } else { &advertised };
         let heartbeat =
             flags.parsed("heartbeat-interval", "a number of milliseconds", number)?.unwrap_or(100);
-        let mut builder = Node::builder(data_dir)
-            .display_name(name)
+        let mut builder = named_builder(flags, name, &data_dir, joins.then_some(&urls))?
             .client_addresses(advertised.iter().map(Url::to_string))
             .listen(listen.address())
             .advertise(peer_url.address())
-            .group_name(flags.text("initial-cluster-token").unwrap_or("etcd-cluster"))
             .heartbeat(Duration::from_millis(heartbeat));
-        if let Some(folder) = flags.text("wal-dir") {
-            builder = builder.log_dir(folder);
-        }
         if let Some(bytes @ 1..) =
             flags.parsed("quota-backend-bytes", "a number of bytes", number)?
         {
@@ -140,6 +135,29 @@ impl NodeSettings {
     }
 }
 
+/// A builder with the folders and names. They pass through [`NodeOptions`], which refuses a comment or a variable that was
+/// left in one of them. `seeds` are the members of a group that the node joins.
+fn named_builder(
+    flags: &Flags,
+    name: &str,
+    data_dir: &str,
+    seeds: Option<&Vec<Url>>,
+) -> Result<NodeBuilder, Failure> {
+    let mut options = NodeOptions::default();
+    options.data_dir = Some(data_dir.into());
+    options.log_dir = flags.text("wal-dir").map(Into::into);
+    options.display_name = Some(name.to_owned());
+    options.group_name = Some(flags.text("initial-cluster-token").unwrap_or("etcd-cluster").into());
+    options.join = seeds.into_iter().flatten().map(Url::address).collect();
+    options.builder().map_err(|error| {
+        let data_flag =
+            if flags.text("data-dir").is_some() { "--data-dir" } else { "the folder for --name" };
+        let text = error.to_string().replacen("`data_dir`", data_flag, 1);
+        let text = text.replacen("`log_dir`", "--wal-dir", 1);
+        Failure::Usage(text.replacen("`group_name`", "--initial-cluster-token", 1))
+    })
+}
+
 fn peer_tls(flags: &Flags, members: &[Url]) -> Result<Tls, Failure> {
     let file = |name| flags.required(name, "an https:// peer URL");
     let mut names: Vec<&str> = flags.list("peer-cert-allowed-hostname").collect();
@@ -165,16 +183,16 @@ fn with_history(flags: &Flags, builder: NodeBuilder) -> Result<NodeBuilder, Fail
             _ => builder.keep_all_history(),
         });
     }
-    let time =
-        flags.parsed(
-            RETENTION,
-            "a number of hours, or a time such as 30m",
-            |text| match number(text) {
-                Some(hours) => hours.checked_mul(3600).map(Duration::from_secs),
-                // In lower case, because humantime reads `M` as months.
-                None => humantime::parse_duration(&text.to_ascii_lowercase()).ok(),
-            },
-        )?;
+    let time = flags.parsed(
+        RETENTION,
+        "a number of hours, a time such as 30m or 30d, or 0 to keep all history",
+        |text| match number(text) {
+            Some(hours) => hours.checked_mul(3600).map(Duration::from_secs),
+            // `M` can mean minutes or months.
+            None if text.split(|it: char| !it.is_alphabetic()).any(|unit| unit == "M") => None,
+            None => humantime::parse_duration(&text.to_ascii_lowercase()).ok(),
+        },
+    )?;
     Ok(match time.filter(|time| !time.is_zero()) {
         Some(time) => builder.keep_history(time),
         None => builder.keep_all_history(),
@@ -184,6 +202,7 @@ fn with_history(flags: &Flags, builder: NodeBuilder) -> Result<NodeBuilder, Fail
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate::Node;
 
     fn settings(arguments: &str) -> Result<NodeSettings, Failure> {
         let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
@@ -195,7 +214,7 @@ mod tests {
         let found = settings(
             "--name=b --wal-dir=log --listen-peer-urls=http://0.0.0.0:1 --plaintext --initial-cluster-token=t \
              --initial-cluster=a=http://a:1,b=http://b:1 --initial-cluster-state=existing --heartbeat-interval=50 \
-             --quota-backend-bytes=2000000 --auto-compaction-retention=30M",
+             --quota-backend-bytes=2000000 --auto-compaction-retention=30MIN",
         )
         .unwrap();
         let expected =
@@ -221,6 +240,14 @@ mod tests {
             ("--initial-cluster=http://a:1", "write name=http://host:port"),
             ("--initial-cluster=default=https://a:1", "must be http://, or all https://"),
             ("--listen-peer-urls=https://a:1", "needs --peer-trusted-ca-file"),
+            ("--auto-compaction-retention=1M", "30m or 30d"),
+            ("--auto-compaction-retention=off", "0 to keep all history"),
+            ("--data-dir=$HOME/etcd", "--data-dir is \"$HOME/etcd\", which is ambiguous"),
+            ("--data-dir=~/etcd", "write the whole path"),
+            ("--data-dir=\"etcd\"\t#SSD", "a comment"),
+            ("--wal-dir=%LOGS%", "--wal-dir is \"%LOGS%\""),
+            ("--name=$(POD_NAME)", "the folder for --name is \"$(POD_NAME).etcd\""),
+            ("--initial-cluster-token=${TOKEN}", "--initial-cluster-token is"),
             ("--initial-cluster-state=existing", "one of its other members"),
             (
                 "--auto-compaction-mode=revision --auto-compaction-retention=1h",

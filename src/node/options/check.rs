@@ -109,7 +109,7 @@ impl NodeOptions {
     }
 
     /// The name and the value of an option that is set.
-    fn describe(&self, field: &str) -> String {
+    pub(super) fn describe(&self, field: &str) -> String {
         let value = fields::get(self, field).map(|value| value.quoted()).unwrap_or_default();
         format!("{} is {value}", self.naming.of(field))
     }

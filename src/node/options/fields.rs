@@ -1,7 +1,7 @@
 //! The table of all options: the name of each field of [`NodeOptions`], and how its value is read and written.
 
 use super::values::{self, OptionValue};
-use super::{NodeOptions, bad_option};
+use super::{Naming, NodeOptions, bad_option};
 use crate::error::Result;
 
 /// Defines `NAMES`, `set` and `get` from a table. Each row has the form `field: reader, writer;`, where `reader` and
@@ -15,6 +15,9 @@ macro_rules! fields {
         pub(super) fn set(options: &mut NodeOptions, field: &str, value: &OptionValue) -> Result<()> {
             let name = options.naming.of(field);
             let refuse = |why: String| bad_option(format!("{name} {why}"));
+            if let Some(why) = two_meanings(&options.naming, field, value) {
+                return Err(refuse(value.is_ambiguous(&why)));
+            }
             match field {
                 _ if value.is_blank() => {}
                 $(stringify!($field) => options.$field = values::$read(value).map_err(refuse)?.into(),)*
@@ -60,8 +63,23 @@ fields! {
     map_size: size, write_size;
     snapshot_every: count, write_count;
     snapshot_rate: rate, write_size;
-    keep_history: duration, write_duration;
+    keep_history: duration, write_finite_duration;
     keep_revisions: count, write_count;
     keep_all_history: switch, write_flag;
     hold_format_level: switch, write_flag;
+}
+
+/// If `value` is a word that can mean both "none" and "without a limit" for this option, says how to write each.
+fn two_meanings(naming: &Naming, field: &str, value: &OptionValue) -> Option<String> {
+    match (field, value.text().to_ascii_lowercase().as_str()) {
+        ("keep_history", "off" | "never") => Some(format!(
+            "instead, set {} to true to keep all history, or {} to 1 to keep the least",
+            naming.of("keep_all_history"),
+            naming.of("keep_revisions")
+        )),
+        ("patience", "off") => Some(
+            "write 0s for a start that does not wait, or never for one that never gives up".into(),
+        ),
+        _ => None,
+    }
 }

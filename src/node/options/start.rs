@@ -12,7 +12,8 @@ impl NodeOptions {
     /// # Errors
     ///
     /// [`Reason::BadOption`] if a value is not valid, two options exclude each other, or `data_dir` or one of the three
-    /// files of TLS is missing.
+    /// files of TLS is missing. Also if a path or a name has a comment or a variable in it, such as `$HOME/data`, unless
+    /// the folder already holds a member.
     ///
     /// ```
     /// # #[tokio::main]
@@ -26,6 +27,7 @@ impl NodeOptions {
     /// ```
     pub fn builder(&self) -> Result<NodeBuilder> {
         self.check()?;
+        self.check_leftovers()?;
         let data_dir = self.data_dir.as_ref();
         let data_dir =
             data_dir.ok_or_else(|| self.missing("data_dir", "a member needs a folder"))?;

@@ -61,7 +61,7 @@ impl OptionValue {
     }
 
     /// The value as a string, without the spaces and quotes around it.
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         match self {
             Self::Text(text) => clean(text).to_owned(),
             Self::Switch(is_on) => is_on.to_string(),
@@ -83,7 +83,7 @@ impl OptionValue {
         format!("is {}, which is not {what}: write {accepted}", self.quoted())
     }
 
-    fn is_ambiguous(&self, why: &str) -> String {
+    pub(super) fn is_ambiguous(&self, why: &str) -> String {
         format!("is {}, which is ambiguous: {why}", self.quoted())
     }
 }
@@ -116,7 +116,7 @@ pub(super) fn text(value: &OptionValue) -> Result<String, String> {
             Err(value.is_not("a text", "one text in quotes"))
         }
         _ if text.starts_with(is_quote) || text.ends_with(is_quote) => {
-            Err(value.is_ambiguous("it has a quote at one end only"))
+            Err(value.is_ambiguous("it has a quote at one end only, so remove the quote, or the text behind the closing one"))
         }
         _ => Ok(text),
     }
@@ -186,7 +186,7 @@ pub(super) fn count(value: &OptionValue) -> Result<u64, String> {
 }
 
 pub(super) fn duration(value: &OptionValue) -> Result<Duration, String> {
-    let wrong = || value.is_not("a duration", "it like 200ms, 1.5s, 5m, 1h30m or 7d, or never");
+    let wrong = || value.is_not("a duration", "it like 200ms, 1.5s, 5m, 1h30m or 7d");
     let text = value.text();
     if text.eq_ignore_ascii_case(NEVER) || text.eq_ignore_ascii_case("off") {
         return Ok(Duration::MAX);
@@ -289,6 +289,11 @@ pub(super) fn write_duration(duration: Option<Duration>) -> Option<OptionValue> 
         Duration::MAX => Some(OptionValue::Text(NEVER.to_owned())),
         duration => with_unit(duration.as_nanos(), &TIME_UNITS),
     }
+}
+
+/// Like [`write_duration`], for an option that refuses the word `never`.
+pub(super) fn write_finite_duration(duration: Option<Duration>) -> Option<OptionValue> {
+    with_unit(duration?.as_nanos(), &TIME_UNITS)
 }
 
 pub(super) fn write_size(bytes: Option<u64>) -> Option<OptionValue> {

@@ -1,0 +1,116 @@
+//! Comments, variables and quotes that a loader of variables has left in the options, and words with two meanings.
+
+use crate::options::{bad_option, one, parse, read};
+use quorate::{Backup, Node, NodeOptions};
+use serde_json::json;
+use std::time::Duration;
+
+#[test]
+fn a_leftover_in_a_path_is_refused_in_a_variable_and_in_a_file() {
+    let leftovers = [
+        ("data  # on the SSD", "a comment"),
+        ("data\t#SSD", "a comment"),
+        ("data ; SSD", "a comment"),
+        ("data // SSD", "a comment"),
+        (" # not set", "a comment"),
+        ("\"data\" # the \"SSD\"", "a comment"),
+        ("$HOME/data", "a variable"),
+        ("data/${POD}", "a variable"),
+        ("data/$(POD)", "a variable"),
+        ("data/`hostname`", "a variable"),
+        ("data/{{ name }}", "a variable"),
+        ("%APP_DATA%\\jobs", "a variable"),
+        ("%S/jobs", "a variable"),
+        ("jobs-%i", "a variable"),
+        ("~jobs/data", "the whole path"),
+        ("data\rQUORATE_SOLO=true", "its own line"),
+        ("data QUORATE_SOLO=true", "its own line"),
+        ("data/\"jobs\"/1", "a quote"),
+        ("data;", "a separator"),
+        ("data \\", "a separator"),
+        ("None", "leave the value empty"),
+        ("off", "leave the value empty"),
+    ];
+    for field in ["data_dir", "log_dir", "cacert", "cert", "key"] {
+        for (value, why) in leftovers {
+            let name = field.to_uppercase();
+            let options = read(&[("DATA_DIR", "data"), (&name, value)]).unwrap();
+            bad_option(options.builder(), &[&format!("QUORATE_{name} is"), "ambiguous", why]);
+            let mut file = json!({ "data_dir": "data" });
+            file[field] = value.into();
+            bad_option(parse(file).unwrap().builder(), &[&format!("`{field}` is"), why]);
+        }
+    }
+    for path in ["My Data", "a#1", "host$/data", "100%", "a%20b", "Bob's", "a~", "a=b", "./off"] {
+        assert!(one("DATA_DIR", path).builder().is_ok(), "{path}");
+    }
+}
+
+#[test]
+fn a_leftover_in_a_name_or_an_address_is_refused() {
+    let builder = |name, value| read(&[("DATA_DIR", "data"), (name, value)])?.builder();
+    for (name, value) in [
+        ("GROUP_NAME", "jobs # production"),
+        ("GROUP_NAME", "${GROUP}"),
+        ("MEMBER_NAMES", "a.example.com # and localhost"),
+        ("CLIENT_ADDRESSES", "http://$(POD):2379"),
+        ("LISTEN", "127.0.0.1:7401 # local"),
+        ("ADVERTISE", "${POD}.jobs:7401"),
+        ("FORM", "a:1,b:1 # c:1"),
+        ("JOIN", "%SEED%:7401"),
+        ("SOLO", "true # for now"),
+        ("QUOTA", "2GiB # small"),
+    ] {
+        bad_option(builder(name, value), &[&format!("QUORATE_{name} ")]);
+    }
+    assert!(builder("DISPLAY_NAME", "rack #2").is_ok());
+    assert!(builder("CLIENT_ADDRESSES", "http://[fe80::1%eth0]:2379").is_ok());
+    let joining = read(&[("DATA_DIR", "data"), ("GROUP_NAME", "${GROUP}"), ("JOIN", "a:1")]);
+    assert!(joining.unwrap().builder().is_ok(), "the group may have that name");
+}
+
+#[tokio::test]
+async fn a_folder_with_a_leftover_in_its_name_opens_only_if_it_holds_a_member() {
+    let folder = tempfile::tempdir().unwrap();
+    let [data, log, restored] = ["data # SSD", "$LOG", "$NEW"].map(|it| folder.path().join(it));
+    let mut options = read(&[("SOLO", "true"), ("GROUP_NAME", "jobs # live")]).unwrap();
+    (options.data_dir, options.log_dir) = (Some(data.clone()), Some(log.clone()));
+    bad_option(options.start().await, &["QUORATE_DATA_DIR", "a comment"]);
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    // A script that starts the service may create the folder from the same variable.
+    std::fs::create_dir(&data).unwrap();
+    bad_option(options.start().await, &["QUORATE_DATA_DIR", "a comment"]);
+
+    // An earlier version has passed the values on as they were.
+    let node = Node::builder(&data).log_dir(&log).group_name("jobs # live").solo().await.unwrap();
+    node.client().put("key", "value").await.unwrap();
+    let mut backup = Vec::new();
+    node.backup(&mut backup).await.unwrap();
+    node.shutdown().await.unwrap();
+    let file = folder.path().join("backup");
+    std::fs::write(&file, backup).unwrap();
+    Backup::restore(&file, &restored).await.unwrap();
+
+    for (data, log) in [(data, Some(log)), (restored, None)] {
+        (options.data_dir, options.log_dir) = (Some(data), log);
+        let node = options.start().await.unwrap();
+        assert_eq!(node.client().get("key").await.unwrap().unwrap().value, "value");
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[test]
+fn a_word_with_two_meanings_is_refused_with_a_spelling_for_each() {
+    for word in ["off", "never", "\"Never\"\r"] {
+        let spellings = ["ambiguous", "QUORATE_KEEP_ALL_HISTORY", "QUORATE_KEEP_REVISIONS"];
+        bad_option(read(&[("KEEP_HISTORY", word)]), &spellings);
+        let said = parse(json!({ "keep_history": word })).unwrap_err();
+        assert!(said.contains("`keep_all_history`") && said.contains("`keep_revisions`"), "{said}");
+    }
+    bad_option(read(&[("PATIENCE", "off")]), &["ambiguous", "0s", "never"]);
+    assert_eq!(one("PATIENCE", "never").patience, Some(Duration::MAX));
+
+    let mut longest = NodeOptions::default();
+    longest.keep_history = Some(Duration::MAX);
+    assert_eq!(parse(serde_json::to_value(&longest).unwrap()).unwrap(), longest);
+}

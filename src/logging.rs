@@ -6,15 +6,19 @@
 //! - openraft and tarpc log every message and every call. [`mod@quiet`] keeps these records from the application's
 //!   subscriber, unless the application asks for them.
 
+#[cfg(feature = "node")]
+mod awaited;
 mod quiet;
 
+#[cfg(feature = "node")]
+pub(crate) use awaited::{Awaited, IF_NO_MAJORITY};
 pub(crate) use quiet::{Library, audible, quiet, quietly};
 
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The time between two reminders of the same condition.
-const REMIND_EVERY: Duration = Duration::from_secs(60);
+pub(crate) const REMIND_EVERY: Duration = Duration::from_secs(60);
 /// How many times within [`REMIND_EVERY`] the beginning of a condition may be logged. Without this limit, a connection
 /// that breaks every second would flood the log.
 const BURST: usize = 3;

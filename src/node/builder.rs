@@ -309,7 +309,7 @@ impl NodeBuilder {
     /// How long a start waits for other nodes: five minutes by default. [`form`](Self::form) waits for the other
     /// founders when the group is founded, and [`join`](Self::join) for a member that accepts this node. If the node's
     /// state [differs](Reason::StateDiffers) or is [damaged](Reason::Corrupt), any start waits for a copy from another
-    /// member.
+    /// member. A start logs what it is waiting for after five seconds, and then once a minute.
     pub fn patience(mut self, others: Duration) -> Self {
         self.patience = others;
         self

@@ -24,6 +24,7 @@ mod map_size;
 mod options;
 mod sessions;
 mod start;
+mod waiting;
 
 pub use backup::Backup;
 pub use builder::NodeBuilder;
@@ -103,7 +104,8 @@ struct RunningNode {
     server: Option<Server>,
     handler: NodeHandler,
     lock: Arc<FolderLock>,
-    /// The tasks that tie sessions to the life of their process: see [`sessions`].
+    /// The tasks that tie sessions to the life of their process: see [`sessions`]. One more task logs a long wait for
+    /// the first leader.
     session_tasks: JoinSet<()>,
 }
 
@@ -193,7 +195,8 @@ impl Node {
     /// - If so many members refuse this node that it cannot take part, the error that they give. For example, its
     ///   folder belongs to another group, or its [`heartbeat`](NodeBuilder::heartbeat) is different.
     ///
-    /// The call has no time limit. If the group has lost its majority, the call waits until a majority is back.
+    /// The call has no time limit. If the group has lost its majority, the call waits until a majority is back. A
+    /// member that is not ready five seconds after its start logs what it is waiting for.
     ///
     /// # Cancel safety
     ///

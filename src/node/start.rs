@@ -2,6 +2,7 @@
 
 use super::builder::{NodeBuilder, Start};
 use super::handler::NodeHandler;
+use super::waiting::{StartReporter, report_until_ready};
 use super::{Node, PrivateRuntime, RunningNode, log_folder, map_size};
 use crate::api::member_leases::MemberLeases;
 use crate::api::{Join, address};
@@ -11,6 +12,7 @@ use crate::client::sender::Service;
 use crate::error::{Error, Fault, Reason, Result};
 use crate::fault::{Point, point};
 use crate::lmdb::{self, FolderLock};
+use crate::logging::Awaited;
 use crate::raft;
 use crate::raft::bootstrap::identity::{Base, BootstrapRecord, Identity, Records};
 use crate::raft::bootstrap::join;
@@ -49,7 +51,12 @@ impl NodeBuilder {
         }
         self.checked_snapshot_rate()?;
         let mut runtime = PrivateRuntime::start()?;
-        match runtime.run(self.clone().run(start)).await {
+        let awaited = Awaited::default();
+        awaited.set(self.own_files());
+        let reporter = StartReporter::start(awaited.clone());
+        let started = runtime.run(self.clone().run(start, awaited)).await;
+        drop(reporter);
+        match started {
             Ok(running) => {
                 let Identity { group, node, .. } = running.member.context.identity;
                 let leases = MemberLeases::new(group, node);
@@ -80,8 +87,18 @@ impl NodeBuilder {
         })
     }
 
+    /// What a start waits for while it needs no other node.
+    fn own_files(&self) -> String {
+        let log = self.log_dir.as_ref().map(|it| format!(" and {}", it.display()));
+        format!(
+            "its files in {}{}, which it locks, reads and checks. If they are not large, check the disk",
+            self.folder.display(),
+            log.unwrap_or_default()
+        )
+    }
+
     /// Starts the node after its options were checked. Runs on the node's own runtime.
-    async fn run(mut self, start: Start) -> Result<RunningNode> {
+    async fn run(mut self, start: Start, awaited: Awaited) -> Result<RunningNode> {
         // The order matters. Lock the folder before anything in it is changed, and read the identity of the member
         // before any connection is answered.
         let folders = MemberFolders::new(&self.folder, self.log_dir.as_deref())?;
@@ -91,7 +108,8 @@ impl NodeBuilder {
         let lock = Arc::new(lock_folder(&self.folder).await?);
         point(Point::StartLocked);
         raft::member::backup::check_restored(&self.folder)?;
-        let listener = self.bind().await?;
+        let listener = self.bind(&awaited).await?;
+        awaited.set(self.own_files());
         let map_bytes = map_size::to_reserve(self.map_bytes);
         let log = self.open_log(&folders, &lock, map_bytes).await?;
         point(Point::StartLogOpen);
@@ -122,7 +140,7 @@ impl NodeBuilder {
             Start::Form(founders) => founders,
             Start::Join { seeds: given, own } => {
                 if records.founding.is_none() {
-                    self.request_join(&mut records, &log, base, &given, &own).await?;
+                    self.request_join(&mut records, &log, base, &given, &own, &awaited).await?;
                 }
                 let founding = records.founding.as_ref();
                 let unknown = || Fault::assertion("a member that has joined knows the group");
@@ -132,13 +150,15 @@ impl NodeBuilder {
         };
         let bootstrap = BootstrapState::new(founders.on(base), records);
         handler.begin_bootstrap(bootstrap.clone());
-        let identity = self.identify(&bootstrap, &log, solo).await?;
+        let identity = self.identify(&bootstrap, &log, solo, &awaited).await?;
         point(Point::StartFounded);
         if let Some(repair) = repair {
             let (timing, security) = (self.timing, self.security.clone());
-            let requester = RepairClient { identity, timing, security, seeds };
+            let requester =
+                RepairClient { identity, timing, security, seeds, awaited: awaited.clone() };
             repair.run(&log, &requester, bootstrap.members(), self.patience).await?;
         }
+        awaited.set(self.own_files());
         let state = match state {
             Some(state) => state,
             None => open()?,
@@ -172,7 +192,9 @@ impl NodeBuilder {
         if solo {
             member.leads().await?;
         }
-        Ok(RunningNode { member, server, handler, lock, session_tasks: JoinSet::new() })
+        let mut session_tasks = JoinSet::new();
+        session_tasks.spawn(report_until_ready(Arc::clone(&member.context)));
+        Ok(RunningNode { member, server, handler, lock, session_tasks })
     }
 
     /// Opens the log, which is in the data folder or in a separate log folder. The log keeps the locks of both folders
@@ -218,8 +240,11 @@ impl NodeBuilder {
         Ok(state)
     }
 
-    async fn bind(&self) -> Result<Option<Listener>> {
+    async fn bind(&self, awaited: &Awaited) -> Result<Option<Listener>> {
         let Some(address) = &self.listen else { return Ok(None) };
+        awaited.set(format!(
+            "the lookup of {address}, on which it is to listen. Check the name servers of this host, or listen on an IP address"
+        ));
         wire::bind(address, self.security.clone()).await.map(Some)
     }
 
@@ -231,6 +256,7 @@ impl NodeBuilder {
         base: Option<Base>,
         seeds: &[String],
         own: &str,
+        awaited: &Awaited,
     ) -> Result<()> {
         if base.is_some() || !log.is_pristine() {
             let folder = self.folder.display();
@@ -244,7 +270,7 @@ impl NodeBuilder {
             name: self.name.clone(),
             heartbeat: self.timing.heartbeat,
         };
-        let joined = join::ask(seeds, &join, &self.security, self.patience).await?;
+        let joined = join::ask(seeds, &join, &self.security, self.patience, awaited).await?;
         Ok(records.join(log, joined).await?)
     }
 
@@ -264,6 +290,7 @@ impl NodeBuilder {
         bootstrap: &BootstrapState,
         log: &LogStore,
         solo: bool,
+        awaited: &Awaited,
     ) -> Result<Identity> {
         if let Some(identity) = bootstrap.known(log)? {
             return Ok(identity);
@@ -278,7 +305,7 @@ impl NodeBuilder {
             (address.clone(), client)
         };
         let clients: BTreeMap<String, RpcClient> = bootstrap.others().map(client).collect();
-        bootstrap.found(log, clients, self.patience).await
+        bootstrap.found(log, clients, self.patience, awaited).await
     }
 }
 

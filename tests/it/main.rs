@@ -24,3 +24,4 @@ mod released;
 mod runtimes;
 mod sessions;
 mod takeover;
+mod waiting;

@@ -6,11 +6,8 @@ use crate::urls::Url;
 use crate::{Failure, end_signal, tls};
 use quorate_etcd::rustls::ServerConfig;
 use quorate_etcd::{ServeError, Server};
-use std::convert::Infallible;
 use std::pin::pin;
-use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::net::TcpListener;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -24,9 +21,6 @@ Usage: quorate-etcd [flags]
 Each flag can also be a variable: --data-dir is ETCD_DATA_DIR. Other flags of etcd are accepted and have no effect, or are
 refused with the reason. Defaults are in brackets.
 ";
-
-const WAITING_WARNING_TIME: Duration = Duration::from_secs(10);
-const CONNECT_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     begin_log(flags)?;
@@ -55,7 +49,6 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
         async { if joins { builder.join(&members).await } else { builder.form(&members).await } };
     let node = tokio::select! {
         node = started => node.map_err(with_next_step)?,
-        never = warn_while_waiting(&members) => match never {},
         () = &mut signal => return Ok(()),
     };
     let mut server = Server::new(&node);
@@ -119,24 +112,12 @@ fn with_next_step(error: quorate::Error) -> Failure {
         quorate::Reason::FoundersDiffer { .. } => Failure::Usage(format!(
             "{error}. If the members have changed since the group was founded, add --initial-cluster-state existing"
         )),
+        quorate::Reason::IncarnationRefused { node } => Failure::Other(format!(
+            "{error}. Start it with --initial-cluster-state existing. Then run `etcdctl member remove {:x}`, and \
+             `etcdctl member promote` for the new member",
+            node.get()
+        )),
         _ => error.into(),
-    }
-}
-
-/// Logs at intervals that the start is still waiting, and which of the peer addresses accept no connection.
-async fn warn_while_waiting(members: &[String]) -> Infallible {
-    loop {
-        sleep(WAITING_WARNING_TIME).await;
-        let mut unreachable = Vec::new();
-        for address in members {
-            if !matches!(timeout(CONNECT_TIME, TcpStream::connect(address)).await, Ok(Ok(_))) {
-                unreachable.push(address);
-            }
-        }
-        tracing::warn!(
-            ?unreachable,
-            "still starting: check that the other members run, and that --initial-cluster has their peer URLs"
-        );
     }
 }
 

@@ -22,6 +22,7 @@ use super::identity::{BootstrapRecord, FOUNDERS_MAX, Joined};
 use crate::api::{Call, Join, Request, Response};
 use crate::codec;
 use crate::error::{Error, ErrorKind, Reason};
+use crate::logging::{Awaited, IF_NO_MAJORITY};
 use crate::wire::{Endpoint, RpcClient, Security};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -38,6 +39,7 @@ pub(crate) async fn ask(
     join: &Join,
     security: &Security,
     limit: Duration,
+    awaited: &Awaited,
 ) -> Result<Joined, Error> {
     let client = |seed: &String| {
         RpcClient::new(seed.clone(), Endpoint::client(), security.clone(), Handle::current())
@@ -45,6 +47,8 @@ pub(crate) async fn ask(
     let clients: Vec<RpcClient> = seeds.iter().map(client).collect();
     let started = Instant::now();
     let mut is_logged = false;
+    let admission = format!("the leader of the group at {} to add this node", seeds.join(", "));
+    awaited.set(format!("{admission}: the seeds have not answered yet. {IF_NO_MAJORITY}"));
     loop {
         let (mut unanswered, mut unreached) = (Vec::new(), None);
         for (seed, client) in seeds.iter().zip(&clients) {
@@ -78,6 +82,10 @@ pub(crate) async fn ask(
                 format!("no seed has answered the request to join: {}", unanswered.join("; "));
             return Err(Reason::Unreachable { detail }.into());
         }
+        awaited.set(match unreached {
+            Some(error) => format!("{admission}: {error}"),
+            None => format!("{admission}: {}. {IF_NO_MAJORITY}", unanswered.join("; ")),
+        });
         tokio::time::sleep(ASK_EVERY).await;
     }
 }

@@ -32,6 +32,7 @@ use super::log::LogStore;
 use crate::api::{Call, Request, Response, address};
 use crate::codec;
 use crate::error::{Error, ErrorKind, Fault, Reason};
+use crate::logging::Awaited;
 use crate::wire::RpcClient;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -357,10 +358,18 @@ impl BootstrapState {
         log: &LogStore,
         clients: BTreeMap<String, RpcClient>,
         limit: Duration,
+        awaited: &Awaited,
     ) -> Result<Identity, Error> {
         let started = Instant::now();
         self.founders.warn_of_loopback();
         self.founders.warn_of_even_number();
+        let others = self.others().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let describe = |why: &str| {
+            awaited.set(format!(
+                "the other founders at {others}: {why}. Start each of them, with the same list of founders"
+            ));
+        };
+        describe("they have not answered yet");
         loop {
             let answers = self.ask_all(&clients).await;
             if let Some(identity) = self.consider(log, &answers).await? {
@@ -369,9 +378,11 @@ impl BootstrapState {
             if let Some(conflict) = self.conflict.get() {
                 return Err(conflict.clone());
             }
+            let detail = self.why_not_founded(&answers);
             if started.elapsed() > limit {
-                return Err(self.not_founded(&answers));
+                return Err(Reason::Unreachable { detail }.into());
             }
+            describe(&detail);
             tokio::time::sleep(ASK_EVERY).await;
         }
     }
@@ -486,8 +497,8 @@ impl BootstrapState {
         })
     }
 
-    /// The error after the time limit. Names the founders that did not answer, and why.
-    fn not_founded(&self, answers: &[(&str, Result<BootstrapAnswer, Error>)]) -> Error {
+    /// Names the founders that did not answer, and why.
+    fn why_not_founded(&self, answers: &[(&str, Result<BootstrapAnswer, Error>)]) -> String {
         let why = |address: &str, error: &Error| match error.reason() {
             Reason::Unreachable { detail } => detail.clone(),
             _ => format!("{address}: {error}"),
@@ -496,7 +507,7 @@ impl BootstrapState {
         let unanswered =
             unanswered.filter_map(|(address, it)| it.as_ref().err().map(|it| why(address, it)));
         let unanswered: Vec<String> = unanswered.collect();
-        let detail = if !unanswered.is_empty() {
+        if !unanswered.is_empty() {
             format!(
                 "the group is not founded, because some founders do not answer: {}",
                 unanswered.join("; ")
@@ -509,8 +520,7 @@ impl BootstrapState {
                  can they connect to that address?",
                 self.founders.own
             )
-        };
-        Reason::Unreachable { detail }.into()
+        }
     }
 }
 

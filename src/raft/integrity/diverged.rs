@@ -67,7 +67,8 @@ pub(crate) async fn repair(
     let log = LogStore::open(&folder.join("raft"), 64 << 20).unwrap();
     let repair = StateRepair::find(folder, 64 << 20).unwrap().expect("it is marked");
     let (timing, security) = (Timing { heartbeat }, Security::default());
-    let requester = RepairClient { identity, timing, security, seeds: Vec::new() };
+    let requester =
+        RepairClient { identity, timing, security, seeds: Vec::new(), awaited: Default::default() };
     let others = members.nodes().map(|(node, peer)| (*node, peer.clone()));
     repair.run(&log, &requester, others, Duration::from_secs(20)).await.unwrap();
     let vote = log.vote().map_or(0, |vote| vote.leader_id.term);

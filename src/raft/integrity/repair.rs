@@ -54,6 +54,7 @@ use crate::api::{Call, Request, Response};
 use crate::codec::layout::Layout;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
+use crate::logging::Awaited;
 use crate::mvcc::{Generations, LoadError, Store};
 use crate::raft::bootstrap::identity::{Identity, Records};
 use crate::raft::consensus::config::Timing;
@@ -114,6 +115,9 @@ impl DistrustReason {
         }
     }
 }
+
+/// The next step if no member hands out its state.
+const IF_NO_SOURCE: &str = "If no other member runs, start one. If none has its data any more, make a new group from a backup";
 
 /// The time limit for closing the tables of a damaged state.
 const CLOSING: Duration = Duration::from_secs(5);
@@ -228,6 +232,7 @@ pub(crate) struct RepairClient {
     pub(crate) security: Security,
     /// Addresses of members, as passed to the start of this node.
     pub(crate) seeds: Vec<String>,
+    pub(crate) awaited: Awaited,
 }
 
 /// Why the state of another member was not used.
@@ -290,6 +295,14 @@ impl StateRepair {
             node = requester.identity.node,
             "the state is not trusted, and is being replaced with that of another member"
         );
+        let describe = |others: &[(u64, Peer)], so_far: &str| {
+            let addresses: Vec<&str> = others.iter().map(|(_, peer)| &*peer.address).collect();
+            requester.awaited.set(format!(
+                "the state of another member, at {}, to replace its own: {so_far}. {IF_NO_SOURCE}",
+                addresses.join(", ")
+            ));
+        };
+        describe(&others, "a large state takes its time");
         loop {
             let mut refused = Vec::new();
             for (node, peer) in &others {
@@ -319,6 +332,7 @@ impl StateRepair {
                 }
                 return Err(no_repair_source(&refused));
             }
+            describe(&others, &format!("the last attempt has failed with {}", refused.join("; ")));
             others.splice(0..0, requester.newcomers(&others).await);
             tokio::time::sleep(requester.timing.heartbeat).await;
         }
@@ -519,7 +533,8 @@ fn unfit(what: &str) -> Refused {
 fn no_repair_source(refused: &[String]) -> Error {
     let why = if refused.is_empty() { "there is none".to_owned() } else { refused.join("; ") };
     let detail = format!(
-        "the state of this member is damaged or differs from the group's, and no other member hands out its state: {why}"
+        "the state of this member is damaged or differs from the group's, and no other member hands out its state: {why}. \
+         {IF_NO_SOURCE}"
     );
     Reason::Unreachable { detail }.into()
 }

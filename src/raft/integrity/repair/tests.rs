@@ -232,6 +232,7 @@ async fn seeder(node: u64, stands: LogId) -> (Arc<Seeder>, Server) {
 
 fn requester(seeds: Vec<String>) -> RepairClient {
     RepairClient {
+        awaited: Awaited::default(),
         identity: Identity { group: 1, node: 1, incarnation: 1 },
         timing: Timing { heartbeat: Duration::from_millis(20) },
         security: Security::default(),

@@ -1,0 +1,81 @@
+//! Logs what a start is waiting for: after five seconds, and then once a minute.
+//!
+//! ```text
+//! solo, form or join is called ───────────▶ it returns ───────────▶ the member has caught up with a leader
+//!                 `StartReporter`, a thread            `report_until_ready`, a task
+//! ```
+//!
+//! The first part needs a thread, because a start reads its files on the node's runtime, where no timer fires meanwhile.
+
+use crate::logging::{Awaited, IF_NO_MAJORITY, REMIND_EVERY};
+use crate::raft::consensus::context::MemberContext;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+/// How long each of the two parts may take without a record.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// Logs what the start is waiting for, until it is dropped.
+pub(super) struct StartReporter {
+    /// Nothing is sent. The thread ends when the channel closes.
+    _running: mpsc::Sender<()>,
+}
+
+impl StartReporter {
+    pub(super) fn start(awaited: Awaited) -> Self {
+        let (_running, ended) = mpsc::channel();
+        #[cfg(feature = "sim")]
+        if crate::sim::world().is_some() {
+            return Self { _running };
+        }
+        let report = move || {
+            let (mut pause, mut waited) = (SILENCE_MAX, Duration::ZERO);
+            while ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+                waited += std::mem::replace(&mut pause, REMIND_EVERY);
+                tracing::warn!(?waited, "the start waits for {}", awaited.get());
+            }
+        };
+        // If the process has no thread to spare, the start goes on without these records.
+        let _ = std::thread::Builder::new().name("quorate-start".to_owned()).spawn(report);
+        Self { _running }
+    }
+}
+
+/// Logs what a started member is waiting for, until it has caught up with a leader for the first time. The member logs
+/// later outages as lasting conditions.
+pub(super) async fn report_until_ready(context: Arc<MemberContext>) {
+    let (mut pause, mut waited) = (SILENCE_MAX, Duration::ZERO);
+    loop {
+        tokio::time::sleep(pause).await;
+        waited += std::mem::replace(&mut pause, REMIND_EVERY);
+        let health = context.health();
+        if context.vitals.has_caught_up() || context.failure().is_some() {
+            return;
+        }
+        let what = match context.known_leader() {
+            Some((leader, _)) => format!(
+                "the data of the leader, member {leader}, which the member fetches by itself ({health}). The voters are {}",
+                voters(&context)
+            ),
+            None => format!(
+                "a leader, which a majority of the voters elects, in about {:?} once they run: {}. {IF_NO_MAJORITY}",
+                context.timing.patience(),
+                voters(&context)
+            ),
+        };
+        tracing::warn!(node = context.identity.node, ?waited, "the start waits for {what}");
+    }
+}
+
+/// The voters with their addresses. A member that has not received a membership yet knows only the founders.
+fn voters(context: &MemberContext) -> String {
+    let membership = context.membership();
+    let with_peer = |id| Some((id, membership.get_node(&id)?.clone()));
+    let mut voters: Vec<_> = membership.voter_ids().filter_map(with_peer).collect();
+    if voters.is_empty() {
+        voters.extend(context.bootstrap.members());
+    }
+    let voters = voters.iter().map(|(id, peer)| format!("member {id} at {}", peer.address));
+    voters.collect::<Vec<_>>().join(", ")
+}

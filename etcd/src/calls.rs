@@ -100,7 +100,8 @@ const REFUSED: &[(&str, &str, &str)] = &[
     (
         "/etcdserverpb.Cluster/MemberAdd",
         "cluster/member/add",
-        "a quorate member joins by itself. Start it with --initial-cluster-state existing, then run `member promote`",
+        "a quorate member joins by itself. Start it with --initial-cluster-state existing, then run `member promote`. \
+         If it replaces a member that is lost, run `member remove` for that member first",
     ),
     (
         "/etcdserverpb.Cluster/MemberUpdate",

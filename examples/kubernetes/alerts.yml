@@ -48,7 +48,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Member {{ $labels.member }} has no vote. Run `quorate replace` or `quorate promote`.
+          summary: Member {{ $labels.member }} has no vote. Run `quorate replace` if a voter is lost, and otherwise `quorate promote`.
 
       # A rolling update of five members can change the leader five times.
       - alert: QuorateFrequentLeaderChanges

@@ -103,11 +103,12 @@ impl fmt::Display for Reason {
             Self::IncarnationRefused { node } => {
                 write!(
                     f,
-                    "node {node} has other data than the member of that id: it has to join as a new member"
+                    "node {node} has other data than the member of that id: it has to join as a new member, with an \
+                     empty folder, and then replace member {node}"
                 )
             }
             Self::MemberRemoved { node } => {
-                write!(f, "member {node} was removed from the group: it can join as a new member")
+                write!(f, "member {node} was removed from the group: it can join as a new member, with an empty folder")
             }
             Self::MemberNotFound { node } => write!(f, "the group has no member {node}"),
             Self::NotCaughtUp { node, behind: Some(behind) } => {

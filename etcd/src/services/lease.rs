@@ -10,7 +10,8 @@ use crate::messages::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use futures::StreamExt;
-use quorate::Reason;
+use quorate::client::LeaseGranted;
+use quorate::{Client, Reason};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
@@ -22,20 +23,29 @@ fn seconds(time: Duration) -> i64 {
     time.as_secs().cast_signed()
 }
 
-pub(crate) async fn grant(
-    connection: &Connection,
-    request: LeaseGrantRequest,
-) -> Result<LeaseGrantResponse, Status> {
-    // With the id 0, the group chooses one.
-    let grant = |ttl| connection.client.lease_grant(Duration::from_secs(ttl)).id(lease(request.id));
-    let mut granted = grant(request.ttl.max(0).cast_unsigned()).await;
-    // etcd raises a time to live that is too short.
+/// Grants a lease. Like etcd, raises a time to live that is too short for the heartbeat. With the id 0, the group chooses
+/// one.
+pub(super) async fn grant_at_least(
+    client: &Client,
+    id: i64,
+    ttl: u64,
+) -> Result<LeaseGranted, Status> {
+    let grant = |ttl| client.lease_grant(Duration::from_secs(ttl)).id(lease(id));
+    let mut granted = grant(ttl).await;
     if let Err(error) = &granted
         && let Reason::TtlTooSmall { floor } = error.reason()
     {
         granted = grant(floor.as_secs() + u64::from(floor.subsec_nanos() > 0)).await;
     }
-    let granted = granted.map_err(to_status)?;
+    granted.map_err(to_status)
+}
+
+pub(crate) async fn grant(
+    connection: &Connection,
+    request: LeaseGrantRequest,
+) -> Result<LeaseGrantResponse, Status> {
+    let ttl = request.ttl.max(0).cast_unsigned();
+    let granted = grant_at_least(&connection.client, request.id, ttl).await?;
     let (id, ttl) = (granted.id.get().cast_signed(), seconds(granted.ttl));
     Ok(LeaseGrantResponse {
         header: connection.present_header().await?,

@@ -4,6 +4,7 @@
 //! Each caller has an *entry*: the key `<name>/<its lease in hex>`, attached to that lease. The entry with the lowest
 //! create revision is the *first*, and holds the lock or leads. Each other caller waits for the entry before its own.
 
+use super::lease::grant_at_least;
 use super::numbers::lease;
 use crate::connection::Connection;
 use crate::errors::{to_status, unexpected_result};
@@ -16,7 +17,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 /// The time to live of the lease that a caller gets if it names none. The server does not renew it.
-const DEFAULT_TTL: Duration = Duration::from_secs(60);
+const DEFAULT_TTL_SECONDS: u64 = 60;
 const WITHDRAW_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug)]
@@ -107,7 +108,7 @@ async fn add(
     value: Bytes,
 ) -> Result<(Entry, bool), Status> {
     if id == 0 {
-        id = client.lease_grant(DEFAULT_TTL).await.map_err(to_status)?.id.get().cast_signed();
+        id = grant_at_least(client, 0, DEFAULT_TTL_SECONDS).await?.id.get().cast_signed();
     }
     let sign = if id < 0 { "-" } else { "" };
     let key = Bytes::from([name, format!("/{sign}{:x}", id.unsigned_abs()).as_bytes()].concat());

@@ -81,6 +81,24 @@ async fn a_member_joins_is_promoted_restarts_and_is_removed() {
 }
 
 #[tokio::test]
+async fn locks_and_promotions_work_with_the_longest_heartbeat() {
+    let folder = tempfile::tempdir().unwrap();
+    let ports = [0; 2].map(|_| (free_port(), free_port()));
+    let mut flags = vec!["--heartbeat-interval=10000".to_owned()];
+    let first = Process::start(PROGRAM, folder.path(), "first", ports[0], &flags);
+    first.ready().await;
+    let etcd = Etcd::connect(first.port).await;
+    etcd.lock(LockRequest { name: bytes("lock"), lease: 0 }).await.unwrap();
+
+    flags.push(format!("--initial-cluster=first=http://127.0.0.1:{}", ports[0].1));
+    flags.push("--initial-cluster-state=existing".to_owned());
+    let new = Process::start(PROGRAM, folder.path(), "new", ports[1], &flags);
+    new.ready().await;
+    let listed = etcd.members(MemberListRequest { linearizable: true }).await.unwrap();
+    etcd.promote(MemberPromoteRequest { id: listed.members[1].id }).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_full_group_shows_etcds_alarm_and_error() {
     let folder = tempfile::tempdir().unwrap();
     let flags = ["--quota-backend-bytes=1048576".to_owned()];

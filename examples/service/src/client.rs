@@ -18,6 +18,9 @@ pub async fn run(
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
     let mut stop = pin!(stop);
+    tracing::info!(
+        "waiting for a member at {endpoints}: if none runs there, start one, or correct QUORATE_ENDPOINTS"
+    );
     let builder = with_security(Client::builder().endpoints([endpoints]))?;
     phase.send_replace(Phase::Starting("the client is waiting for the group"));
     let client = tokio::select! {

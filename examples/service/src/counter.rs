@@ -5,14 +5,15 @@
 
 use anyhow::{Context, Result, ensure};
 use quorate::recipes::{Config, Leadership};
-use quorate::{Client, Compare, Op, Revision};
+use quorate::{Client, Compare, Op, Reason, Revision, Session};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
 const VALUE: &str = "counter/value";
-/// If the leader of the election is killed or cut off, another process leads after this time.
+/// If the leader of the election is killed or cut off, another process leads after this time. A heartbeat above
+/// 2 s needs a longer one.
 const TTL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -27,7 +28,7 @@ pub async fn settings(client: &Client) -> quorate::Result<Config<Settings>> {
 
 /// Campaigns under `name`, and counts whenever this process leads. Returns only after a permanent error.
 pub async fn run(client: &Client, name: &str, settings: &Config<Settings>) -> quorate::Result<()> {
-    let session = patiently(|| client.session(TTL)).await?;
+    let session = patiently(|| open_session(client)).await?;
     let count = async |leadership: Arc<Leadership>| {
         tracing::info!("{name} counts now, with the fencing token {}", leadership.token());
         loop {
@@ -38,6 +39,17 @@ pub async fn run(client: &Client, name: &str, settings: &Config<Settings>) -> qu
         }
     };
     session.election("counter").lead(name, count).await
+}
+
+/// Opens a session for [`TTL`], or for the shortest time that the heartbeat of the group allows.
+async fn open_session(client: &Client) -> quorate::Result<Session> {
+    match client.session(TTL).await {
+        Err(error) => match error.reason() {
+            Reason::TtlTooSmall { floor, .. } => client.session(*floor).await,
+            _ => Err(error),
+        },
+        opened => opened,
+    }
 }
 
 async fn add(client: &Client, leadership: &Leadership, step: u64) -> Result<()> {

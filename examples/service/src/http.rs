@@ -30,7 +30,8 @@ const BUCKETS: &[f64] = &[
 pub enum Phase {
     /// There is no node or client yet, for this reason.
     Starting(&'static str),
-    Member(Arc<Node>),
+    /// The node, and what to do while it is a learner.
+    Member(Arc<Node>, watch::Receiver<String>),
     Client(Config<Settings>),
     Stopping,
 }
@@ -67,7 +68,7 @@ pub fn serve(listener: TcpListener, phase: watch::Receiver<Phase>) -> anyhow::Re
 
 async fn livez(State(phase): State<watch::Receiver<Phase>>) -> (StatusCode, String) {
     let failure = match &*phase.borrow() {
-        Phase::Member(node) => {
+        Phase::Member(node, _) => {
             Some(node.health()).filter(|it| !it.is_alive).map(|it| it.to_string())
         }
         Phase::Client(settings) => settings.ended().map(|error| error.to_string()),
@@ -79,8 +80,8 @@ async fn livez(State(phase): State<watch::Receiver<Phase>>) -> (StatusCode, Stri
 async fn readyz(State(phase): State<watch::Receiver<Phase>>) -> (StatusCode, String) {
     let failure = match &*phase.borrow() {
         Phase::Starting(reason) => Some(format!("not ready: {reason}")),
-        Phase::Member(node) => match node.health() {
-            health if health.is_ready => missing_vote(&node.status()),
+        Phase::Member(node, advice) => match node.health() {
+            health if health.is_ready => missing_vote(&node.status(), &advice.borrow()),
             health => Some(health.to_string()),
         },
         Phase::Client(settings) => {
@@ -91,23 +92,12 @@ async fn readyz(State(phase): State<watch::Receiver<Phase>>) -> (StatusCode, Str
     answer(failure, "ready")
 }
 
-/// If this member is a learner, says how to make it a voter.
+/// If this member is a learner, says so, with the `advice` that makes it a voter.
 ///
 /// A learner can serve requests, but must not count as ready. The disruption budget counts ready pods, so it would
 /// allow the eviction of one of the two voters that are left, and the group would lose its majority.
-fn missing_vote(status: &Status) -> Option<String> {
-    let Status { id, members, voters, .. } = status;
-    if voters.contains(id) {
-        return None;
-    }
-    let own = members.iter().find(|(member, _)| member == id).map(|(_, address)| address);
-    let lost =
-        members.iter().find(|(member, address)| voters.contains(member) && Some(address) == own);
-    let command = match lost {
-        Some((lost, _)) => format!("quorate replace {lost}"),
-        None => format!("quorate promote {id}"),
-    };
-    Some(format!("not ready: member {id} is a learner; make it a voter with `{command}`"))
+fn missing_vote(Status { id, voters, .. }: &Status, advice: &str) -> Option<String> {
+    (!voters.contains(id)).then(|| format!("not ready: member {id} is a learner; {advice}"))
 }
 
 fn answer(failure: Option<String>, success: &str) -> (StatusCode, String) {

@@ -12,6 +12,7 @@
 mod client;
 mod counter;
 mod http;
+mod learner;
 mod member;
 
 use anyhow::{Context, Result, bail};
@@ -69,8 +70,9 @@ fn stop_signal() -> Result<impl Future<Output = ()>> {
     })
 }
 
-/// The value of an environment variable, without white space around it. An empty variable counts as not set.
+/// The value of an environment variable, without white space and quotes around it. An empty variable counts as not set.
 fn variable(name: &str) -> Option<String> {
-    let value = std::env::var_os(name)?.to_string_lossy().trim().to_owned();
+    let is_around = |char: char| char.is_whitespace() || char == '"' || char == '\'';
+    let value = std::env::var_os(name)?.to_string_lossy().trim_matches(is_around).to_owned();
     (!value.is_empty()).then_some(value)
 }

@@ -85,7 +85,7 @@ async fn the_leadership_does_not_move_to_a_learner_a_stranger_or_a_member_that_i
     let status = learner.status();
     assert_eq!((status.role, status.voters.len(), status.quorum), (Some(Role::Learner), 3, 2));
     let refused = client.move_leader(member).await.unwrap_err();
-    assert!(refused.to_string().contains("promote it first"), "{refused}");
+    assert!(refused.to_string().contains("choose a voter"), "{refused}");
     let refused = client.move_leader(77).await.unwrap_err();
     assert_eq!(*refused.reason(), Reason::MemberNotFound { node: 77.into() });
 

@@ -51,8 +51,8 @@ const FILES: &str = "raft-log";
 /// The time limit for closing a state. Closing waits only for open readers, and there should be none.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 /// The last sentence of an error about a log that may be lost.
-const IF_LOST: &str =
-    "If it is lost, empty both folders, join as a new member, and replace this one";
+const IF_LOST: &str = "If it is lost and the other members are a majority, empty both folders, join as a new member, and replace this one. \
+     If they are not, make a new group from another member or from a backup";
 
 /// The data folder of a member, and its log folder if the options name one.
 #[derive(Debug)]

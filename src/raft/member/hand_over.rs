@@ -101,7 +101,7 @@ pub(crate) async fn move_leader(context: &MemberContext, to: NodeId) -> Result<R
         return Err(Reason::MembersAreChanging.into());
     }
     if !members.voter_ids().any(|voter| voter == successor) {
-        let detail = format!("member {to} is a learner, and cannot lead: promote it first");
+        let detail = format!("member {to} is a learner, and cannot lead: choose a voter");
         return Err(Reason::BadMembers { detail }.into());
     }
     wait_for_successor(context, successor, asked).await?;

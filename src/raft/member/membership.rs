@@ -55,6 +55,9 @@ const LAG_MAX: u64 = 1000;
 /// timeout of the joining node's request, which waits for the check.
 const FIRST_ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
+/// The longest time for which `check_quorum` waits for the next regular heartbeat.
+const HEARTBEAT_WAIT_MAX: Duration = Duration::from_secs(1);
+
 /// The steps that a requested change needs.
 #[derive(Debug, PartialEq, Eq)]
 enum Plan {
@@ -180,7 +183,7 @@ async fn check_address(
             let address = &join.address;
             let detail = format!(
                 "member {node} is at {address} and answers: give this node an address of its own with listen() or \
-                 advertise(), or remove or stop member {node} first"
+                 advertise()"
             );
             return Err(Reason::BadMembers { detail }.into());
         }
@@ -371,7 +374,11 @@ async fn check_quorum(context: &MemberContext, voters: &BTreeSet<u64>) -> Result
             };
             return Err(Reason::QuorumAtRisk { detail }.into());
         }
-        sleep(context.timing.heartbeat / 4).await;
+        // A caller would give up before a long heartbeat is due. If openraft has ended, the change fails later.
+        if context.timing.heartbeat > HEARTBEAT_WAIT_MAX {
+            let _ = context.raft.trigger().heartbeat().await;
+        }
+        sleep(context.timing.heartbeat.min(HEARTBEAT_WAIT_MAX) / 4).await;
     }
 }
 

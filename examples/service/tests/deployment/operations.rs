@@ -60,7 +60,7 @@ async fn a_pod_without_its_volume_joins_and_is_ready_only_as_a_voter() {
     // The first founder is the one that could found a second group. At its second loss its id is no founder's.
     for _ in 0..2 {
         let lost = cluster.members_at(&group, 0).await[0].id;
-        let advice = format!("`quorate replace {lost}`");
+        let advice = format!("make it a voter with `quorate replace {lost} --with ");
         let pod = &mut cluster.members[0];
         pod.kill();
         std::fs::remove_dir_all(&pod.volume).unwrap();
@@ -84,6 +84,60 @@ async fn a_pod_without_its_volume_joins_and_is_ready_only_as_a_voter() {
     cluster.members[1].kill();
     counts_up_by(&group, 1).await;
     writer.finish(&group).await;
+}
+
+#[tokio::test]
+async fn a_successor_at_another_address_is_advised_to_replace_the_lost_voter() {
+    let mut cluster = Cluster::new().start().await;
+    let group = cluster.connect().await;
+    let lost = cluster.members_at(&group, 0).await[0].id;
+    let (address, pod) = (cluster.spare_address, &mut cluster.members[0]);
+    pod.kill();
+    std::fs::remove_dir_all(&pod.volume).unwrap();
+    let founders = pod.variables.remove("QUORATE_FORM").unwrap();
+    pod.set("QUORATE_JOIN", founders);
+    pod.set("QUORATE_LISTEN", address);
+    pod.set("QUORATE_ADVERTISE", address);
+    pod.start().await;
+    pod.becomes_unready(&format!("if it is lost, run `quorate replace {lost} --with 1024`")).await;
+
+    group.replace_member(lost).with(1024).await.unwrap();
+    pod.becomes_ready().await;
+    cluster.members[1].kill();
+    group.put("key", "the group survives another loss").await.unwrap();
+}
+
+#[tokio::test]
+async fn pods_that_lose_all_volumes_one_after_the_other_found_a_new_group() {
+    let mut cluster = Cluster::new().start().await;
+    cluster.connect().await.put("old", "").await.unwrap();
+    cluster.members[..2].iter_mut().for_each(Pod::kill);
+    for pod in &mut cluster.members[..2] {
+        std::fs::remove_dir_all(&pod.volume).unwrap();
+        pod.start().await;
+        pod.becomes_unready("is joining again").await;
+    }
+    // While the third pod is down it may still have the data, so the others wait for it.
+    cluster.members[2].kill();
+    for pod in &cluster.members[..2] {
+        pod.logs("`quorate recover`").await;
+        pod.becomes_unready("waits for the other founders").await;
+    }
+    std::fs::remove_dir_all(&cluster.members[2].volume).unwrap();
+    cluster.members[2].start().await;
+    cluster.becomes_ready().await;
+    assert_eq!(cluster.connect().await.get("old").await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn the_service_counts_with_the_longest_heartbeat() {
+    let mut cluster = Cluster::new();
+    let pod = &mut cluster.members[0];
+    pod.set("QUORATE_FORM", pod.address("quorate"));
+    pod.set("QUORATE_HEARTBEAT", "10s");
+    pod.start().await;
+    pod.logs("counts now").await;
+    pod.terminate().await;
 }
 
 #[tokio::test]

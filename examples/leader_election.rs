@@ -15,7 +15,6 @@
 
 use quorate::recipes::Leadership;
 use quorate::{Client, Node, Op, Reason, Result};
-use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -123,7 +122,7 @@ async fn lead_once(client: Client, name: String, last: Arc<AtomicU64>) -> Result
 /// Starts three members on free ports.
 async fn three_members(folder: &Path) -> Result<Vec<Node>> {
     loop {
-        let addresses = free_addresses();
+        let addresses = (0..3).map(|_| free_address().expect("a port is free")).collect::<Vec<_>>();
         let mut founding = JoinSet::new();
         for address in &addresses {
             let data = folder.join(address.replace(':', "-"));
@@ -144,9 +143,10 @@ async fn three_members(folder: &Path) -> Result<Vec<Node>> {
     }
 }
 
-fn free_addresses() -> Vec<String> {
-    let bind = |_| TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let listeners: Vec<TcpListener> = (0..3).map(bind).collect();
-    let address = |listener: &TcpListener| listener.local_addr().expect("it is bound").to_string();
-    listeners.iter().map(address).collect()
+/// A free address on this machine. The closed connection leaves the port in TIME_WAIT: for a minute the system does not choose it for
+/// another socket, but a member can listen on it.
+fn free_address() -> std::io::Result<String> {
+    let port = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let _caller = std::net::TcpStream::connect(port.local_addr()?)?;
+    Ok(port.accept()?.0.local_addr()?.to_string())
 }

@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 #[tokio::main]
 async fn main() -> Result<()> {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let addresses = free_addresses();
+    let addresses = (0..3).map(|_| free_address().expect("a port is free")).collect::<Vec<_>>();
     let start = |at: usize| member(folder.path(), &addresses, at);
     let members = futures::future::try_join3(start(0), start(1), start(2)).await?;
     let mut members = [Some(members.0), Some(members.1), Some(members.2)];
@@ -95,10 +95,10 @@ async fn member(folder: &Path, addresses: &[String], at: usize) -> Result<Node> 
     Ok(node)
 }
 
-fn free_addresses() -> Vec<String> {
-    let free = |_| std::net::TcpListener::bind("127.0.0.1:0").expect("there is a free port");
-    let ports: Vec<_> = (0..3).map(free).collect(); // bound at the same time, so that they differ
-    let address =
-        |port: &std::net::TcpListener| port.local_addr().expect("it is bound").to_string();
-    ports.iter().map(address).collect()
+/// A free address on this machine. The closed connection leaves the port in TIME_WAIT: for a minute the system does not choose it for
+/// another socket, but a member can listen on it.
+fn free_address() -> std::io::Result<String> {
+    let port = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let _caller = std::net::TcpStream::connect(port.local_addr()?)?;
+    Ok(port.accept()?.0.local_addr()?.to_string())
 }

@@ -31,8 +31,7 @@ const TTL: Duration = Duration::from_secs(5);
 #[tokio::main]
 async fn main() -> Result<()> {
     let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let port = std::net::TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr());
-    let address = port.expect("there is a free port").to_string();
+    let address = free_address().expect("a port is free");
     let node = start(folder.path(), &address).await?;
 
     let caller = Client::connect([address.clone()]).await?;
@@ -97,4 +96,12 @@ async fn wait_for_list(billing: &mut Mirror<Instance>, addresses: &[&str]) -> Re
         }
         billing.changed().await?;
     }
+}
+
+/// A free address on this machine. The closed connection leaves the port in TIME_WAIT: for a minute the system does not choose it for
+/// another socket, but a member can listen on it.
+fn free_address() -> std::io::Result<String> {
+    let port = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let _caller = std::net::TcpStream::connect(port.local_addr()?)?;
+    Ok(port.accept()?.0.local_addr()?.to_string())
 }

@@ -14,7 +14,6 @@
 
 use quorate::{Client, Node, Session};
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -140,13 +139,7 @@ struct Group {
 
 impl Group {
     fn start() -> Result<Self> {
-        let free = || TcpListener::bind("127.0.0.1:0");
-        let ports = [free()?, free()?, free()?]; // bound at the same time, so that they differ
-        let mut addresses = Vec::new();
-        for port in &ports {
-            addresses.push(port.local_addr()?.to_string());
-        }
-        drop(ports);
+        let addresses = vec![free_address()?, free_address()?, free_address()?];
         let folder = tempfile::Builder::new().prefix("quorate-").tempdir()?;
         let (members, lines, unread) = (Vec::new(), channel(), Vec::new());
         let mut group = Self { members, leader: None, addresses, lines, unread, folder };
@@ -251,4 +244,12 @@ async fn until_the_end(work: impl Future<Output = Result>) -> Result {
         done = work => done,
         _ = ended => Ok(()),
     }
+}
+
+/// A free address on this machine. The closed connection leaves the port in TIME_WAIT: for a minute the system does not choose it for
+/// another socket, but a member can listen on it.
+fn free_address() -> std::io::Result<String> {
+    let port = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let _caller = std::net::TcpStream::connect(port.local_addr()?)?;
+    Ok(port.accept()?.0.local_addr()?.to_string())
 }

@@ -13,10 +13,10 @@ use crate::agent::{HiqliteMember, Part, Role};
 use crate::etcd::server as etcd;
 use crate::job::{Act, Job, Place, Reply, Sample};
 use crate::meter::monotonic_ns;
+use crate::ports::free_port;
 use crate::proc::{self, Memory};
 use crate::store::{Result, Store};
 use bytes::Bytes;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -160,7 +160,7 @@ impl Group {
             side,
             settings: settings.clone(),
             folder,
-            ports: free_ports(settings.members)?,
+            ports: (0..settings.members).map(|_| (free_port(), free_port())).collect(),
             members: Vec::new(),
             leader: 0,
             remote: None,
@@ -578,18 +578,6 @@ impl Agent {
             reply => Ok(reply),
         }
     }
-}
-
-/// Two free ports for each member. Another process could still take them before the members do.
-fn free_ports(members: usize) -> Result<Vec<(u16, u16)>> {
-    let mut held = Vec::new();
-    let mut port = || -> Result<u16> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
-        let port = listener.local_addr()?.port();
-        held.push(listener);
-        Ok(port)
-    };
-    (0..members).map(|_| Ok((port()?, port()?))).collect()
 }
 
 /// A load with the usual parameters.

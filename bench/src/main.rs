@@ -23,6 +23,8 @@ mod ours;
 mod pair;
 mod plan;
 mod plots;
+#[path = "../../src/testing/ports.rs"]
+mod ports;
 mod proc;
 mod report;
 mod scale;

@@ -37,9 +37,7 @@ const UPDATES: usize = 50;
 #[tokio::main]
 async fn main() -> Result {
     let folder = tempfile::tempdir()?;
-    let free = || std::net::TcpListener::bind("127.0.0.1:0");
-    let peers =
-        [free()?, free()?, free()?].map(|it| it.local_addr().expect("it is bound").to_string());
+    let peers = [free_address()?, free_address()?, free_address()?];
     let member = |index: usize| {
         let builder = Node::builder(folder.path().join(index.to_string())).keep_all_history();
         builder.listen(&peers[index]).form(peers.clone())
@@ -250,4 +248,12 @@ async fn compactor(etcd: &GrpcClient, mut cached: watch::Receiver<i64>) -> Resul
 #[test]
 fn the_patterns_of_kubernetes_hold() {
     main().unwrap();
+}
+
+/// A free address on this machine. The closed connection leaves the port in TIME_WAIT: for a minute the system does not choose it for
+/// another socket, but a member can listen on it.
+fn free_address() -> std::io::Result<String> {
+    let port = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let _caller = std::net::TcpStream::connect(port.local_addr()?)?;
+    Ok(port.accept()?.0.local_addr()?.to_string())
 }

@@ -4,7 +4,6 @@
 
 use std::fmt::Display;
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -64,14 +63,8 @@ impl Group {
     }
 
     fn start() -> Result<Self> {
-        let free = || TcpListener::bind("127.0.0.1:0");
-        let ports = [free()?, free()?, free()?]; // bound at the same time, so that they differ
-        let mut addresses = Vec::new();
-        for port in &ports {
-            addresses.push(port.local_addr()?.to_string());
-        }
+        let mut addresses = vec![free_address()?, free_address()?, free_address()?];
         addresses.sort(); // member ids follow this command
-        drop(ports);
         let folder = tempfile::Builder::new().prefix("quorate-").tempdir()?;
         let (lines, unread, until) = (channel(), Vec::new(), Instant::now() + TIME_MAX);
         let mut group = Self { members: Vec::new(), addresses, lines, unread, until, folder };
@@ -261,4 +254,12 @@ pub(crate) fn name(index: usize) -> String {
 
 fn first_word(line: &str) -> &str {
     line.split(' ').next().unwrap_or(line)
+}
+
+/// A free address on this machine. The closed connection leaves the port in TIME_WAIT: for a minute the system does not choose it for
+/// another socket, but a member can listen on it.
+fn free_address() -> std::io::Result<String> {
+    let port = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let _caller = std::net::TcpStream::connect(port.local_addr()?)?;
+    Ok(port.accept()?.0.local_addr()?.to_string())
 }

@@ -8,7 +8,6 @@ use super::{Etcd, Session, Watch};
 use crate::store::{Change, Fresh, Held, Session as _, Store, Watch as _};
 use bytes::Bytes;
 use futures::future::{FutureExt, join_all, try_join_all};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::Duration;
@@ -92,8 +91,7 @@ fn spawn(binary: &Path, folder: &Path, [peer, client]: [u16; 2]) -> Child {
 
 /// A port for other members, which is not used, and one for clients.
 fn free_ports() -> [u16; 2] {
-    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    listeners.map(|listener| listener.local_addr().unwrap().port())
+    [(); 2].map(|()| crate::ports::free_port())
 }
 
 fn bytes(text: &str) -> Bytes {

@@ -2,10 +2,10 @@
 
 use super::{Hiqlite, VERSION};
 use crate::agent::{HiqliteMember, Part};
+use crate::ports::free_port;
 use crate::store::{Fresh, Held, Session, Store};
 use bytes::Bytes;
 use futures::future::try_join_all;
-use std::net::TcpListener;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
@@ -15,10 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Starts three members. Their files are deleted with the folder, and they end with the runtime of the test.
 async fn start(part: Part) -> (TempDir, Vec<Hiqlite>) {
     let folder = tempfile::tempdir().unwrap();
-    let listeners: Vec<_> = (0..6).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let port = |at: usize| listeners[at].local_addr().unwrap().port();
-    let ports: Vec<_> = (0..3).map(|index| (port(index), port(index + 3))).collect();
-    drop(listeners);
+    let ports: Vec<_> = (0..3).map(|_| (free_port(), free_port())).collect();
     let members: Vec<_> = (0..3)
         .map(|index| {
             let folder = folder.path().join(index.to_string());

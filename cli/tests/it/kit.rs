@@ -8,10 +8,8 @@ use quorate::{Client, Node, Tls};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -226,7 +224,6 @@ pub struct Member {
 /// Members are named by their position in `members`. Dropping the group kills them.
 pub struct Group {
     pub members: Vec<Member>,
-    ip: Ipv4Addr,
     has_tls: bool,
     folder: TempDir,
 }
@@ -239,11 +236,8 @@ impl Group {
 
     /// Like `start`. `prepare` gets the data folder of each founder before the founder starts.
     pub fn start_with(size: usize, has_tls: bool, mut prepare: impl FnMut(&Path)) -> Self {
-        static GROUPS: AtomicU8 = AtomicU8::new(1);
-        let [_, _, high, low] = std::process::id().to_be_bytes();
-        let ip = Ipv4Addr::new(127, high | 0x80, low, GROUPS.fetch_add(1, Ordering::Relaxed));
         let folder = tempfile::tempdir().unwrap();
-        let mut group = Self { members: Vec::new(), ip, has_tls, folder };
+        let mut group = Self { members: Vec::new(), has_tls, folder };
         for _ in 0..size {
             let at = group.add(group.free_address());
             prepare(&group.members[at].data_dir);
@@ -264,8 +258,7 @@ impl Group {
 
     /// An address of this group's own at which nothing listens.
     pub fn free_address(&self) -> String {
-        let bind = || TcpListener::bind((self.ip, 0)).unwrap().local_addr().unwrap().to_string();
-        std::iter::repeat_with(bind).find(|it| !self.addresses().contains(it)).unwrap()
+        crate::ports::free_address()
     }
 
     /// The addresses of all members, also of those that are down.

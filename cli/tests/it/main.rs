@@ -1,5 +1,5 @@
 //! Tests of the built command against groups of real processes.
-#![cfg(target_os = "linux")] // the kit uses further addresses of 127.0.0.0/8
+#![cfg(target_os = "linux")] // `lock` and `elect` run commands only on Linux
 
 mod backup;
 mod check;
@@ -9,5 +9,7 @@ mod exclusive;
 mod keys;
 mod kit;
 mod members;
+#[path = "../../../src/testing/ports.rs"]
+mod ports;
 mod terminal;
 mod ui;

@@ -12,7 +12,6 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -21,25 +20,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
+pub(crate) use crate::ports::free_port;
+
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-etcd");
 /// Enough for anything on a busy machine.
 pub const LONG: Duration = Duration::from_secs(90);
 
 pub fn bytes(text: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(text.as_ref())
-}
-
-/// A port that stays free until a process listens on it. It is below the ports that the system gives to connections, and no
-/// other test of this process gets it.
-pub fn free_port() -> u16 {
-    static GIVEN: AtomicU16 = AtomicU16::new(0);
-    loop {
-        let port =
-            12_000 + (std::process::id() % 40) as u16 * 400 + GIVEN.fetch_add(1, Ordering::Relaxed);
-        if std::net::TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
 }
 
 pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {

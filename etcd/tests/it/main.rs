@@ -7,6 +7,8 @@ mod json;
 mod kit;
 mod large;
 mod locks;
+#[path = "../../../src/testing/ports.rs"]
+mod ports;
 mod program;
 mod same_as_etcd;
 mod watches;

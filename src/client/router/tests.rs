@@ -85,10 +85,8 @@ async fn clients_switch_to_a_random_other_endpoint() {
 async fn a_client_that_reaches_no_member_directly_stays_with_its_proxies() {
     let configured: Vec<String> = (1..=2).map(|port| format!("127.0.0.1:{port}")).collect();
     let router = router_of(&configured);
-    // Give the member an address that refuses connections: a port that is bound but does not listen.
-    let member = tokio::net::TcpSocket::new_v4().unwrap();
-    member.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let members = [(1.into(), member.local_addr().unwrap().to_string())].into();
+    // Give the member an address that refuses connections.
+    let members = [(1.into(), crate::wire::ports::free_address())].into();
     router.0.update_members(&Status { members, ..crate::client::fake::Fake::status_of(1) }, true);
     let noticed = async {
         while !router.0.endpoints().is_behind_proxy {

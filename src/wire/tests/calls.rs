@@ -384,10 +384,7 @@ async fn the_outcome_of_a_cancelled_call_is_unknown_only_if_a_write_was_sent() {
 
 #[tokio::test]
 async fn a_refusal_shows_an_exit_only_at_the_dialed_port_and_while_another_member_answers() {
-    // A port that is bound but does not listen refuses connections.
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let (port, other) = (socket.local_addr().unwrap().port(), Kit::new().await);
+    let (port, other) = (ports::free_port(), Kit::new().await);
     let (ended, connections) =
         (format!("127.0.0.1:{port}"), crate::wire::RenewalConnections::new(Security::Loopback));
     connections.set_members([(1, ended.clone()), (SERVER, other.address.clone())].into());

@@ -49,6 +49,7 @@ pub(crate) async fn check(
 ) -> Result<(), Error> {
     let at = &join.address;
     let deadline = Instant::now() + CONNECT_LIMIT;
+    let mut earlier = None;
     loop {
         let answer = timeout_at(deadline, wire::identify(at, security, levels)).await;
         let why = match answer {
@@ -65,7 +66,10 @@ pub(crate) async fn check(
                 Reason::VersionsDiffer { .. } => return Err(error),
                 _ => error.to_string(),
             },
-            Err(_) => format!("{at}: no answer within {CONNECT_LIMIT:?}"),
+            // On a busy machine the last attempt may begin too late to fail as the earlier ones did.
+            Err(_) => {
+                earlier.unwrap_or_else(|| format!("{at}: no answer within {CONNECT_LIMIT:?}"))
+            }
         };
         if deadline.saturating_duration_since(Instant::now()) <= RETRY_EVERY {
             let (leader, next) = (own.node, next_step(at));
@@ -74,6 +78,7 @@ pub(crate) async fn check(
             );
             return Err(Reason::BadAddress { detail }.into());
         }
+        earlier = Some(why);
         sleep(RETRY_EVERY).await;
     }
 }
@@ -113,6 +118,23 @@ fn next_step(at: &str) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn the_error_names_the_refusal_although_the_last_attempt_begins_too_late() {
+        let own = Identity { group: 7, node: 1, incarnation: 10 };
+        let address = wire::ports::free_address();
+        let join = Join { address, incarnation: 42, name: String::new(), heartbeat: RETRY_EVERY };
+        let stall = async {
+            sleep(RETRY_EVERY / 2).await;
+            tokio::time::pause();
+            tokio::time::advance(CONNECT_LIMIT).await;
+            tokio::time::resume();
+        };
+        let (checked, ()) =
+            tokio::join!(check(own, &Security::Loopback, Levels::ALL, &join), stall);
+        let error = checked.unwrap_err().to_string();
+        assert!(error.contains("Connection refused"), "{error}");
+    }
 
     #[test]
     fn another_process_at_the_advertised_address_is_not_taken_for_the_joining_node() {

@@ -44,4 +44,5 @@ pub use ops::{Op, OpResult, TxnOutcome};
 pub use profile::MemberProfile;
 pub use range::KeyRange;
 pub use reads::{Consistency, Page, SortBy};
+pub(crate) use status::read_in_any_form;
 pub use status::{LeaseStatus, Member, Role, SessionOwner, Status};

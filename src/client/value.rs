@@ -10,6 +10,7 @@ mod text;
 
 use crate::codec::{self, GuardedWriter, TOO_DEEP, Unfit};
 use crate::error::{Error, Reason, Result};
+use crate::types::read_in_any_form;
 use bytes::Bytes;
 use scan::{Loss, NUMBERS_ARE_TEXT, Scan, ScanError};
 use serde::{Serialize, de::DeserializeOwned};
@@ -181,10 +182,13 @@ impl Codec {
                     again.ok_or_else(|| text::describe_json_error(&json, &error))
                 })
             }
-            Self::Bincode => codec::decode_value(stored, stack).map_err(|unfit| match unfit {
-                Unfit::Cause(cause) => cause.to_owned(),
-                Unfit::Custom(text) => text::redact(&text, |text| text.is_in_bytes(stored)),
-            }),
+            Self::Bincode => {
+                read_in_any_form(|| codec::decode_value(stored, stack)).map_err(|unfit| match unfit
+                {
+                    Unfit::Cause(cause) => cause.to_owned(),
+                    Unfit::Custom(text) => text::redact(&text, |text| text.is_in_bytes(stored)),
+                })
+            }
         }
     }
 

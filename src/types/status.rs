@@ -1,5 +1,10 @@
 //! The status of leases, members and nodes.
 
+mod form;
+
+pub(crate) use form::read_in_any_form;
+
+use self::form::{first_level, first_version, no_revision};
 use super::{Alarm, Health, LeaseId, MemberProfile, NodeId, Revision};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -83,43 +88,43 @@ pub struct Status {
     /// that this node has applied. The leader raises the level when all members are reachable, all support a higher
     /// level, and none was started with `hold_format_level`. After that, no member can go back to a release of quorate
     /// that does not support the new level. A member that runs quorate 0.1.0 always has level 1.
-    #[serde(default = "first_level")]
+    #[serde(default = "first_level", deserialize_with = "form::format_level")]
     pub format_level: u16,
     /// The version of quorate that the node runs. A node of version 0.1.0 does not report the fields below this one:
     /// they are then `None`, 0 or empty.
-    #[serde(default = "first_version")]
+    #[serde(default = "first_version", deserialize_with = "form::version")]
     pub version: String,
     /// The role of the node in Raft.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "form::later")]
     pub role: Option<Role>,
     /// The members that have a vote. During a membership change, the list has both the old and the new voters.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "form::later")]
     pub voters: Vec<NodeId>,
     /// How many voters make a majority. During a membership change, this is the majority of the new voters.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "form::later")]
     pub quorum: u32,
     /// The index of the last entry in this node's log.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "form::later")]
     pub last_index: Option<u64>,
     /// The highest log index that this node knows to be committed.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "form::later")]
     pub committed_index: Option<u64>,
     /// The oldest revision that can be read and watched; 0 if the history was never compacted.
-    #[serde(default = "no_revision")]
+    #[serde(default = "no_revision", deserialize_with = "form::compact_revision")]
     pub compact_revision: Revision,
     /// How many requests of clients this node has handled since its start, without watches and status requests.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "form::later")]
     pub requests: u64,
     /// The alarms that are raised on this node. The node updates the list once per heartbeat interval.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "form::later")]
     pub alarms: Vec<Alarm>,
     /// Whether the node can serve requests, and if not, why.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "form::later")]
     pub health: Option<Health>,
     /// The names and client addresses of the members that have set any, in the order of their ids. The members tell each
     /// other when they start, and do not store them. So a member is missing here if it has been down since all other
     /// members were started.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "form::later")]
     pub profiles: Vec<MemberProfile>,
 }
 
@@ -209,19 +214,6 @@ pub enum SessionOwner {
     Member(NodeId),
     /// A client in another process.
     RemoteClient,
-}
-
-fn first_version() -> String {
-    "0.1.0".to_owned()
-}
-
-fn no_revision() -> Revision {
-    Revision::from(0)
-}
-
-/// The default for `format_level` when deserializing a status of version 0.1.0, which lacks the field.
-fn first_level() -> u16 {
-    1
 }
 
 /// A member of the group, as the leader sees it. [`Client::members`](crate::Client::members) lists all members.

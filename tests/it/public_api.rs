@@ -6,6 +6,7 @@
 //! the other tests.
 
 mod errors;
+mod forms;
 mod generics;
 mod members;
 mod plain_data;

@@ -19,7 +19,7 @@ pub(super) fn key_value() -> KeyValue {
 }
 
 /// Reads a text of the released version, and checks that the value is written with at least the same fields.
-fn read<T: Serialize + DeserializeOwned>(text: &str) -> T {
+pub(super) fn read<T: Serialize + DeserializeOwned>(text: &str) -> T {
     let value: T = serde_json::from_str(text).unwrap_or_else(|error| panic!("{text}: {error}"));
     let written = serde_json::to_string(&value).unwrap();
     let parse = |text: &str| serde_json::from_str::<Value>(text).unwrap();

@@ -21,7 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::{self, ServerConfig};
 use tonic::body::Body;
 
 /// The version of etcd that a server reports by default. Kubernetes turns features off below 3.5.13.
@@ -232,23 +232,33 @@ impl Listener {
                 tracing::warn!(%cause, "cannot accept further connections of etcd's clients");
             }
         };
+        let mut refused_at: Option<Instant> = None;
         loop {
             let accepted = tokio::select! {
                 accepted = self.socket.accept() => accepted,
-                Some(_) = connections.join_next() => continue,
+                Some(ended) = connections.join_next() => {
+                    if let Ok(Some((caller, cause))) = ended
+                        && refused_at.is_none_or(|at| at.elapsed() >= WARNING_TIME)
+                    {
+                        refused_at = Some(Instant::now());
+                        tracing::warn!(%caller, %cause, "the TLS handshake of an etcd client was refused");
+                    }
+                    continue;
+                }
             };
             match accepted {
                 Ok(_) if connections.len() >= CONNECTIONS_MAX => {
                     warn(&"the listener has 10,000 connections")
                 }
-                Ok((stream, _)) => {
+                Ok((stream, caller)) => {
                     let connection = Arc::new(Connection::new(node.client(), Arc::clone(shared)));
                     let served =
                         serve_connection(stream, self.tls.clone(), connection, self.has_api);
                     connections.spawn(async move {
-                        if let Err(error) = served.await {
-                            tracing::debug!(%error, "the connection of an etcd client has ended");
-                        }
+                        let error = served.await.err()?;
+                        tracing::debug!(%error, "the connection of an etcd client has ended");
+                        let inner = error.downcast_ref::<std::io::Error>()?.get_ref()?;
+                        Some((caller, inner.downcast_ref::<rustls::Error>()?.clone()))
                     });
                 }
                 Err(error) => {

@@ -54,6 +54,22 @@ impl Stream {
             Self::Simulated(_) => Ok(()),
         }
     }
+
+    #[cfg(feature = "tls")]
+    pub(in crate::wire) fn peer_addr(&self) -> io::Result<SocketAddr> {
+        match self {
+            Self::Tcp(socket) => socket.peer_addr(),
+            Self::Simulated(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    #[cfg(feature = "tls")]
+    pub(in crate::wire) fn local_addr(&self) -> io::Result<SocketAddr> {
+        match self {
+            Self::Tcp(socket) => socket.local_addr(),
+            Self::Simulated(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
 }
 
 /// Evaluates `$call` on the inner socket, whether it is a TCP socket or a simulated socket.

@@ -1,6 +1,8 @@
 //! Tests of the wire over real sockets on loopback. This file has the test server and what the tests share.
 
 #[cfg(feature = "tls")]
+mod algorithms;
+#[cfg(feature = "tls")]
 pub(crate) mod authority;
 mod batching;
 mod calls;

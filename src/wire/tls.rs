@@ -33,6 +33,7 @@
 //! | [`files`], over [`pem`] and [`der`] | reads certificates and keys, and explains what is wrong with them |
 //! | [`config`] | makes configurations of rustls out of them |
 //! | [`verifier`] | decides which certificates are those of members |
+//! | [`refusals`] | explains and logs failed handshakes |
 //! | [`keys`] | private keys that sign handshakes |
 //! | [`provider`] | the cryptography |
 
@@ -42,10 +43,12 @@ mod files;
 mod keys;
 mod pem;
 mod provider;
+mod refusals;
 mod verifier;
 
 use self::config::{RustlsConfigs, TlsFiles, TlsSettings};
 use self::files::bad_option;
+use self::refusals::RefusalLog;
 use super::socket::{Socket, Stream};
 use crate::error::{Error, Reason, Result};
 use std::path::{Path, PathBuf};
@@ -104,7 +107,7 @@ pub struct Tls {
     state: Arc<Mutex<State>>,
 }
 
-/// What was last read from the files.
+/// What was last read from the files, and what was logged.
 #[derive(Debug, Default)]
 struct State {
     /// `None` until files were accepted for the first time.
@@ -116,6 +119,7 @@ struct State {
     is_reloading: bool,
     /// The last warning about the current files, and when it was logged.
     warned: Option<(String, Instant)>,
+    refusals: RefusalLog,
 }
 
 /// The contents of the last valid files, and the rustls configurations built from them.
@@ -266,7 +270,13 @@ impl Tls {
         let RustlsConfigs { server, members, .. } =
             self.configs().await.map_err(io::Error::other)?;
         let server = server.ok_or_else(|| io::Error::other("a member without a certificate"))?;
-        let stream = TlsAcceptor::from(server).accept(stream).await?;
+        let ends = [stream.peer_addr().ok(), stream.local_addr().ok()];
+        let stream = TlsAcceptor::from(server).accept(stream).await.inspect_err(|error| {
+            // A caller that only closes its connection is not logged: probes do that.
+            let Some(error) = refusals::of_rustls(error) else { return };
+            let Some(skipped) = self.state().refusals.count() else { return };
+            refusals::log(error, ends, skipped);
+        })?;
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let is_member = shown.is_some_and(|shown| members.has(shown));
         Ok((Socket::Tls(Box::new(TlsStream::from(stream))), is_member))
@@ -354,11 +364,12 @@ impl Tls {
 
 /// The error for a failed attempt to connect: `Untrusted` if either side refused a certificate, else `Unreachable`.
 pub(super) fn connection_error(address: &str, error: &io::Error) -> Error {
-    match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-        Some(refused) if is_untrusted(refused) => {
-            Reason::Untrusted { detail: format!("{address}: {refused}") }.into()
-        }
-        _ => Reason::Unreachable { detail: format!("{address}: {error}") }.into(),
+    let refused = refusals::of_rustls(error);
+    let cause = refused.map_or_else(|| error.to_string(), refusals::describe);
+    let detail = format!("{address}: {cause}");
+    match refused {
+        Some(refused) if is_untrusted(refused) => Reason::Untrusted { detail }.into(),
+        _ => Reason::Unreachable { detail }.into(),
     }
 }
 

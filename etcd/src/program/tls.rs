@@ -46,7 +46,16 @@ fn read_identity(certificate: &str, key: &str) -> Result<CertifiedKey, String> {
     let private = private
         .map_err(|_| format!("{key} has no private key in PEM format, or an encrypted one"))?;
     let identity = CertifiedKey::from_der(read_certificates(certificate)?, private, &provider());
-    identity.map_err(|error| format!("{key} cannot be used as the key of {certificate}: {error}"))
+    identity.map_err(|error| {
+        // rustls gives no cause if it cannot load a key.
+        let supported = match error {
+            quorate_etcd::rustls::Error::General(_) => {
+                "; supported are P-256, P-384, Ed25519, and RSA with 2048, 3072 or 4096 bits"
+            }
+            _ => "",
+        };
+        format!("{key} cannot be used as the key of {certificate}: {error}{supported}")
+    })
 }
 
 /// The server's certificate. A handshake reads the files again if they have changed.

@@ -199,6 +199,9 @@ async fn with_tls_only_clients_of_the_authority_are_served_and_certificates_can_
     assert!(succeeded(copy("1", &identity("ca", "client")).await).contains("Keys: 1,"));
     assert!(!copy("2", &identity("ca", "stranger")).await.status.success());
     assert!(!copy("2", &[ca]).await.status.success());
+    let refusals = || members[0].log().matches("handshake of an etcd client was refused").count();
+    until("the first refusal is logged", async || refusals() > 0).await;
+    assert!(members[0].log().contains("invalid peer certificate"), "{}", members[0].log());
     sign_other("server");
     succeeded(copy("2", &identity("other", "client")).await);
 }

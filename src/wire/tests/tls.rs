@@ -6,12 +6,12 @@ use std::fs;
 
 const CLIENT: &[&str] = &["worker.example.com"];
 
-async fn server(tls: &Tls) -> Kit {
+pub(super) async fn server(tls: &Tls) -> Kit {
     tls.check().unwrap();
     Kit::with(&ports::free_address(), Security::Tls(tls.clone()), ServerLimits::default()).await
 }
 
-fn client(kit: &Kit, tls: &Tls) -> RpcClient {
+pub(super) fn client(kit: &Kit, tls: &Tls) -> RpcClient {
     let security = Security::Tls(tls.clone());
     RpcClient::new(kit.address.clone(), Endpoint::client(), security, Handle::current())
 }
@@ -27,7 +27,7 @@ async fn call(mut peer: PeerClient) -> Result<Bytes, Error> {
 }
 
 /// Asserts that the call failed as unauthenticated, not retryable and not applied. Returns the error message.
-fn refusal(answer: Result<Bytes, Error>) -> String {
+pub(super) fn refusal(answer: Result<Bytes, Error>) -> String {
     let error = answer.expect_err("nobody is let in");
     assert_eq!(error.kind(), crate::error::ErrorKind::Unauthenticated, "{error}");
     assert!(!error.is_retryable() && !error.may_have_applied());

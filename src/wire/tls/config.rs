@@ -6,10 +6,11 @@
 
 use super::der;
 use super::files::{
-    bad_option, certificates, certified, fault_of_authorities, fault_of_own, missing_issuer,
-    private_keys,
+    bad_option, certificates, certified, fault_of_authorities, fault_of_issuers, fault_of_own,
+    missing_issuer, private_keys,
 };
 use super::provider::provider;
+use super::refusals::unsupported_signature;
 use super::verifier::MemberVerifier;
 use crate::error::Result;
 use std::fmt;
@@ -137,8 +138,15 @@ impl TlsSettings {
             }
             let unknown = [CertificateError::UnknownIssuer, CertificateError::BadSignature];
             let is_unknown = unknown.into_iter().any(|it| error == it.into());
+            let unsupported =
+                fault_of_issuers(chain, authorities).or_else(|| unsupported_signature(&error));
+            if unsupported.is_some() || !is_unknown {
+                let reason = unsupported.unwrap_or_else(|| error.to_string());
+                let detail = format!("{file} cannot be used with the authority in {ca}: {reason}");
+                return Err(bad_option(detail));
+            }
             let reason = fault_of_authorities(authorities)
-                .or_else(|| missing_issuer(chain, authorities).filter(|_| is_unknown))
+                .or_else(|| missing_issuer(chain, authorities))
                 .unwrap_or_else(|| error.to_string());
             return Err(bad_option(format!("{file} is not of the authority in {ca}: {reason}")));
         }

@@ -262,6 +262,20 @@ pub(super) fn fault_of_authorities(authorities: &[CertificateDer<'_>]) -> Option
     fault
 }
 
+/// Describes the first unsupported key among the authorities, intermediate ones included, that `chain` names as its issuers.
+pub(super) fn fault_of_issuers(
+    chain: &[CertificateDer<'_>],
+    authorities: &[CertificateDer<'_>],
+) -> Option<String> {
+    let issuers: Vec<_> =
+        chain.iter().filter_map(|it| Some(Certificate::read(it)?.issuer)).collect();
+    let known = chain.iter().chain(authorities).filter_map(|it| Certificate::read(it));
+    known.filter(|it| issuers.contains(&it.subject)).find_map(|issuer| {
+        let name = der::common_name(issuer.subject);
+        issuer.key_fault().map(|key| format!("the authority `{name}` has {key}"))
+    })
+}
+
 /// Describes why `chain` does not lead to any of `authorities`. Compares only issuer and subject names, not signatures.
 pub(super) fn missing_issuer(
     chain: &[CertificateDer<'_>],

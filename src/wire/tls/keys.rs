@@ -71,10 +71,29 @@ fn any(der: &[u8], certificates: &[CertificateDer<'_>]) -> Result<Pair, String> 
 }
 
 fn rsa(der: &[u8]) -> Result<Pair, String> {
-    RsaKeyPair::from_der(der).map(Pair::Rsa).map_err(|_| match rsa_bits(der) {
-        None | Some(2048..=4096) => DAMAGED.to_owned(),
-        Some(bits) => format!("its RSA key has {bits} bits, and not 2048 to 4096: make another"),
+    RsaKeyPair::from_der(der).map(Pair::Rsa).map_err(|_| match unsupported_rsa(der) {
+        Some(fault) => {
+            format!("its RSA key has {fault}: make another with `openssl genpkey -algorithm RSA`")
+        }
+        None => DAMAGED.to_owned(),
     })
+}
+
+/// What `ring` refuses in an RSA key that may well be sound.
+fn unsupported_rsa(der: &[u8]) -> Option<String> {
+    let bits = rsa_bits(der)?;
+    if ![2048, 3072, 4096].contains(&bits) {
+        return Some(format!("{bits} bits, and not 2048, 3072 or 4096"));
+    }
+    let mut numbers = contents(der, SEQUENCE)?.map(|number| number.content);
+    let (version, exponent) = (numbers.next()?, numbers.nth(1)?);
+    if version == [1] {
+        return Some("more than two primes".to_owned());
+    }
+    let exponent =
+        exponent.iter().fold(0u64, |sum, byte| sum.saturating_mul(256) | u64::from(*byte));
+    let is_supported = (65_537..1 << 33).contains(&exponent);
+    (!is_supported).then(|| "a public exponent below 65537, or of more than 33 bits".to_owned())
 }
 
 /// Loads an elliptic curve key in SEC 1 format. If PKCS #8 wrapped the key, `outside` is the curve in that wrapper.

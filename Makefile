@@ -9,7 +9,7 @@ TIMED ?=
 # How long `make fuzz` stays with each target.
 SECONDS ?= 60
 
-.PHONY: verify etcd-messages etcd-clients etcd-clients-install etcd-clients-try thorough package deploy-files semver upgrade upgrade-build upgrade-run sim sim-build sim-long takeover network network-worst power bugs crash fix audit fuzz
+.PHONY: verify etcd-messages etcd-clients etcd-clients-install etcd-clients-try thorough package platforms deploy-files semver upgrade upgrade-build upgrade-run sim sim-build sim-long takeover network network-worst power bugs crash fix audit fuzz
 
 # Selected together, they share one build of their dependencies.
 OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
@@ -42,6 +42,10 @@ thorough:
 # Installs the crate in a small service, from a package and from a git address, and runs the service.
 package:
 	.ci/package
+
+# Compiles with the oldest supported Rust, and for Windows and macOS. It needs rustup or micromamba.
+platforms:
+	.ci/platforms
 
 # Validates the manifests, the compose file and the alert rules of examples/kubernetes.
 deploy-files:

@@ -47,7 +47,14 @@
 //! The [changelog](crate::_docs::changelog) lists the changes of each version.
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 // A build without the feature `node` uses only the client's half of the shared modules.
-#![cfg_attr(not(feature = "node"), allow(dead_code, unused_imports))]
+#![cfg_attr(not(all(feature = "node", unix)), allow(dead_code, unused_imports))]
+
+// The modules of a member are left out as well, so that their errors do not bury this one.
+#[cfg(all(feature = "node", not(unix)))]
+compile_error!(
+    "a member of a quorate group needs Linux or another Unix. On Windows, either use the client alone, with \
+     `default-features = false` in the dependency on quorate, or build and run the member in WSL"
+);
 
 mod api;
 #[cfg(feature = "bench")]
@@ -62,14 +69,14 @@ mod fault;
 #[doc(hidden)]
 #[path = "testing/fuzz/mod.rs"]
 pub mod fuzz;
-#[cfg(feature = "node")]
+#[cfg(all(feature = "node", unix))]
 mod lmdb;
 mod logging;
-#[cfg(feature = "node")]
+#[cfg(all(feature = "node", unix))]
 mod mvcc;
-#[cfg(feature = "node")]
+#[cfg(all(feature = "node", unix))]
 mod node;
-#[cfg(feature = "node")]
+#[cfg(all(feature = "node", unix))]
 mod raft;
 pub mod recipes;
 #[cfg(feature = "sim")]
@@ -81,12 +88,12 @@ mod wire;
 
 pub use client::{Client, ClientBuilder, Codec, Map, Session, Watch};
 pub use error::{Error, ErrorKind, Reason, Result};
-#[cfg(feature = "node")]
+#[cfg(all(feature = "node", unix))]
 pub use node::{Backup, GroupEvents, Node, NodeBuilder, NodeOptions};
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub use raft::peek::Peek;
-#[cfg(feature = "node")]
+#[cfg(all(feature = "node", unix))]
 pub use types::Restored;
 pub use types::{
     Alarm, BackupInfo, Changes, Comparand, Compare, Consistency, Event, FencingToken, GroupEvent,

@@ -256,6 +256,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "it reads /proc")]
     fn the_machine_is_described() {
         let folder = tempfile::tempdir().unwrap();
         let machine = machine(folder.path());

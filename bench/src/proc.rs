@@ -7,7 +7,6 @@
 use crate::store::Result;
 use rustix::fs::{major, minor};
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// The memory of a process in bytes.
@@ -55,7 +54,7 @@ pub(crate) fn processor_ns(pid: u32) -> u64 {
 
 /// The bytes written to the disk of a folder since the start of the machine, by all processes.
 pub(crate) fn disk_written_bytes(folder: &Path) -> Result<u64> {
-    let device = fs::metadata(folder)?.dev();
+    let device = rustix::fs::stat(folder)?.st_dev;
     let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
     let missing =
         |error| format!("{} is not on a disk with statistics: {path}: {error}", folder.display());

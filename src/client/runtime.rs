@@ -372,9 +372,9 @@ impl ProcessId {
     /// Every request calls this to detect a fork. A system call for that takes as long as a whole read from a member in
     /// this process. Avoiding it needs a dependency that only the feature `node` has.
     pub(crate) fn current() -> Self {
-        #[cfg(feature = "node")]
+        #[cfg(all(feature = "node", unix))]
         return Self(crate::lmdb::process_id());
-        #[cfg(not(feature = "node"))]
+        #[cfg(not(all(feature = "node", unix)))]
         Self(std::process::id())
     }
 

@@ -53,7 +53,8 @@ async fn one_of_three(folder: &Path, address: &str) -> Result<()> {
     println!("{address}: waits for the leadership");
     let client = node.client();
     let session = client.session(TTL).await?;
-    let work = async |leadership: Arc<Leadership>| {
+    let election = session.election("scheduler");
+    let leading = election.run_as_leader(address, async |leadership| {
         println!("{address}: leads with token {}", leadership.token());
         loop {
             match run_a_job(&client, &leadership, address).await {
@@ -65,8 +66,8 @@ async fn one_of_three(folder: &Path, address: &str) -> Result<()> {
             }
             sleep(Duration::from_secs(1)).await;
         }
-    };
-    session.election("scheduler").lead(address, work).await
+    });
+    leading.await
 }
 
 /// The group accepts this write only from the current leader.

@@ -20,11 +20,10 @@
 mod processes;
 
 use processes::{Group, Leader, Result, commands, explain, headline, name, report, say, since};
-use quorate::recipes::{Config, Election, Leadership};
+use quorate::recipes::{Config, Election};
 use quorate::{Client, Compare, Consistency, KeyRange, Node, NodeId, Op, Reason, Revision};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -288,7 +287,7 @@ where
 
 /// Campaigns again and again, and writes the schedule each time it leads.
 async fn campaign(client: Client, election: Election, name: String) {
-    let work = async |leadership: Arc<Leadership>| {
+    let leading = election.run_as_leader(name.clone(), async move |leadership| {
         say(format!("leads, with fencing token {}", leadership.token()));
         let write = Op::put("schedule", format!("by-{name}"));
         // The group checks at the moment of the write whether this process still leads.
@@ -299,8 +298,8 @@ async fn campaign(client: Client, election: Election, name: String) {
             report(format!("leads {}", leadership.token()));
         }
         std::future::pending().await // dropped when the leadership is lost
-    };
-    election.lead(&*name, work).await.expect("only a lost session ends the work");
+    });
+    let () = leading.await.expect("only a lost session ends the work");
 }
 
 async fn announce(mut limit: Config<u32>) {

@@ -226,11 +226,12 @@ async fn client(own: &str, endpoints: &[String]) -> Result {
 
 async fn campaign(session: &Session, election: &str, own: &str) -> Result {
     println!("ready");
-    let work = async |_| {
+    let election = session.election(election);
+    let leading = election.run_as_leader(own, async |_| {
         println!("leads");
         std::future::pending().await
-    };
-    Ok(session.election(election).lead(own, work).await?)
+    });
+    Ok(leading.await?)
 }
 
 /// Works until the main process closes the standard input. Then it just returns, as many services do.

@@ -7,8 +7,11 @@
 
 mod fault;
 mod text;
+mod work;
 
 pub(crate) use fault::Fault;
+pub use work::Work;
+pub(crate) use work::{AnyError, DefaultsTo};
 
 use crate::types::{LeaseId, NodeId, Revision};
 use std::fmt;
@@ -50,6 +53,8 @@ pub struct Error(Arc<Inner>);
 struct Inner {
     reason: Reason,
     may_have_applied: bool,
+    /// Replaces the message of the reason.
+    text: Option<String>,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
@@ -100,6 +105,8 @@ pub enum ErrorKind {
     Storage,
     /// The node or client was shut down.
     Closed,
+    /// The application's own work has failed.
+    Work,
 }
 
 /// The reason of an [`Error`], with details.
@@ -235,7 +242,8 @@ pub enum Reason {
         /// The current revision.
         current: Revision,
     },
-    /// The client could not renew the lease of its session in time, so the session counts as lost.
+    /// The client could not renew the lease of its session in time, so the session counts as lost. Also the reason if
+    /// the session was closed or revoked, or if another client has deleted the key of a lock or a leadership.
     SessionLost,
     /// The group has used up its storage quota, or the disk of its leader is nearly full. Deletes, compactions and
     /// reads still work.
@@ -447,6 +455,8 @@ pub enum Reason {
         /// The format levels of both nodes, and which node needs the upgrade.
         detail: String,
     },
+    /// The application's own [work](Work) has failed. Its error is the [`source`](std::error::Error::source).
+    WorkFailed,
 }
 
 impl Reason {
@@ -530,6 +540,7 @@ impl Reason {
             | Self::StateDiffers { .. }
             | Self::AssertionFailed { .. } => ErrorKind::Storage,
             Self::Closed => ErrorKind::Closed,
+            Self::WorkFailed => ErrorKind::Work,
         }
     }
 }
@@ -537,13 +548,36 @@ impl Reason {
 impl Error {
     /// An error of a call that has had no effect.
     pub(crate) fn new(reason: Reason) -> Self {
-        Self(Arc::new(Inner { reason, may_have_applied: false, source: None }))
+        Self(Arc::new(Inner { reason, may_have_applied: false, text: None, source: None }))
+    }
+
+    /// Converts the error of the application's work.
+    pub(crate) fn of_work(error: impl Into<AnyError>) -> Self {
+        error.into().downcast().map(|own| *own).unwrap_or_else(|other| {
+            let mut failed = Self::new(Reason::WorkFailed);
+            Arc::make_mut(&mut failed.0).source = Some(Arc::from(other));
+            failed
+        })
     }
 
     /// Marks the outcome of the failed write as unknown: `may_have_applied` then returns true.
     #[must_use]
     pub(crate) fn unknown_outcome(mut self) -> Self {
         Arc::make_mut(&mut self.0).may_have_applied = true;
+        self
+    }
+
+    /// Sets whether the write may have been applied.
+    #[must_use]
+    pub(crate) fn unknown_outcome_if(mut self, is_unknown: bool) -> Self {
+        Arc::make_mut(&mut self.0).may_have_applied = is_unknown;
+        self
+    }
+
+    /// Replaces the message of the reason by a more exact one. The text is not sent to other processes.
+    #[must_use]
+    pub(crate) fn worded(mut self, text: String) -> Self {
+        Arc::make_mut(&mut self.0).text = Some(text);
         self
     }
 
@@ -614,6 +648,7 @@ impl fmt::Debug for Error {
         f.debug_struct("Error")
             .field("reason", &self.0.reason)
             .field("may_have_applied", &self.0.may_have_applied)
+            .field("text", &self.0.text)
             .field("source", &self.0.source)
             .finish()
     }
@@ -621,12 +656,12 @@ impl fmt::Debug for Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let message: &dyn fmt::Display = self.0.text.as_ref().map_or(&self.0.reason, |it| it);
         match (&self.0.reason, &self.0.source) {
-            // Omit the message of `Closed`, "shut down": the source gives the real cause for which the client was
-            // closed.
-            (Reason::Closed, Some(source)) => write!(f, "{source}")?,
-            (reason, Some(source)) => write!(f, "{reason}: {source}")?,
-            (reason, None) => reason.fmt(f)?,
+            // Omit the message of these two reasons, because the source gives the real cause.
+            (Reason::Closed | Reason::WorkFailed, Some(source)) => write!(f, "{source}")?,
+            (_, Some(source)) => write!(f, "{message}: {source}")?,
+            (_, None) => message.fmt(f)?,
         }
         if self.0.may_have_applied {
             f.write_str("; the write may have been applied")?;

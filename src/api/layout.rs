@@ -441,6 +441,7 @@ reasons! {
     65 => LeaseFull { lease, limit },
     66 => TooManyKeysRead { limit },
     67 => VersionsDiffer { detail },
+    68 => WorkFailed,
 }
 
 #[cfg(test)]

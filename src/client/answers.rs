@@ -81,6 +81,7 @@ pub(super) fn is_result_of_apply(error: &Error) -> bool {
         | ErrorKind::Unauthenticated
         | ErrorKind::Codec
         | ErrorKind::Storage
+        | ErrorKind::Work
         | ErrorKind::Closed => false,
     }
 }

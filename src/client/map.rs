@@ -9,10 +9,11 @@
 //!        value  {"on":true}
 //! ```
 
+use super::answers::with_total_wait;
 use super::backoff::Backoff;
 use super::value::{Codec, wrong_type};
 use super::{Client, Watch};
-use crate::error::{Error, Reason, Result};
+use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
 use crate::types::{KeyRange, LeaseId, Revision};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -194,14 +195,44 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         key: &str,
         mut edit: impl FnMut(Option<T>) -> Option<T> + Send,
     ) -> Result<Option<T>> {
+        self.edit(key, |old| Ok(edit(old))).await
+    }
+
+    /// Like [`update`](Self::update), with an `edit` that can fail with [any error](Work). Nothing is written then.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `update`.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// let seats = client.map::<u32>("seats/");
+    /// let take_one = |free: Option<u32>| free.unwrap_or(0).checked_sub(1).ok_or("sold out");
+    /// seats.try_update("row 7", |free| Ok(Some(take_one(free)?))).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn try_update<E: Into<AnyError>>(
+        &self,
+        key: &str,
+        mut edit: impl FnMut(Option<T>) -> Result<Option<T>, E> + Send,
+    ) -> Work<impl Future<Output = Result<Option<T>>> + DefaultsTo<AnyError>, E> {
+        Work::new(self.edit(key, move |old| edit(old).map_err(Error::of_work)))
+    }
+
+    async fn edit(
+        &self,
+        key: &str,
+        mut edit: impl FnMut(Option<T>) -> Result<Option<T>> + Send,
+    ) -> Result<Option<T>> {
         let key = self.key(key);
         let (began, all) = (Instant::now(), self.client.sender().timeout());
+        let of_all = |error| with_total_wait(error, all);
         let mut backoff = Backoff::contention();
         loop {
             let left = || all.saturating_sub(began.elapsed());
-            let found = self.client.get(&key).timeout(left()).await?;
+            let found = self.client.get(&key).timeout(left()).await.map_err(of_all)?;
             let old = found.as_ref().map(|kv| self.codec.decode(&key, &kv.value)).transpose()?;
-            let new = edit(old);
+            let new = edit(old)?;
             if left().is_zero() {
                 return Err(Error::new(Reason::DeadlinePassed { waited: all }));
             }
@@ -209,7 +240,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
                 (None, None) => true,
                 (None, Some(new)) => {
                     let put = self.client.put_if_absent(&key, self.codec.encode_readable(new)?);
-                    put.timeout(left()).await?.is_some()
+                    put.timeout(left()).await.map_err(of_all)?.is_some()
                 }
                 (Some(kv), Some(new)) => {
                     let mut put = self.client.update_if(
@@ -220,18 +251,21 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
                     if let Some(lease) = kv.lease {
                         put = put.lease(lease);
                     }
-                    put.timeout(left()).await?.is_some()
+                    put.timeout(left()).await.map_err(of_all)?.is_some()
                 }
-                (Some(kv), None) => {
-                    self.client.delete_if(&key, kv.mod_revision).timeout(left()).await?
-                }
+                (Some(kv), None) => self
+                    .client
+                    .delete_if(&key, kv.mod_revision)
+                    .timeout(left())
+                    .await
+                    .map_err(of_all)?,
             };
             if written {
                 return Ok(new);
             }
-            let (waited, pause) = (began.elapsed(), backoff.next());
-            if all <= waited + pause {
-                return Err(Error::new(Reason::DeadlinePassed { waited }));
+            let pause = backoff.next();
+            if left() <= pause {
+                return Err(Error::new(Reason::DeadlinePassed { waited: all }));
             }
             self.client.sender().sleep(pause).await;
         }

@@ -15,7 +15,7 @@
 //! timeout, and its error tells how many entries are missing.
 
 use super::Client;
-use super::answers::{is_transient, unexpected, with_total_wait};
+use super::answers::{is_transient, unexpected};
 use super::backoff::Backoff;
 use super::sender::request;
 use crate::api::{MembershipChange, Request, Response};
@@ -165,8 +165,7 @@ impl Client {
             let pause = backoff.next();
             let may_pass = self.sender().is_remote() && is_transient(&error);
             if !may_pass || all.saturating_sub(began.elapsed()) <= pause {
-                let error = with_total_wait(error, all);
-                return Err(if is_unknown { error.unknown_outcome() } else { error });
+                return Err(self.sender().final_error(error, all).unknown_outcome_if(is_unknown));
             }
             self.sender().sleep(pause).await;
         }

@@ -49,6 +49,7 @@ mod map;
 mod members;
 mod namespace;
 mod operator;
+pub(crate) mod outage;
 mod pages;
 mod reads;
 mod remote;
@@ -82,6 +83,7 @@ pub use writes::{Compact, Delete, DeleteIf, DeletePrev, Put, PutIf, PutPrev, Txn
 use crate::error::{Error, Reason, Result};
 use crate::types::{KeyRange, KeyValue, Revision};
 use futures::future::{Either, select};
+use outage::Diagnosis;
 use router::Router;
 use runtime::{ForkSafe, RuntimeHandle};
 use sender::{RequestSender, Service};
@@ -142,8 +144,9 @@ impl Client {
         runtime: RuntimeHandle,
         timeout: Duration,
         writes: Arc<SharedWrites>,
+        diagnosis: Option<Diagnosis>,
     ) -> Self {
-        Self::on(RequestSender::new(service, runtime, timeout, writes), None)
+        Self::on(RequestSender::new(service, runtime, timeout, writes).explaining(diagnosis), None)
     }
 
     /// Creates a client that sends its requests to remote members. It retries a request after a transient failure,
@@ -155,7 +158,8 @@ impl Client {
         timeout: Duration,
     ) -> Self {
         let writes = SharedWrites::batching(service.clone(), runtime.clone(), true);
-        Self::on(RequestSender::new(service, runtime, timeout, writes).remote(), router)
+        let sender = RequestSender::new(service, runtime, timeout, writes).remote();
+        Self::on(sender.explaining(router.as_ref().map(Router::diagnosis)), router)
     }
 
     fn on(sender: RequestSender, router: Option<Router>) -> Self {
@@ -275,7 +279,7 @@ impl Client {
     }
 
     /// Returns a client of the same group without a namespace.
-    fn root(&self) -> Self {
+    pub(crate) fn root(&self) -> Self {
         let tasks = Arc::clone(&self.shared.tasks);
         Self::of(tasks.sender.clone(), tasks)
     }

@@ -6,7 +6,7 @@
 use super::Client;
 use super::answers::{malformed, unexpected};
 use super::backoff::Backoff;
-use super::router::{Router, describe_failure};
+use super::router::{Router, describe_failures};
 use super::runtime::RuntimeHandle;
 use super::sender::{Service, TIMEOUT_DEFAULT};
 use crate::api::{Call, Request, Response, address};
@@ -270,9 +270,7 @@ impl ClientBuilder {
                     let service = Service::new(router.clone());
                     return Ok(Client::remote(service, Some(router), runtime, timeout));
                 }
-                Err(error) if error.is_retryable() => {
-                    tried.push(describe_failure(&address, &error))
-                }
+                Err(error) if error.is_retryable() => tried.push((address, error)),
                 Err(error) => is_final = Some(error),
             }
         }
@@ -281,7 +279,10 @@ impl ClientBuilder {
             (None, 0) => {
                 Error::new(Reason::BadOption { detail: "no endpoint was given".to_owned() })
             }
-            (None, _) => Error::new(Reason::Unreachable { detail: tried.join("; ") }),
+            (None, _) => {
+                let failures = tried.iter().map(|(address, error)| (&**address, error)).collect();
+                Error::new(Reason::Unreachable { detail: describe_failures(failures) })
+            }
         })
     }
 }

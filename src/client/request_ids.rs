@@ -303,7 +303,7 @@ impl RequestIds {
         let registered = register();
         let task = async move {
             let answer = registered.await;
-            let error = |error: &Error| Error::new(error.reason().clone());
+            let error = |error: &Error| error.clone().unknown_outcome_if(false);
             *lock(&last_error) = answer.as_ref().err().map(error);
             guard.finish(match answer {
                 Ok(Applied::Registered { client, .. }) => ClientId::Known(client),
@@ -312,10 +312,9 @@ impl RequestIds {
                     tracing::warn!(%error, "writes of this client are not sent again when their answers are lost");
                     ClientId::Refused(Instant::now())
                 }
-                // This error goes to the writes that wait for the client id. They were not sent, so rebuild the error
-                // without the flag `may_have_applied`. If the group did apply the registration, the only effect is an
-                // unused client id.
-                Err(error) => ClientId::Failed(Error::new(error.reason().clone())),
+                // This error goes to the writes that wait for the client id. They were not sent, so clear the flag
+                // `may_have_applied`. If the group did apply the registration, the only effect is an unused client id.
+                Err(error) => ClientId::Failed(error.unknown_outcome_if(false)),
             });
         };
         let mut registration = lock(&self.registration);

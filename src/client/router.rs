@@ -26,13 +26,16 @@
 //!   their addresses: a configured host name may still resolve to a member.
 
 mod direct_writes;
+mod endpoints;
 mod failures;
 
-pub(super) use self::failures::describe_failure;
+pub(super) use self::failures::describe_failures;
 
 use self::direct_writes::{DirectWrites, Route};
-use self::failures::{is_endpoint_failure, is_permanent, may_need_more_time};
+use self::endpoints::{Endpoints, KnownEndpoint, Leaderless};
+use self::failures::{is_endpoint_failure, may_need_more_time};
 use super::backoff::{jitter, random};
+use super::outage::{Diagnosis, unreached};
 use super::sender::Service;
 use crate::api::{Call, Query, Request, Response};
 use crate::error::{Error, Reason};
@@ -43,7 +46,6 @@ use crate::wire::{
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, ready, select, select_ok};
 use futures::stream::{FuturesUnordered, StreamExt};
-use std::fmt;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll};
@@ -62,8 +64,6 @@ const FAIR_TIMEOUT: Duration = Duration::from_millis(500);
 const MEMBERS_MAX: usize = 64;
 /// For how long a failed endpoint is avoided if there are others.
 const AVOIDED_FOR: Duration = Duration::from_secs(5);
-/// For how long the failure of an endpoint is reported in errors.
-const REPORTED_FOR: Duration = Duration::from_secs(60);
 /// About how often the background task asks for the members. It also does so when a request fails.
 const REFRESH_EVERY: Duration = Duration::from_secs(10);
 /// How long the background task waits if no endpoint has a quorum.
@@ -94,30 +94,6 @@ struct Inner {
     task: Mutex<JoinSet<()>>,
 }
 
-#[derive(Debug)]
-struct Endpoints {
-    all: Vec<Endpoint>,
-    current: usize,
-    /// The addresses that the members advertise. An endpoint that is not among them may be a proxy.
-    advertised: Vec<String>,
-    /// Whether no configured endpoint is an `advertised` address, and the client has not reached one of those yet. If
-    /// so, the router chooses only among the configured endpoints when the current one fails.
-    is_behind_proxy: bool,
-}
-
-struct Endpoint {
-    address: String,
-    stub: RpcClient,
-    failed: Option<(Instant, Error)>,
-}
-
-impl fmt::Debug for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let failed = self.failed.as_ref().map(|(_, why)| why);
-        f.debug_struct("Endpoint").field("address", &self.address).field("failed", &failed).finish()
-    }
-}
-
 impl Router {
     /// Creates a router that begins with one connected endpoint. `status` is the answer of that endpoint.
     pub(super) fn new(
@@ -129,7 +105,7 @@ impl Router {
     ) -> Self {
         stub.expect_group(status.group);
         let watch_endpoint = watch::Sender::new(address.clone());
-        let all = vec![Endpoint { address, stub, failed: None }];
+        let all = vec![KnownEndpoint { address, stub, failed: None }];
         let router = Self(Arc::new(Inner {
             runtime: runtime.clone(),
             security,
@@ -140,7 +116,9 @@ impl Router {
             endpoints: Mutex::new(Endpoints {
                 all,
                 current: 0,
-                advertised: Vec::new(),
+                members: Vec::new(),
+                leaderless: None,
+                another_group_since: None,
                 is_behind_proxy: false,
             }),
             watch_endpoint,
@@ -167,6 +145,11 @@ impl Router {
             lock(&router.0.task).spawn_on(notice_proxy(Arc::downgrade(&router.0)), runtime);
         }
         router
+    }
+
+    pub(super) fn diagnosis(&self) -> Diagnosis {
+        let router = self.clone();
+        Arc::new(move || router.0.endpoints().outage(&router.0.configured))
     }
 
     /// Sends `Propose` requests to all endpoints that the client may use, without the client's runtime. See
@@ -327,8 +310,8 @@ impl Inner {
     /// address gets none: the endpoint may be a proxy or an encrypting tunnel, which writes must not bypass.
     fn route_for(&self, call: &Call) -> Option<Arc<Route>> {
         let is_at_member = || {
-            let Endpoints { all, current, advertised, .. } = &*self.endpoints();
-            advertised.contains(&all[*current].address)
+            let Endpoints { all, current, members, .. } = &*self.endpoints();
+            members.iter().any(|(_, address)| *address == all[*current].address)
         };
         let may_be_direct = self.uses_members && call.request.is_write() && is_at_member();
         may_be_direct.then(|| self.direct_writes.choose(call))?
@@ -338,13 +321,21 @@ impl Inner {
     fn mark_failed(&self, address: &str, error: &Error) {
         let now = Instant::now();
         let mut endpoints = self.endpoints();
+        match error.reason() {
+            Reason::GroupMismatch => drop(endpoints.another_group_since.get_or_insert(now)),
+            Reason::NoLeader => {
+                let unreached = endpoints.leaderless.take().map_or(Vec::new(), |it| it.unreached);
+                endpoints.leaderless = Some(Leaderless { at: now, unreached });
+            }
+            _ => {}
+        }
         let Endpoints { all, current, is_behind_proxy, .. } = &mut *endpoints;
         let Some(at) = all.iter().position(|it| it.address == address) else { return };
         all[at].failed = Some((now, error.clone()));
         // When an endpoint fails, many requests fail at the same time. Only the first of them finds the endpoint still
         // current, so the router switches once.
         if at == *current && all.len() > 1 {
-            let is_avoided = |it: &Endpoint| {
+            let is_avoided = |it: &KnownEndpoint| {
                 it.failed
                     .as_ref()
                     .is_some_and(|(failed, _)| now.duration_since(*failed) < AVOIDED_FOR)
@@ -354,7 +345,7 @@ impl Inner {
             let first = at + 1 + random() as usize % (all.len() - 1);
             let others = (first..first + all.len()).map(|other| other % all.len());
             let is_reachable =
-                |it: &Endpoint| !*is_behind_proxy || self.configured.contains(&it.address);
+                |it: &KnownEndpoint| !*is_behind_proxy || self.configured.contains(&it.address);
             let others = others.filter(|other| *other != at && is_reachable(&all[*other]));
             let fresh = others.clone().find(|other| !is_avoided(&all[*other]));
             let oldest = || {
@@ -369,9 +360,9 @@ impl Inner {
     }
 
     /// Returns all endpoints except `address`, for a quorum check. Each gets a temporary connection, which closes when
-    /// the returned `Endpoint` is dropped: idle connections from many clients to all members would be expensive for the
+    /// the returned `KnownEndpoint` is dropped: idle connections from many clients to all members would be expensive for the
     /// group.
-    fn others(&self, address: &str) -> Vec<Endpoint> {
+    fn others(&self, address: &str) -> Vec<KnownEndpoint> {
         let endpoints = self.endpoints();
         let others = endpoints.all.iter().filter(|it| it.address != address);
         others.map(|it| self.endpoint(&it.address)).collect()
@@ -426,7 +417,7 @@ impl Inner {
     }
 
     fn is_advertised(&self, address: &str) -> bool {
-        self.endpoints().advertised.iter().any(|advertised| advertised == address)
+        self.endpoints().members.iter().any(|(_, advertised)| advertised == address)
     }
 
     fn clear_failure(&self, address: &str) {
@@ -435,38 +426,8 @@ impl Inner {
         endpoint.into_iter().for_each(|it| it.failed = None);
     }
 
-    /// Turns the failure of one endpoint into the error that the router returns for the request. If other endpoints can
-    /// still answer, the error is retryable, and lists the recent failures of all endpoints.
     fn with_all_failures(&self, address: &str, error: Error) -> Error {
-        let endpoints = self.endpoints();
-        let is_this = |it: &Endpoint| it.address == address;
-        let is_of_others = |it: &Endpoint| {
-            it.failed.as_ref().is_some_and(|(_, why)| *why.reason() == Reason::GroupMismatch)
-        };
-        // Return the error unchanged if no other endpoint can help: there is none, or all belong to another group. The
-        // latter happens when the group was replaced by a new one that was started from a backup.
-        if endpoints.all.iter().all(is_this) || endpoints.all.iter().all(is_of_others) {
-            return error;
-        }
-        let failed = endpoints.all.iter().filter_map(|it| Some((&it.address, it.failed.as_ref()?)));
-        let recent = failed.filter(|(_, (when, _))| when.elapsed() < REPORTED_FOR);
-        let mut tried: Vec<String> =
-            recent.map(|(at, (_, why))| describe_failure(at, why)).collect();
-        let is_final = is_permanent(error.reason());
-        if tried.is_empty() {
-            if endpoints.all.iter().any(is_this) && !is_final {
-                return error;
-            }
-            // No failure is recorded for this endpoint: it was removed from the list, or it has answered again since.
-            tried.push(describe_failure(address, &error));
-        }
-        let other = Error::new(Reason::Unreachable { detail: tried.join("; ") });
-        let is_named = matches!(error.reason(), Reason::Unreachable { .. } | Reason::Closed);
-        match is_final || is_named {
-            true if error.may_have_applied() => other.unknown_outcome(),
-            true => other,
-            false => error.because(other),
-        }
+        self.endpoints().with_all_failures(&self.configured, address, error)
     }
 
     /// Updates the endpoints from the list of members in `status`. Endpoints are removed only if `is_current` confirms
@@ -477,16 +438,19 @@ impl Inner {
             renewals.set_members(members.collect());
         }
         // The address of a member that does not listen is empty.
-        let members = status.members.iter().map(|(_, address)| address).filter(|it| !it.is_empty());
+        let members = status.members.iter().filter(|(_, address)| !address.is_empty());
         let members = members.take(MEMBERS_MAX);
         let mut endpoints = self.endpoints();
-        endpoints.advertised = members.clone().cloned().collect();
+        endpoints.members = members.clone().cloned().collect();
+        endpoints.another_group_since = None;
+        let leaderless = || Leaderless { at: Instant::now(), unreached: unreached(status) };
+        endpoints.leaderless = status.leader.is_none().then(leaderless);
         let Endpoints { all, current, .. } = &mut *endpoints;
         let current_address = all[*current].address.clone();
         let before = all.iter().filter(|_| !is_current).map(|it| it.address.clone());
         let before: Vec<String> = before.take(MEMBERS_MAX).collect();
         let mut wanted: Vec<&String> = Vec::new();
-        let members = members.filter(|_| self.uses_members);
+        let members = members.map(|(_, address)| address).filter(|_| self.uses_members);
         for address in members.chain(&self.configured).chain([&current_address]).chain(&before) {
             if !wanted.contains(&address) {
                 wanted.push(address);
@@ -504,7 +468,7 @@ impl Inner {
         WireEndpoint { group: self.group, ..WireEndpoint::client() }
     }
 
-    fn endpoint(&self, address: &str) -> Endpoint {
+    fn endpoint(&self, address: &str) -> KnownEndpoint {
         let (runtime, renewals) = (self.runtime.clone(), self.renewals.clone());
         let security = self.security.clone();
         let stub = RpcClient::with_renewals(
@@ -514,7 +478,7 @@ impl Inner {
             runtime,
             renewals,
         );
-        Endpoint { address: address.to_owned(), stub, failed: None }
+        KnownEndpoint { address: address.to_owned(), stub, failed: None }
     }
 }
 
@@ -600,8 +564,8 @@ async fn find_routes(router: Weak<Inner>, writes: Arc<DirectWrites>) {
 /// these unreachable addresses after a failure, and the client's sessions could expire in the meantime.
 async fn notice_proxy(router: Weak<Inner>) {
     while let Some(inner) = router.upgrade() {
-        let advertised = inner.endpoints().advertised.clone();
-        let stubs = advertised.iter().map(|address| inner.endpoint(address).stub);
+        let members = inner.endpoints().members.clone();
+        let stubs = members.iter().map(|(_, address)| inner.endpoint(address).stub);
         let status = |stub: RpcClient| async move {
             stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT }).await.is_ok()
         };
@@ -623,7 +587,7 @@ fn is_usable(quorum: &Result<(), Error>) -> bool {
     quorum.as_ref().err().is_none_or(|error| *error.reason() == Reason::TooManyRequests)
 }
 
-async fn first_with_quorum(endpoints: Vec<Endpoint>) -> Option<String> {
+async fn first_with_quorum(endpoints: Vec<KnownEndpoint>) -> Option<String> {
     let asked = endpoints
         .into_iter()
         .map(|it| async move { check_quorum(&it.stub).await.map(|()| it.address) }.boxed());

@@ -23,13 +23,17 @@
 //!   the client.
 //! - A write is applied once, no matter how often it is sent ([`request_ids`](super::request_ids)).
 
+mod builders;
 mod queries;
+
+pub(super) use builders::request;
 
 use super::answers::{
     is_result_of_apply, is_transient, malformed, mark_lost_answer, unexpected, with_total_wait,
 };
 use super::backoff::{Backoff, jitter};
 use super::namespace::Namespace;
+use super::outage::{Diagnosis, explained};
 use super::request_ids::{RequestId, RequestIds};
 use super::runtime::RuntimeHandle;
 use super::write_batcher::{self, WriteBatcher};
@@ -58,6 +62,9 @@ pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// another one.
 const ATTEMPT_PART: u32 = 3;
 pub(super) const ATTEMPT_MIN: Duration = Duration::from_secs(2);
+/// A remote client does not retry with less time than this. The attempt would time out, which would hide the cause of
+/// the earlier failure, and make the outcome of a write unknown.
+const ROUND_TRIP: Duration = Duration::from_millis(20);
 
 /// The retry budget allows one retry for every five requests of the last ten seconds, plus ten retries a second.
 const BUDGET_TIME: Duration = Duration::from_secs(10);
@@ -86,6 +93,7 @@ pub(crate) struct RequestSender {
     /// Limits how many reads and writes are in flight, if the application has asked for that.
     permits: Option<Arc<Semaphore>>,
     retry_budget: Arc<TpsBudget>,
+    diagnosis: Option<Diagnosis>,
 }
 
 /// What the writes of a remote client share, or those of all clients of a node.
@@ -163,12 +171,22 @@ impl RequestSender {
             namespace: Namespace::default(),
             permits: None,
             retry_budget: Arc::new(retry_budget),
+            diagnosis: None,
         }
     }
 
     /// Marks the service as the stub of a remote member.
     pub(super) fn remote(self) -> Self {
         Self { is_remote: true, ..self }
+    }
+
+    pub(super) fn explaining(self, diagnosis: Option<Diagnosis>) -> Self {
+        Self { diagnosis, ..self }
+    }
+
+    /// The error of a request that is not tried again. It names the caller's timeout `total`, and the cause of an outage.
+    pub(super) fn final_error(&self, error: Error, total: Duration) -> Error {
+        explained(with_total_wait(error, total), || self.diagnosis.as_ref()?())
     }
 
     /// Whether the service is the stub of a remote member. If not, the sender does not retry reads, because a member in
@@ -303,7 +321,7 @@ impl RequestSender {
         };
         self.retry_budget.deposit();
         write.id = match self.writes.request_ids.try_next(write.deadline) {
-            None => Box::pin(self.request_id(write.deadline)).await?,
+            None => Box::pin(self.request_id(write.deadline, total)).await?,
             id => id,
         };
         let origin = write.id.as_ref().map(|id| id.origin(false));
@@ -326,7 +344,8 @@ impl RequestSender {
                 }
                 Some(Err(error)) => FirstAttempt::FailedInBatch(error),
                 None if time_left(write.deadline).is_zero() => {
-                    return Err(Error::new(Reason::DeadlinePassed { waited: write.total }));
+                    let late = Reason::DeadlinePassed { waited: total };
+                    return Err(self.final_error(late.into(), total));
                 }
                 None => FirstAttempt::Alone(None),
             },
@@ -363,10 +382,8 @@ impl RequestSender {
                     }
                 };
             is_unknown |= error.may_have_applied();
-            let failure = |error: Error| match is_unknown {
-                true => Err(with_total_wait(error, total).unknown_outcome()),
-                false => Err(with_total_wait(error, total)),
-            };
+            let failure =
+                |error| Err(self.final_error(error, total).unknown_outcome_if(is_unknown));
             if *error.reason() == Reason::AlreadyAnswered {
                 // The group has refused this write, because a later write told it that the client no longer waits for
                 // this one. The client says that only after this write's deadline, so report a timeout.
@@ -391,7 +408,7 @@ impl RequestSender {
                 true => backoff.next(),
                 false => self.retry_pause(&mut backoff, deadline),
             };
-            if time_left(deadline) <= pause {
+            if !self.has_time_after(pause, deadline) {
                 return failure(error);
             }
             if !is_returned {
@@ -404,24 +421,21 @@ impl RequestSender {
                 return failure(error);
             }
             if origin.is_some() && id.is_none() {
-                id = self.request_id(deadline).await?;
+                id = self.request_id(deadline, total).await?;
             }
         }
     }
 
     /// Waits for an id for a write; `None` if the group refuses to register this client.
-    async fn request_id(&self, deadline: Instant) -> Result<Option<RequestId>> {
-        let wait = time_left(deadline);
-        let register = || self.without_request_ids().register();
-        let next = self.writes.request_ids.next(&self.runtime, deadline, register);
+    async fn request_id(&self, deadline: Instant, total: Duration) -> Result<Option<RequestId>> {
+        let (ids, late) = (&self.writes.request_ids, Reason::DeadlinePassed { waited: total });
+        let next = ids.next(&self.runtime, deadline, || self.without_request_ids().register());
         match select(pin!(next), pin!(self.sleep_until(deadline))).await {
             Either::Left((id, _)) => id,
             Either::Right(_) if self.has_ended() => Err(self.closed()),
-            Either::Right(_) => Err(self
-                .writes
-                .request_ids
-                .last_error()
-                .unwrap_or_else(|| Error::new(Reason::DeadlinePassed { waited: wait }))),
+            Either::Right(_) => {
+                Err(self.final_error(ids.last_error().unwrap_or(late.into()), total))
+            }
         }
     }
 
@@ -462,10 +476,10 @@ impl RequestSender {
             let answer = self.propose_one(proposal.clone(), wait, None).await;
             let pause = backoff.next();
             match answer.and_then(|outcome| outcome) {
-                Err(error) if is_transient(&error) && time_left(deadline) > pause => {
+                Err(error) if is_transient(&error) && self.has_time_after(pause, deadline) => {
                     self.sleep(pause).await;
                 }
-                Err(error) => return Err(with_total_wait(error, total)),
+                Err(error) => return Err(self.final_error(error, total)),
                 Ok(applied) => return Ok((applied, sent)),
             }
         }
@@ -524,6 +538,7 @@ impl RequestSender {
         api::check(&request)?;
         let timeout = self.timeout_or_default(timeout);
         let is_write = request.is_write();
+        let has_effect = is_write || matches!(request, Request::MoveLeader { .. });
         if self.has_ended() {
             return Err(self.closed());
         }
@@ -559,7 +574,11 @@ impl RequestSender {
                     false => self.closed(),
                 }
             }
-            Some(Err(error)) => error,
+            // A member reports the time that it has waited itself. It also marks some reads as possibly applied.
+            Some(Err(error)) => {
+                let is_unknown = has_effect && error.may_have_applied();
+                with_total_wait(error, timeout).unknown_outcome_if(is_unknown)
+            }
             // The runtime ended while the request was in flight.
             None if is_write => self.closed().unknown_outcome(),
             None => self.closed(),
@@ -584,6 +603,11 @@ impl RequestSender {
         }
     }
 
+    /// Whether another attempt after `pause` could be answered before the deadline.
+    fn has_time_after(&self, pause: Duration, deadline: Instant) -> bool {
+        time_left(deadline) > pause + if self.is_remote { ROUND_TRIP } else { Duration::ZERO }
+    }
+
     /// How long to wait before the next attempt. The wait is longer if the retry budget is used up.
     fn retry_pause(&self, backoff: &mut Backoff, deadline: Instant) -> Duration {
         let pause = backoff.next();
@@ -603,29 +627,6 @@ impl RequestSender {
         self.runtime.sleep_until(deadline).await;
     }
 }
-
-/// Gives a request type the method `timeout`, and sends the request when it is awaited.
-macro_rules! request {
-    ($name:ident -> $output:ty) => {
-        impl $name<'_> {
-            /// Sets how long to wait for the answer, up to one minute. The default is the timeout of the client.
-            pub fn timeout(mut self, wait: std::time::Duration) -> Self {
-                self.timeout = Some(wait);
-                self
-            }
-        }
-
-        impl<'a> std::future::IntoFuture for $name<'a> {
-            type Output = $crate::error::Result<$output>;
-            type IntoFuture = futures::future::BoxFuture<'a, Self::Output>;
-
-            fn into_future(self) -> Self::IntoFuture {
-                Box::pin(self.send())
-            }
-        }
-    };
-}
-pub(super) use request;
 
 /// Validates and encodes a command. `call` validates it too, but by then an invalid write would have made the client
 /// ask the group for a client id.

@@ -27,11 +27,11 @@ mod last_cleanups;
 pub(super) mod state;
 
 use super::Client;
-use super::answers::malformed;
+use super::answers::{malformed, with_total_wait};
 use super::backoff::Backoff;
 use super::runtime::ForkSafe;
 use crate::api::{self, Applied, Command};
-use crate::error::{Error, Reason, Result};
+use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
 use crate::types::{LeaseId, Revision};
 use bytes::Bytes;
 use futures::future::{join, join_all, select};
@@ -40,7 +40,7 @@ use std::fmt;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -105,6 +105,27 @@ struct Inner {
     /// The sessions that replace this one after its loss. A service registration opens such a session in order to stay
     /// registered. Closing this session ends them as well.
     successors: Mutex<Vec<Session>>,
+    process_name: OnceLock<Bytes>,
+}
+
+/// Refers to a session without keeping it alive. Its methods do nothing after the last [`Session`] was dropped.
+#[derive(Debug)]
+pub(crate) struct WeakSession(Weak<ForkSafe<Inner>>);
+
+impl WeakSession {
+    /// Renews the lease at once. If the lease has ended, the session is then lost.
+    pub(crate) fn renew_now(&self) {
+        if let Some(inner) = self.0.upgrade() {
+            inner.client.keep_alive().renew_now(inner.state.lease());
+        }
+    }
+
+    /// Marks the session as lost, because [`Client::force_out`] is about to revoke its lease.
+    pub(crate) fn lose_to_operator(&self, cause: Error) {
+        if let Some(inner) = self.0.upgrade() {
+            inner.state.lose_to_group(cause);
+        }
+    }
 }
 
 impl Inner {
@@ -180,7 +201,8 @@ impl Client {
             return Err(self.sender().closed());
         }
         let until = Instant::now() + self.sender().timeout();
-        let granted = self.grant_for_session(ttl, until).await?;
+        let granted = self.grant_for_session(ttl, until).await;
+        let granted = granted.map_err(|error| with_total_wait(error, self.sender().timeout()))?;
         let (Applied::Granted { id, ttl, .. }, sent) = granted else {
             return Err(malformed("outcome of a grant"));
         };
@@ -193,6 +215,7 @@ impl Client {
             closed: watch::Sender::new(false),
             revoked: AtomicBool::new(false),
             successors: Mutex::default(),
+            process_name: OnceLock::new(),
         };
         let session = Session { inner: Arc::new(ForkSafe::new(inner)) };
         if let Some(bound) = self.keep_alive().keep(state, sent)? {
@@ -260,6 +283,9 @@ impl Session {
     /// that the lease has ended. If the process was paused past the deadline, this completes when the process
     /// continues.
     ///
+    /// If another client revokes the lease, a session with a lock, a leadership or a registration learns that within half
+    /// a second. Any other session learns it from its next renewal, within a third of the time to live.
+    ///
     /// The clock stops while a machine is suspended, so the lease can expire unnoticed. This future then completes only
     /// when the next renewal is answered, up to about a third of the time to live after the machine resumes. Use a
     /// [fencing token](crate::FencingToken) for operations that must not happen twice even then.
@@ -309,6 +335,34 @@ impl Session {
     /// ```
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
         self.work(work).await.in_time()
+    }
+
+    /// Like [`run`](Self::run), for work that can fail with [any error](Work).
+    ///
+    /// # Errors
+    ///
+    /// The error of `work`, and those of `run`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
+    /// let port = session.try_run(async { Ok("7401".parse::<u16>()?) }).await?;
+    /// assert_eq!(port, 7401);
+    /// # Ok(()) }
+    /// ```
+    pub fn try_run<T, E: Into<AnyError>>(
+        &self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
+        Work::new(async { self.run(work).await?.map_err(Error::of_work) })
     }
 
     /// Like [`run`](Self::run), but also returns the output of work that ended after the loss.
@@ -424,6 +478,15 @@ impl Session {
         self.inner.state.loss(self.client().sender())
     }
 
+    pub(crate) fn downgrade(&self) -> WeakSession {
+        WeakSession(Arc::downgrade(&self.inner))
+    }
+
+    /// The name of this process for operators: `host:pid`.
+    pub(crate) fn process_name(&self) -> Bytes {
+        self.inner.process_name.get_or_init(|| process_name().into()).clone()
+    }
+
     /// Marks the session as lost.
     pub(crate) fn lose(&self) {
         self.inner.state.lose();
@@ -463,6 +526,17 @@ impl Session {
 /// means that the answer to the grant arrived after the new session's deadline.
 pub(crate) fn may_open_later(error: &Error) -> bool {
     error.is_retryable() || matches!(error.reason(), Reason::NoSpace | Reason::SessionLost)
+}
+
+fn process_name() -> String {
+    if cfg!(feature = "sim") {
+        // A seed has to give the same run on every machine.
+        return "host:1".to_owned();
+    }
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
+    let host =
+        host.or_else(|| ["HOSTNAME", "COMPUTERNAME"].iter().find_map(|it| std::env::var(it).ok()));
+    format!("{}:{}", host.as_deref().map_or("unknown", str::trim), std::process::id())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -14,6 +14,8 @@ use crate::types::read_in_any_form;
 use bytes::Bytes;
 use scan::{Loss, NUMBERS_ARE_TEXT, Scan, ScanError};
 use serde::{Serialize, de::DeserializeOwned};
+use std::any::type_name;
+use std::panic::catch_unwind;
 
 /// How typed values are stored.
 ///
@@ -173,6 +175,13 @@ impl Codec {
 
     /// Returns the decoded value, or an error message. The message contains no data of the value, which may be secret.
     fn read<T: DeserializeOwned>(self, stored: &[u8], stack: usize) -> Result<T, String> {
+        // The application's `Deserialize` may panic on a value that an operator has stored. That must not end the task
+        // that keeps a `Config` or a `Mirror` current.
+        catch_unwind(|| self.deserialize(stored, stack))
+            .unwrap_or_else(|_| Err(format!("decoding it as a {} has panicked", type_name::<T>())))
+    }
+
+    fn deserialize<T: DeserializeOwned>(self, stored: &[u8], stack: usize) -> Result<T, String> {
         match self {
             Self::Json => {
                 let json = text::to_utf8(stored);
@@ -208,7 +217,7 @@ impl Codec {
     }
 
     fn refuse<T>(self, path: &str, why: &str) -> Error {
-        let type_name = std::any::type_name::<T>();
+        let type_name = type_name::<T>();
         let format = match self {
             Self::Json => "as JSON",
             Self::Bincode => "with bincode",

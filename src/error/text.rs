@@ -157,6 +157,7 @@ impl fmt::Display for Reason {
             Self::TooManyClients { limit } => {
                 write!(f, "the group cannot remember more than {limit} clients")
             }
+            Self::WorkFailed => f.write_str("the work has failed"),
             Self::Closed => f.write_str("shut down"),
             Self::Unrecognized { text } => f.write_str(text),
         }

@@ -33,7 +33,7 @@ pub use options::NodeOptions;
 
 use crate::api::{Call, Response};
 use crate::client::runtime::RuntimeHandle;
-use crate::client::{Client, SharedWrites};
+use crate::client::{Client, SharedWrites, outage};
 use crate::error::{Error, Fault, Reason, Result};
 use crate::lmdb::{self, FolderLock};
 use crate::raft::consensus::context::MemberContext;
@@ -132,11 +132,17 @@ impl Node {
     pub fn client(&self) -> Client {
         let gateway = Gateway::new(Arc::clone(self.shared()));
         let service = BoxCloneSyncService::<Call, Response, Error>::new(gateway);
+        let context = Arc::clone(self.shared());
+        let diagnosis = move || {
+            let missing = || outage::unreached(&context.status());
+            context.known_leader().is_none().then(|| outage::no_leader(&missing()))
+        };
         Client::with_service(
             service,
             self.client_runtime.clone(),
             TIMEOUT,
             Arc::clone(&self.writes),
+            Some(Arc::new(diagnosis)),
         )
     }
 

@@ -8,9 +8,9 @@
 //!
 //! Invariants
 //! - `get()` always returns a value: the stored one, or the application's default if none is stored.
-//! - A value that cannot be decoded never takes effect, and does not end the watch.
+//! - A value that cannot be decoded never takes effect, and does not end the watch, even if the decoding panics.
 
-use super::range_watch::{RangeUpdate, RangeWatch, end_of_copy, log_end};
+use super::range_watch::{RangeUpdate, RangeWatch, end_of_copy, until_end};
 use crate::client::runtime::ForkSafe;
 use crate::client::{Client, Codec};
 use crate::error::{Error, Result};
@@ -132,7 +132,11 @@ impl Client {
         }
         let (sender, state) = watch::channel(first);
         let mut task = JoinSet::new();
-        task.spawn_on(keep_current(range, default, sender), self.sender().tokio());
+        let updates = async move {
+            let error = until_end(keep_current(range, default, &sender)).await;
+            sender.send_modify(|state| state.end = Some(error));
+        };
+        task.spawn_on(updates, self.sender().tokio());
         let task = Arc::new(ForkSafe::new(task));
         Ok(Config { client: self.clone(), key, state, encode, _task: task })
     }
@@ -317,12 +321,12 @@ impl<T: Serialize> Config<T> {
     }
 }
 
-/// The task that keeps a shared value current.
+/// Keeps a shared value current, until its watch fails for good.
 async fn keep_current<T: DeserializeOwned>(
     mut range: RangeWatch,
     default: Arc<T>,
-    sender: watch::Sender<State<T>>,
-) {
+    sender: &watch::Sender<State<T>>,
+) -> Error {
     loop {
         let stored = match range.next().await {
             Ok(RangeUpdate::Reread(entries, _)) => Stored::of(entries.first()),
@@ -331,10 +335,7 @@ async fn keep_current<T: DeserializeOwned>(
                 Some(Event::Delete { .. }) => Stored::Absent,
                 None => continue,
             },
-            Err(error) => {
-                log_end(&error);
-                return sender.send_modify(|state| state.end = Some(error));
-            }
+            Err(error) => return error,
         };
         sender.send_if_modified(|state| state.update(stored, &default));
     }

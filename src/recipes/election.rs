@@ -13,8 +13,8 @@
 //!   own clock, and gives up the leadership before the group lets the next candidate lead.
 //! - [`Election::observe`] reports the candidate whose key has the smallest create revision, not the candidate whose
 //!   key was written last.
-//! - When [`Election::lead`] loses the leadership, it drops the application's `work` future before it campaigns again,
-//!   so that two instances of `work` never run at once.
+//! - When [`Election::run_as_leader`] loses the leadership, it drops the application's `work` future before it campaigns
+//!   again, so that two instances of `work` never run at once.
 //!
 //! These elections are for your application. They have nothing to do with the leader of the Raft group.
 
@@ -22,7 +22,7 @@ use super::range_watch::{RangeUpdate, RangeWatch};
 use super::wait_queue::{QueueEntry, WaitQueue};
 use crate::client::backoff::Backoff;
 use crate::client::{Session, WorkOutcome};
-use crate::error::{Error, Reason, Result};
+use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
 use crate::types::{Compare, Event, FencingToken, KeyValue, OpResult, Revision};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -132,6 +132,10 @@ impl Election {
     /// When `work` ends, this resigns and returns its result. If the session of this election is closed, `work` is
     /// dropped, and this returns at once.
     ///
+    /// `work` is an `async` or `async move` closure. It may change what it has captured, and fail with
+    /// [any error](Work). In a task of `tokio::spawn`, write `async move` and capture no references: the compiler cannot
+    /// prove that a closure that borrows is `Send` there, and says that `Send` "is not general enough".
+    ///
     /// # Errors
     ///
     /// - The error of `work`.
@@ -152,70 +156,93 @@ impl Election {
     /// # let node = quorate::Node::builder(folder.path()).solo().await?;
     /// # let client = node.client();
     /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
-    /// session
-    ///     .election("scheduler")
-    ///     .lead("node-1", async |leadership| {
-    ///         println!("leading with token {}", leadership.token());
+    /// # let report = folder.path().join("report");
+    /// let election = session.election("scheduler");
+    /// let mut terms = 0;
+    /// election
+    ///     .run_as_leader("node-1", async |leadership| {
+    ///         terms += 1;
+    ///         tokio::fs::write(&report, format!("token {}", leadership.token())).await?;
     ///         Ok(()) // the work is over: resign, and return
     ///     })
     ///     .await?;
+    /// assert_eq!(terms, 1);
     /// # Ok(()) }
     /// ```
-    pub async fn lead<F, Fut>(&self, name: impl Into<String>, work: F) -> Result<()>
+    pub fn run_as_leader<T, E: Into<AnyError>>(
+        &self,
+        name: impl Into<String>,
+        mut work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
+    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
+        let (name, mut election) = (name.into(), self.clone());
+        Work::new(self.unless_closed(async move {
+            loop {
+                let held = election.campaign_until_elected(&name).await?;
+                let working = async { work(held.0.clone()).await.map_err(Error::of_work) };
+                if let Some(result) = held.run(working).await {
+                    return result;
+                }
+            }
+        }))
+    }
+
+    /// Like [`run_as_leader`](Self::run_as_leader), for a closure that returns a future. That future cannot borrow from
+    /// the closure, and has to return this crate's `Result<()>`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `run_as_leader`.
+    ///
+    /// ```
+    /// # async fn f(election: quorate::recipes::Election) -> quorate::Result<()> {
+    /// election.lead("node-1", |leadership| async move { leadership.proclaim("ready").await }).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn lead<F, Fut>(&self, name: impl Into<String>, mut work: F) -> Result<()>
     where
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = Result<()>>,
     {
-        // End `lead` when the application closes `self.session`, even if that session was lost earlier and the
-        // candidate now campaigns with a new one.
-        let closed = pin!(self.session.closed());
-        match select(closed, pin!(self.campaign_and_work(name.into(), work))).await {
+        let (name, mut election) = (name.into(), self.clone());
+        self.unless_closed(async {
+            loop {
+                let held = election.campaign_until_elected(&name).await?;
+                let working = work(held.0.clone());
+                if let Some(result) = held.run(working).await {
+                    return result;
+                }
+            }
+        })
+        .await
+    }
+
+    /// Ends `campaigns` when the application closes `self.session`, even if that session was lost earlier and the
+    /// candidate now campaigns with a new one.
+    async fn unless_closed<T>(&self, campaigns: impl Future<Output = Result<T>>) -> Result<T> {
+        match select(pin!(self.session.closed()), pin!(campaigns)).await {
             Either::Left(_) => Err(Reason::SessionLost.into()),
             Either::Right((result, _)) => result,
         }
     }
 
-    async fn campaign_and_work<F, Fut>(&self, name: String, mut work: F) -> Result<()>
-    where
-        F: FnMut(Arc<Leadership>) -> Fut,
-        Fut: Future<Output = Result<()>>,
-    {
-        let mut election = self.clone();
+    /// Campaigns until this candidate leads, and replaces the session of `self` whenever it is lost.
+    async fn campaign_until_elected(&mut self, name: &str) -> Result<ResignOnDrop> {
         let mut backoff = Backoff::outage();
         loop {
-            let held = match election.campaign(&*name).await {
-                Ok(leadership) => ResignOnDrop(Arc::new(leadership)),
+            match self.campaign(name).await {
+                Ok(leadership) => return Ok(ResignOnDrop(Arc::new(leadership))),
                 Err(error) if matches!(error.reason(), Reason::SessionLost) => {
                     self.session.client().sender().sleep(backoff.next()).await;
-                    if !election.session.is_alive() {
-                        election = election.with_new_session().await?;
+                    if !self.session.is_alive() {
+                        *self = self.with_new_session().await?;
                         // Otherwise a candidate that never leads would campaign later after each lost session.
                         backoff.reset();
                     }
-                    continue;
                 }
                 Err(error) if may_succeed_later(&error) => {
                     self.session.client().sender().sleep(backoff.next()).await;
-                    continue;
                 }
                 Err(error) => return Err(error),
-            };
-            backoff.reset();
-            let leadership = &held.0;
-            match leadership.entry.session().work(work(leadership.clone())).await {
-                WorkOutcome::InTime(result) => {
-                    // Tasks of the application may still hold the `Leadership`. Tell them that it is over, before the
-                    // next leader begins.
-                    leadership.is_over.send_replace(true);
-                    // A failure to resign does not change the result of the work. The resignation then continues in the
-                    // background.
-                    let _ = leadership.entry.remove().await;
-                    return result;
-                }
-                // The work finished, but only after the leadership was lost. Return instead of campaigning again, which
-                // would run the finished work a second time.
-                WorkOutcome::TooLate(result, lost) => return result.and(Err(lost)),
-                WorkOutcome::Stopped(_) => {}
             }
         }
     }
@@ -284,9 +311,36 @@ impl Election {
     }
 }
 
-/// A guard of [`Election::lead`]. Dropping the guard ends the leadership, even if tasks of the application still hold
-/// the [`Leadership`].
+/// A guard of [`Election::run_as_leader`]. Dropping the guard ends the leadership, even if tasks of the application
+/// still hold the [`Leadership`].
 struct ResignOnDrop(Arc<Leadership>);
+
+impl ResignOnDrop {
+    /// Runs `work` and resigns. Returns `None` if the leadership was lost and `work` was dropped.
+    async fn run<T>(&self, work: impl Future<Output = Result<T>>) -> Option<Result<T>> {
+        let Leadership { entry, is_over } = &*self.0;
+        match entry.work(work).await {
+            WorkOutcome::InTime(result) => {
+                // Tasks of the application may still hold the `Leadership`. Tell them that it is over, before the next
+                // leader begins.
+                is_over.send_replace(true);
+                // A failure to resign does not change the result of the work. The resignation then continues in the
+                // background.
+                let _ = entry.remove().await;
+                Some(result)
+            }
+            // The work finished, but only after the leadership was lost. Another campaign would run it a second time.
+            WorkOutcome::TooLate(result, lost) => Some(result.and(Err(lost))),
+            WorkOutcome::Stopped(error) => {
+                // A lost session has logged its loss already.
+                if entry.session().is_alive() {
+                    tracing::warn!(%error, "a leadership is lost");
+                }
+                None
+            }
+        }
+    }
+}
 
 impl Drop for ResignOnDrop {
     fn drop(&mut self) {
@@ -301,7 +355,7 @@ fn may_succeed_later(error: &Error) -> bool {
     *error.reason() == Reason::NoSpace
 }
 
-/// Proof that this candidate leads. Made by [`Election::campaign`] and [`Election::lead`].
+/// Proof that this candidate leads. Made by [`Election::campaign`] and [`Election::run_as_leader`].
 ///
 /// Dropping it resigns in the background. It is not `Clone`, so a candidate resigns only once.
 ///
@@ -328,7 +382,7 @@ fn may_succeed_later(error: &Error) -> bool {
 #[must_use = "leadership is resigned when this is dropped"]
 pub struct Leadership {
     entry: QueueEntry,
-    /// Becomes true when the call of [`Election::lead`] that created this leadership resigns or is dropped.
+    /// Becomes true when the call of [`Election::run_as_leader`] that created this leadership resigns or is dropped.
     is_over: watch::Sender<bool>,
 }
 
@@ -372,17 +426,16 @@ impl Leadership {
         self.entry.set_value(Bytes::from(name.into())).await
     }
 
-    /// Completes when the leadership is lost: its session is lost, or the call of [`lead`](Election::lead) that created
-    /// the leadership has ended.
+    /// Completes when the leadership is lost: its session is lost, another client has deleted its key, or the call of
+    /// [`run_as_leader`](Election::run_as_leader) or `lead` that created the leadership has ended.
     ///
-    /// If an operator deletes the key of the leader, this future does not complete, but the condition
-    /// [`held`](Self::held) becomes false.
+    /// A leader that reaches the group learns of a revoked lease or a deleted key within half a second.
     ///
     /// # Cancel safety
     ///
     /// May be dropped and called again.
     pub async fn lost(&self) {
-        select(pin!(self.over()), pin!(self.entry.session().lost())).await;
+        select(pin!(self.over()), pin!(self.entry.lost())).await;
     }
 
     /// Runs `work` until it ends or the leadership is lost. If `work` ends first, the leadership continues afterwards.
@@ -399,12 +452,39 @@ impl Leadership {
     ///
     /// Dropping the future drops `work`.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
-        match select(pin!(self.over()), pin!(self.entry.session().run(work))).await {
+        match select(pin!(self.over()), pin!(self.entry.work(work))).await {
             Either::Left(_) => Err(Reason::SessionLost.into()),
             // Work that blocks its thread may finish after the leadership has ended. Its result is discarded.
             Either::Right(_) if *self.is_over.borrow() => Err(Reason::SessionLost.into()),
-            Either::Right((result, _)) => result,
+            Either::Right((outcome, _)) => outcome.in_time(),
         }
+    }
+
+    /// Like [`run`](Self::run), for work that can fail with [any error](Work).
+    ///
+    /// # Errors
+    ///
+    /// The error of `work`, and those of `run`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`.
+    ///
+    /// ```
+    /// # async fn f(leadership: quorate::recipes::Leadership) -> quorate::Result<()> {
+    /// leadership
+    ///     .try_run(async {
+    ///         tokio::fs::write("report", "done").await?;
+    ///         Ok(())
+    ///     })
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn try_run<T, E: Into<AnyError>>(
+        &self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
+        Work::new(async { self.run(work).await?.map_err(Error::of_work) })
     }
 
     async fn over(&self) {

@@ -8,12 +8,14 @@
 //! the group, the session is lost, and so is the lock. The holder tracks the lease with its own clock, and treats the
 //! session as lost before the group gives the lock to the next contender.
 //!
+//! The value of a contender's key is its name for operators, which is `host:pid` unless the program gives another.
+//!
 //! A lock alone does not guarantee mutual exclusion. [`recipes`](super) explains why, and how fencing tokens solve
 //! that.
 
 use super::wait_queue::{QueueEntry, WaitQueue};
 use crate::client::Session;
-use crate::error::Result;
+use crate::error::{AnyError, DefaultsTo, Error, Result, Work};
 use crate::types::{Compare, FencingToken};
 use bytes::Bytes;
 use std::future::Future;
@@ -80,8 +82,28 @@ impl Session {
     /// # Ok(()) }
     /// ```
     pub async fn lock(&self, name: impl AsRef<str>) -> Result<LockGuard> {
-        let entry = WaitQueue::new(KIND, name.as_ref()).wait_for_head(self, Bytes::new()).await?;
-        Ok(LockGuard { entry })
+        let queue = WaitQueue::new(KIND, name.as_ref());
+        Ok(LockGuard { entry: queue.wait_for_head(self, self.process_name()).await? })
+    }
+
+    /// Like [`lock`](Self::lock). Operators see the contender as `holder`, and not as the host and id of this process.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `lock`.
+    ///
+    /// ```
+    /// # async fn f(session: quorate::Session) -> quorate::Result<()> {
+    /// let lock = session.lock_as("nightly", "invoices of January").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn lock_as(
+        &self,
+        name: impl AsRef<str>,
+        holder: impl Into<String>,
+    ) -> Result<LockGuard> {
+        let queue = WaitQueue::new(KIND, name.as_ref());
+        Ok(LockGuard { entry: queue.wait_for_head(self, Bytes::from(holder.into())).await? })
     }
 
     /// Takes the lock with this name if no other contender holds it or waits for it.
@@ -107,7 +129,30 @@ impl Session {
     /// # Ok(()) }
     /// ```
     pub async fn try_lock(&self, name: impl AsRef<str>) -> Result<Option<LockGuard>> {
-        let entry = WaitQueue::new(KIND, name.as_ref()).insert_if_empty(self, Bytes::new()).await?;
+        let queue = WaitQueue::new(KIND, name.as_ref());
+        let entry = queue.insert_if_empty(self, self.process_name()).await?;
+        Ok(entry.map(|entry| LockGuard { entry }))
+    }
+
+    /// Like [`try_lock`](Self::try_lock). Operators see the holder as `holder`, and not as the host and id of this
+    /// process.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `try_lock`.
+    ///
+    /// ```
+    /// # async fn f(session: quorate::Session) -> quorate::Result<()> {
+    /// let lock = session.try_lock_as("nightly", "invoices of January").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn try_lock_as(
+        &self,
+        name: impl AsRef<str>,
+        holder: impl Into<String>,
+    ) -> Result<Option<LockGuard>> {
+        let queue = WaitQueue::new(KIND, name.as_ref());
+        let entry = queue.insert_if_empty(self, Bytes::from(holder.into())).await?;
         Ok(entry.map(|entry| LockGuard { entry }))
     }
 }
@@ -125,16 +170,15 @@ impl LockGuard {
         self.entry.held()
     }
 
-    /// Completes when the lock is lost because its session is lost.
+    /// Completes when the lock is lost: its session is lost, or another client has deleted its key.
     ///
-    /// If an operator deletes the key of the lock, this future does not complete, but the condition
-    /// [`held`](Self::held) becomes false.
+    /// A holder that reaches the group learns of a revoked lease or a deleted key within half a second.
     ///
     /// # Cancel safety
     ///
     /// May be dropped and called again.
     pub async fn lost(&self) {
-        self.entry.session().lost().await;
+        self.entry.lost().await;
     }
 
     /// Runs `work` until it ends or the lock is lost. If `work` ends first, the lock is still held afterwards.
@@ -151,7 +195,34 @@ impl LockGuard {
     ///
     /// Dropping the future drops `work`.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
-        self.entry.session().run(work).await
+        self.entry.work(work).await.in_time()
+    }
+
+    /// Like [`run`](Self::run), for work that can fail with [any error](Work).
+    ///
+    /// # Errors
+    ///
+    /// The error of `work`, and those of `run`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`.
+    ///
+    /// ```
+    /// # async fn f(lock: quorate::recipes::LockGuard) -> quorate::Result<()> {
+    /// lock
+    ///     .try_run(async {
+    ///         tokio::fs::write("report", "done").await?;
+    ///         Ok(())
+    ///     })
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn try_run<T, E: Into<AnyError>>(
+        &self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
+        Work::new(async { self.run(work).await?.map_err(Error::of_work) })
     }
 
     /// Releases the lock, and waits until the group has confirmed that. Dropping the guard releases the lock in the

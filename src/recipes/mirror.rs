@@ -15,7 +15,7 @@
 //!
 //! A copy may be stale. If a write depends on current data, use a transaction that compares the revisions of the keys.
 
-use super::range_watch::{RangeUpdate, RangeWatch, end_of_copy, log_end};
+use super::range_watch::{RangeUpdate, RangeWatch, end_of_copy, until_end};
 use crate::client::runtime::ForkSafe;
 use crate::client::runtime::RuntimeHandle;
 use crate::client::{Client, Codec, Map, Staleness};
@@ -185,7 +185,11 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Map<T> {
         first.replace(decoder.decode_all(&entries), revision);
         let (sender, state) = watch::channel(first);
         let mut task = JoinSet::new();
-        task.spawn_on(keep_current(range, decoder, sender), client.sender().tokio());
+        let updates = async move {
+            let error = until_end(keep_current(range, decoder, &sender)).await;
+            sender.send_modify(|state| state.end = Some(error));
+        };
+        task.spawn_on(updates, client.sender().tokio());
         let runtime = client.sender().runtime().clone();
         let staleness = Arc::clone(client.staleness());
         Ok(Mirror { state, runtime, staleness, _task: Arc::new(ForkSafe::new(task)) })
@@ -324,12 +328,12 @@ impl<T> Mirror<T> {
     }
 }
 
-/// The task that keeps a mirror current.
+/// Keeps a mirror current, until its watch fails for good.
 async fn keep_current<T: DeserializeOwned>(
     mut range: RangeWatch,
     decoder: EntryDecoder,
-    sender: watch::Sender<State<T>>,
-) {
+    sender: &watch::Sender<State<T>>,
+) -> Error {
     let mut next = None;
     loop {
         let update = match next.take() {
@@ -370,10 +374,7 @@ async fn keep_current<T: DeserializeOwned>(
                     tokio::time::sleep((took * REST).min(REST_MAX)).await;
                 }
             }
-            Err(error) => {
-                log_end(&error);
-                return sender.send_modify(|state| state.end = Some(error));
-            }
+            Err(error) => return error,
         }
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! Session::lock ────────┐                                ┌── Client::config     one value, read without waiting
 //! Session::election     │                                ├── Client::mirror     all values below a prefix
-//!   campaign, lead ─────┴─ wait_queue.rs  range_watch.rs ┼── Client::discover   what Session::register has written
+//!   campaign, run… ─────┴─ wait_queue.rs  range_watch.rs ┼── Client::discover   what Session::register has written
 //!                                                        └── Election::observe
 //! ```
 //!
@@ -25,16 +25,18 @@
 //! Locks, elections and services have their keys below `quorate/lock/`, `quorate/election/` and `quorate/service/`,
 //! where an operator can read them. Configuration and mirrors use the keys that you name.
 //!
-//! To take a lock or leadership away from a holder, revoke its lease. The holder's key contains the id of the lease in
-//! hexadecimal. The holder then loses its session, and everything that depends on that session.
+//! To take a lock or leadership away from a holder, call [`Client::force_out`](crate::Client::force_out) with its lease,
+//! whose id is in the holder's key in hexadecimal digits. The next contender begins after the holder has stopped.
 //!
-//! Do not delete the key instead: the next contender would get the lock, but the holder would not be told. The old
-//! holder would go on writing, and only writes that are guarded by the token or by `held()` would be refused.
+//! If you revoke the lease or delete the key instead, the next contender begins at once. A holder that reaches the group
+//! stops within half a second, and one that is cut off within the time to live of its session.
 
 pub mod config;
 #[cfg(feature = "discover")]
 mod discover;
 pub mod election;
+mod force_out;
+mod key_watch;
 pub mod lock;
 pub mod mirror;
 mod range_watch;

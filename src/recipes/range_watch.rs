@@ -12,6 +12,9 @@ use crate::client::runtime::RuntimeHandle;
 use crate::client::{Client, Watch};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{Changes, KeyRange, KeyValue, Revision};
+use futures::FutureExt;
+use std::future::Future;
+use std::panic::AssertUnwindSafe;
 use tokio::sync::watch;
 
 #[derive(Debug)]
@@ -52,7 +55,7 @@ impl RangeWatch {
                 next => next.map(RangeUpdate::Changes),
             };
             match next {
-                Err(error) if !self.is_final(&error) => {
+                Err(error) if !is_final(&self.client, &error) => {
                     tracing::warn!(%error, "a watch has failed, and is started again");
                 }
                 next => return next,
@@ -72,29 +75,34 @@ impl RangeWatch {
         *self = watch;
         Ok(RangeUpdate::Reread(entries, revision))
     }
+}
 
-    /// Whether `next` must return this error instead of retrying. A remote client retries even most non-retryable
-    /// errors, because the cause may go away: its certificate may be renewed, or a failed member may be replaced. A
-    /// client of a member in this process gives up on such errors, because that member does not recover from a failure.
-    fn is_final(&self, error: &Error) -> bool {
-        match error.kind() {
-            ErrorKind::Closed | ErrorKind::InvalidInput => true,
-            // Retry: history was compacted again while `read_again` was reading the range, and the next read uses a
-            // newer revision.
-            ErrorKind::Compacted => false,
-            _ if *error.reason() == Reason::GroupMismatch => true,
-            _ => !error.is_retryable() && !self.client.sender().is_remote(),
-        }
+/// Whether a watch must end with this error instead of retrying. A remote client retries even most non-retryable errors,
+/// because the cause may go away: its certificate may be renewed, or a failed member may be replaced. A client of a
+/// member in this process gives up on such errors, because that member does not recover from a failure.
+pub(super) fn is_final(client: &Client, error: &Error) -> bool {
+    match error.kind() {
+        ErrorKind::Closed | ErrorKind::InvalidInput => true,
+        // Retry: history was compacted again while the range was being read, and the next read uses a newer revision.
+        ErrorKind::Compacted => false,
+        _ if *error.reason() == Reason::GroupMismatch => true,
+        _ => !error.is_retryable() && !client.sender().is_remote(),
     }
 }
 
-/// Logs that a local copy is no longer updated. Without this record the end could go unnoticed, because reads of the
-/// copy still return the old data.
-pub(super) fn log_end(error: &Error) {
+/// Runs `updates`, which keeps a local copy current, and returns why it has ended. That is also logged, because reads of
+/// the copy still return the old data.
+pub(super) async fn until_end(updates: impl Future<Output = Error>) -> Error {
+    // The codec catches panics of the decoding. The only other code of the application here is a value's destructor.
+    let error = AssertUnwindSafe(updates).catch_unwind().await.unwrap_or_else(|_| {
+        let detail = "the destructor of a replaced value has panicked".to_owned();
+        Reason::WrongType { detail }.into()
+    });
     match error.kind() {
         ErrorKind::Closed => tracing::info!("a local copy ends with its client"),
         _ => tracing::warn!(%error, "a local copy does not change any more"),
     }
+    error
 }
 
 /// Returns why a local copy is no longer updated, or `None` while it is. The reason is the error that the updating task

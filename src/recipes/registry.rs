@@ -16,8 +16,8 @@
 //! key …a7-0    lease a7 (the caller's session) ── lost ──▶ lease c4 (a session of the registration) ── lost ──▶ lease d9 …
 //! ```
 //!
-//! The task goes on until the application drops the registration, or closes the session on which it has called
-//! `register`.
+//! The task does the same if another client deletes the key or revokes the lease. It goes on until the application drops
+//! the registration, or closes the session on which it has called `register`.
 //!
 //! Invariants
 //! - Each key is written by only one registration. The registration reuses its key when it registers the instance
@@ -27,6 +27,7 @@
 //! - If a registration is dropped, its key is deleted, even if a write of the key is still under way.
 //! - An instance is registered again with its latest description.
 
+use super::key_watch::until_taken;
 use super::mirror::Mirror;
 use super::wait_queue::escape;
 use crate::client::backoff::Backoff;
@@ -47,9 +48,9 @@ use tokio::task::JoinSet;
 /// Dropping it removes the instance in the background. If the process is killed, the group removes the instance when the
 /// lease of the session expires.
 ///
-/// If the session is lost, a background task registers the instance again as soon as the group can be reached, with the
-/// same [`id`](Self::id) and its latest description. The task stops when the registration is dropped, or its session is
-/// [closed](Session::close).
+/// If the session is lost or another client deletes the key, a background task registers the instance again as soon as
+/// the group can be reached, with the same [`id`](Self::id) and its latest description. The task stops when the
+/// registration is dropped, or its session is [closed](Session::close).
 ///
 /// ```
 /// # #[tokio::main]
@@ -238,7 +239,7 @@ impl Registration {
     ///
     /// [`SessionLost`](Reason::SessionLost) if the instance is not registered at the moment, because its session is
     /// lost or another client has deleted its key. The new description is kept, and is used when the instance is
-    /// registered again after a loss of its session.
+    /// registered again.
     ///
     /// After any other error the old description stays, unless the write [may have been
     /// applied](Error::may_have_applied).
@@ -346,7 +347,7 @@ impl Entry {
         state.holder.clone()
     }
 
-    /// Registers the instance again after each loss of its session.
+    /// Registers the instance again after each loss of its session or its key.
     async fn keep(self: Arc<Self>) {
         let error = match select(pin!(self.session.closed()), pin!(self.renew())).await {
             // The application has closed its session. That also closes the sessions that this task has opened, so
@@ -365,7 +366,7 @@ impl Entry {
         let mut backoff = Backoff::outage();
         loop {
             let holder = self.state().holder.clone();
-            holder.lost().await;
+            select(pin!(holder.lost()), pin!(until_taken(&holder, self.key.clone(), None))).await;
             let again = async {
                 // Revoke the lost session only after the write. Its lease may still hold the key, and consumers would
                 // miss the instance in between. The application's own session is left to the application.
@@ -375,8 +376,8 @@ impl Entry {
                 if !self.take_over(&successor) {
                     return Err(Reason::SessionLost.into());
                 }
-                // If the write fails, mark the new session as lost. Otherwise the next iteration would block in
-                // `holder.lost()` instead of trying again.
+                // If the write fails, mark the new session as lost. Otherwise the next iteration would wait
+                // before it tries again.
                 self.write(&successor).await.inspect_err(|_| successor.lose())
             };
             match again.await {

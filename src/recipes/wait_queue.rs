@@ -19,12 +19,13 @@
 //! - dropping an entry deletes its key in the background. If an attempt to write the key was not answered, the client
 //!   repeats the deletion for a while: that write may be applied late, and its key would block the queue.
 //!
-//! If an operator deletes a contender's key, that contender can wrongly believe that it is at the head, in two cases.
-//! If it was already at the head, nothing tells it about the deletion. If it was about to reach the head, it may read
-//! the queue from a lagging member that still has the key. The condition [`QueueEntry::held`] is false in both cases.
+//! A contender at the head watches its own key ([`key_watch`](super::key_watch)), so that it learns if another client
+//! deletes the key or revokes the lease.
 
-use crate::client::Session;
+use super::key_watch::until_taken;
 use crate::client::backoff::Backoff;
+use crate::client::runtime::ForkSafe;
+use crate::client::{Session, WorkOutcome};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{
@@ -32,9 +33,13 @@ use crate::types::{
     Revision, Shows, SortBy, TxnOutcome,
 };
 use bytes::Bytes;
+use futures::future::{Either, select};
 use std::fmt::Write;
 use std::future::{Future, IntoFuture};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 /// The transaction that inserts an entry also reads the queue, up to this many entries, to find the predecessor. Every
 /// member does that read on the thread that applies the log, so it has to be short. In a longer queue a separate read
@@ -93,7 +98,7 @@ impl WaitQueue {
                 true => None,
             };
         }
-        entry.if_alive()
+        entry.at_head()
     }
 
     /// Inserts an entry if the queue is empty; `None` if it is not.
@@ -107,13 +112,13 @@ impl WaitQueue {
         let outcome = entry.insert(Some(Compare::absent(self.keys())), vec![put]).await?;
         if outcome.succeeded {
             entry.created = Some(outcome.revision);
-            return entry.if_alive().map(Some);
+            return entry.at_head().map(Some);
         }
         match existing(outcome.results.first()) {
             // An earlier attempt was applied, and its answer was lost.
             Ok(kv) => {
                 entry.created = Some(kv.create_revision);
-                entry.if_alive().map(Some)
+                entry.at_head().map(Some)
             }
             Err(_) => {
                 // The key was not written, so `drop` has nothing to delete, unless an unanswered earlier attempt may
@@ -129,7 +134,7 @@ impl WaitQueue {
     /// The read is only serializable: any member may answer once it has applied the newest revision that this client
     /// has seen. That is safe, because new entries always go behind `entry`: a stale answer may name a deleted
     /// predecessor, but never misses an existing one. A stale answer may also hide that the lease of `entry` has
-    /// expired, so `wait_for_head` finally checks the session's deadline with `if_alive`.
+    /// expired, so `wait_for_head` finally checks the session's deadline in `at_head`.
     async fn predecessor(&self, entry: &QueueEntry) -> Result<Option<(Bytes, Revision)>> {
         let created = entry.created();
         let before = range(RangeOp {
@@ -147,7 +152,8 @@ impl WaitQueue {
                 both.consistency(Consistency::Serializable).into_future()
             })
             .await?;
-        if existing(outcome.results.first())?.create_revision != created {
+        let own = existing(outcome.results.first())?;
+        if own.create_revision != created || own.lease != Some(entry.session.lease_id()) {
             return Err(Error::new(Reason::SessionLost));
         }
         let Some(OpResult::Range(before)) = outcome.results.get(1) else { return Ok(None) };
@@ -169,6 +175,10 @@ pub(super) struct QueueEntry {
     in_doubt: bool,
     /// Whether `drop` has nothing to delete: the key does not exist, or its background deletion was already requested.
     removed: AtomicBool,
+    /// The error for the holder, once another client has taken the key away.
+    taken: watch::Sender<Option<Error>>,
+    /// The task that sets `taken`.
+    key_watch: ForkSafe<JoinSet<()>>,
 }
 
 impl QueueEntry {
@@ -177,17 +187,54 @@ impl QueueEntry {
         let key = Bytes::from(format!("{prefix}{lease:016x}-{nonce:x}"));
         // `in_doubt` starts as true, because the caller may drop the future while the first write is still in flight.
         let removed = AtomicBool::new(false);
-        Self { session: session.clone(), key, nonce, created: None, in_doubt: true, removed }
+        let (taken, key_watch) = (watch::Sender::new(None), ForkSafe::new(JoinSet::new()));
+        let session = session.clone();
+        Self { session, key, nonce, created: None, in_doubt: true, removed, taken, key_watch }
     }
 
     pub(super) fn session(&self) -> &Session {
         &self.session
     }
 
-    /// Returns the entry if its session is still alive by the local clock. Reading the queue does not prove that: after
-    /// the read, the process may have been paused until its lease expired.
-    fn if_alive(self) -> Result<Self> {
-        if self.session.is_alive() { Ok(self) } else { Err(self.session.loss()) }
+    /// Returns the entry that has reached the head, and begins to watch its key. Fails if the session is lost by the
+    /// local clock: after the read of the queue, the process may have been paused until its lease expired.
+    fn at_head(mut self) -> Result<Self> {
+        if !self.session.is_alive() {
+            return Err(self.session.loss());
+        }
+        let until_taken = until_taken(&self.session, self.key.clone(), self.created);
+        let taken = self.taken.clone();
+        let task = async move { drop(taken.send_replace(Some(until_taken.await))) };
+        self.key_watch.spawn_on(task, self.session.client().sender().tokio());
+        Ok(self)
+    }
+
+    /// Completes when the session is lost, or the key was taken away.
+    pub(super) async fn lost(&self) {
+        select(pin!(self.session.lost()), pin!(self.until_taken())).await;
+    }
+
+    /// Runs `work` until it ends or the entry is [lost](Self::lost).
+    pub(super) async fn work<F: Future>(&self, work: F) -> WorkOutcome<F::Output> {
+        match select(pin!(self.until_taken()), pin!(self.session.work(work))).await {
+            Either::Left((error, _)) => WorkOutcome::Stopped(error),
+            Either::Right((WorkOutcome::InTime(output), _)) => match self.taken() {
+                Some(error) => WorkOutcome::TooLate(output, error),
+                None => WorkOutcome::InTime(output),
+            },
+            Either::Right((outcome, _)) => outcome,
+        }
+    }
+
+    fn taken(&self) -> Option<Error> {
+        self.taken.borrow().clone()
+    }
+
+    async fn until_taken(&self) -> Error {
+        // This cannot fail, because `self` has the sender.
+        let _ = self.taken.subscribe().wait_for(Option::is_some).await;
+        // The loss of the session knows its cause, and the deletion of the key is only its consequence.
+        self.taken().filter(|_| self.session.is_alive()).unwrap_or_else(|| self.session.loss())
     }
 
     pub(super) fn token(&self) -> FencingToken {
@@ -201,17 +248,23 @@ impl QueueEntry {
 
     /// Replaces the value of the entry.
     pub(super) async fn set_value(&self, value: Bytes) -> Result<()> {
-        let put = Op::put(&self.key, value).lease(self.session.lease_id());
+        // The lease is kept, because `Client::force_out` may have attached the key to another one.
+        let put = Op::put(&self.key, value).ignore_lease();
         let done = self.session.client().txn().when(self.held()).then(put).await?;
         if done.succeeded { Ok(()) } else { Err(Error::new(Reason::SessionLost)) }
     }
 
-    /// Removes the entry from the queue. Fails if it was not there any more.
+    /// Removes the entry from the queue. Fails if it was not there any more, or was taken away.
     pub(super) async fn remove(&self) -> Result<()> {
+        // Read this first: the watch reports the deletion below too.
+        let taken = self.taken();
         let delete = Op::delete(&self.key);
         let done = self.session.client().txn().when(self.held()).then(delete).await?;
         self.removed.store(!self.in_doubt, Ordering::Relaxed);
-        if done.succeeded { Ok(()) } else { Err(Error::new(Reason::SessionLost)) }
+        match taken {
+            None if done.succeeded => Ok(()),
+            taken => Err(taken.unwrap_or_else(|| Reason::SessionLost.into())),
+        }
     }
 
     /// Like [`Self::remove`], and lets the session use the key again. If each entry had a new key, a busy lock would

@@ -7,7 +7,6 @@ use anyhow::{Context, Result, ensure};
 use quorate::recipes::{Config, Leadership};
 use quorate::{Client, Compare, Op, Reason, Revision, Session};
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -29,7 +28,8 @@ pub async fn settings(client: &Client) -> quorate::Result<Config<Settings>> {
 /// Campaigns under `name`, and counts whenever this process leads. Returns only after a permanent error.
 pub async fn run(client: &Client, name: &str, settings: &Config<Settings>) -> quorate::Result<()> {
     let session = patiently(|| open_session(client)).await?;
-    let count = async |leadership: Arc<Leadership>| {
+    let election = session.election("counter");
+    let counting = election.run_as_leader(name, async |leadership| {
         tracing::info!("{name} counts now, with the fencing token {}", leadership.token());
         loop {
             if let Err(error) = add(client, &leadership, settings.get().step).await {
@@ -37,8 +37,8 @@ pub async fn run(client: &Client, name: &str, settings: &Config<Settings>) -> qu
             }
             sleep(Duration::from_secs(1)).await;
         }
-    };
-    session.election("counter").lead(name, count).await
+    });
+    counting.await
 }
 
 /// Opens a session for [`TTL`], or for the shortest time that the heartbeat of the group allows.

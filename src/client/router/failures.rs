@@ -53,10 +53,24 @@ pub(super) fn is_permanent(reason: &Reason) -> bool {
     )
 }
 
-/// Describes the failure of an endpoint within an error text.
-pub(crate) fn describe_failure(address: &str, error: &Error) -> String {
-    match error.reason() {
-        Reason::Unreachable { detail } => detail.clone(),
-        _ => format!("{address}: {error}"),
+/// Describes the failures of endpoints within an error text. Endpoints that have failed in the same way are named
+/// together.
+pub(crate) fn describe_failures(mut failures: Vec<(&str, &Error)>) -> String {
+    failures.sort_by_key(|(address, _)| *address);
+    let mut groups: Vec<(Vec<&str>, String)> = Vec::new();
+    for (address, error) in failures {
+        // The error may be that of another request, whose timeout and outcome do not concern the caller.
+        let text = match error.reason() {
+            Reason::DeadlinePassed { .. } => "no answer".to_owned(),
+            Reason::Unreachable { detail } => detail.clone(),
+            _ => error.clone().unknown_outcome_if(false).to_string(),
+        };
+        let text = text.replacen(&format!("{address}: "), "", 1);
+        match groups.iter_mut().find(|(_, same)| *same == text) {
+            Some((addresses, _)) => addresses.push(address),
+            None => groups.push((vec![address], text)),
+        }
     }
+    let each = groups.iter().map(|(addresses, text)| format!("{}: {text}", addresses.join(", ")));
+    each.collect::<Vec<_>>().join("; ")
 }

@@ -61,6 +61,27 @@ async fn the_error_is_final_when_all_endpoints_belong_to_another_group() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn one_endpoint_of_another_group_is_final_only_after_ten_seconds_without_the_own_group() {
+    let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
+    let router = router_of(&configured);
+    lock(&router.0.task).abort_all();
+    let is_final = || {
+        let refused = Error::new(Reason::Unreachable { detail: "refused".to_owned() });
+        router.0.mark_failed(&configured[0], &Reason::GroupMismatch.into());
+        configured[1..].iter().for_each(|address| router.0.mark_failed(address, &refused));
+        *router.0.with_all_failures(&configured[1], refused).reason() == Reason::GroupMismatch
+    };
+    assert!(!is_final());
+    tokio::time::advance(Duration::from_secs(9)).await;
+    router.0.update_members(&crate::client::fake::Fake::status_of(1), false);
+    assert!(!is_final());
+    tokio::time::advance(Duration::from_secs(9)).await;
+    assert!(!is_final(), "the own group has answered in between");
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert!(is_final());
+}
+
 /// If clients always took the next endpoint, a rolling restart would leave all of them at the same member.
 #[tokio::test]
 async fn clients_switch_to_a_random_other_endpoint() {

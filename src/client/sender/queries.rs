@@ -2,7 +2,7 @@
 
 use super::{Freshness, RequestSender, attempt_timeout, time_left};
 use crate::api::{Query, Request, Response};
-use crate::client::answers::{is_transient, unexpected, with_total_wait};
+use crate::client::answers::{is_transient, unexpected};
 use crate::client::backoff::Backoff;
 use crate::client::runtime::yield_now;
 use crate::error::Result;
@@ -31,14 +31,15 @@ impl RequestSender {
         request: Request,
         timeout: Option<Duration>,
     ) -> Result<Response> {
-        if !self.is_remote && self.permits.is_none() {
-            return self.call(request, timeout).await;
-        }
         let total = self.timeout_or_default(timeout);
+        let failure = |error| self.final_error(error, total);
+        if !self.is_remote && self.permits.is_none() {
+            return self.call(request, timeout).await.map_err(failure);
+        }
         let deadline = Instant::now() + total;
         let _permit = self.permit(deadline).await?;
         if !self.is_remote {
-            return self.call(request, Some(time_left(deadline))).await;
+            return self.call(request, Some(time_left(deadline))).await.map_err(failure);
         }
         let mut backoff = Backoff::retry();
         self.retry_budget.deposit();
@@ -46,12 +47,12 @@ impl RequestSender {
             let attempt = attempt_timeout(deadline, total);
             let error = match self.call(request.clone(), Some(attempt)).await {
                 Err(error) if is_transient(&error) => error,
-                Err(error) => return Err(with_total_wait(error, total)),
+                Err(error) => return Err(failure(error)),
                 answered => return answered,
             };
             let pause = self.retry_pause(&mut backoff, deadline);
-            if time_left(deadline) <= pause {
-                return Err(with_total_wait(error, total));
+            if !self.has_time_after(pause, deadline) {
+                return Err(failure(error));
             }
             self.sleep(pause).await;
         }

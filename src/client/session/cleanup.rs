@@ -101,8 +101,7 @@ impl Cleanup {
     pub(super) fn is_needed(&self, now: Instant) -> bool {
         match self.action {
             Action::Revoke { until } => now < until,
-            // If the session is lost, its lease expires, and the key with it.
-            Action::Delete { .. } => self.session.is_alive(),
+            Action::Delete { .. } => self.session.has_keys_to_delete(),
         }
     }
 

@@ -87,6 +87,7 @@ enum Message {
         counted: CountedSession,
     },
     Forget(LeaseId),
+    RenewNow(LeaseId),
     /// Do a cleanup, but not before this time.
     CleanUp(Instant, Cleanup),
 }
@@ -95,7 +96,8 @@ enum Message {
 #[derive(Debug)]
 pub(crate) struct KeepAliveTask {
     // Unbounded, because destructors must be able to send without waiting. The number of messages is still limited:
-    // each session sends two, and `CLEANUPS_MAX` limits the deletions.
+    // each session sends two, each lock or registration that loses its key one, and `CLEANUPS_MAX` limits the
+    // deletions.
     messages: mpsc::UnboundedSender<Message>,
     counters: CleanupCounters,
     runtime: RuntimeHandle,
@@ -146,6 +148,10 @@ impl KeepAliveTask {
         let _ = self.messages.send(Message::Forget(lease));
     }
 
+    pub(super) fn renew_now(&self, lease: LeaseId) {
+        let _ = self.messages.send(Message::RenewNow(lease));
+    }
+
     /// Marks a session as lost, and revokes its lease in the background after `pause`.
     pub(super) fn revoke(&self, session: Arc<SessionState>, pause: Duration) {
         // Not subject to `CLEANUPS_MAX`: there is at most one revocation for each session.
@@ -163,7 +169,9 @@ impl KeepAliveTask {
     ) {
         let (counted, before) = CountedCleanup::new(&self.counters);
         if before >= CLEANUPS_MAX {
-            tracing::warn!(lease = %session.lease(), "a session is ended: it has too many keys to delete");
+            if session.is_alive() {
+                tracing::warn!(lease = %session.lease(), "a session is ended: it has too many keys to delete");
+            }
             session.lose();
             return;
         }
@@ -387,6 +395,7 @@ impl KeepAliveLoop {
                 self.leases.insert(kept.session.lease(), kept);
             }
             Message::Forget(lease) => self.forget(lease),
+            Message::RenewNow(lease) => self.renew_at(lease, Instant::now()),
             Message::CleanUp(at, cleanup) => {
                 if matches!(cleanup.action, Action::Revoke { .. }) {
                     self.forget(cleanup.session.lease());
@@ -573,11 +582,7 @@ impl KeepAliveLoop {
             }
             Err(reason @ Reason::LeaseNotFound { .. }) => {
                 let Some(kept) = self.leases.get(&lease) else { return };
-                kept.session.set_last_error(Some(Error::new(reason.clone())));
-                if kept.session.is_alive() {
-                    tracing::warn!(%lease, "a session is lost: the group has ended its lease");
-                }
-                kept.session.lose();
+                kept.session.lose_to_group(reason.clone().into());
                 self.forget(lease);
             }
             Err(reason) => self.retry(lease, sent, Error::new(reason.clone())),

@@ -30,6 +30,7 @@ use crate::types::{LeaseId, limits};
 use futures::future::{poll_fn, select};
 use std::future::Future;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
@@ -49,6 +50,8 @@ pub(crate) struct SessionState {
     liveness: watch::Sender<Liveness>,
     /// Why the latest renewal failed, if it did.
     last_error: Mutex<Option<Error>>,
+    /// Whether an operator may have moved the keys to another lease, so that they outlive the session.
+    may_be_forced_out: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -70,7 +73,8 @@ impl SessionState {
     pub(super) fn new(lease: LeaseId, ttl: Duration, sent: Instant) -> Self {
         let liveness = Liveness::Alive { deadline: deadline(sent, ttl), closed: None };
         let (process, liveness) = (ProcessId::current(), watch::Sender::new(liveness));
-        Self { process, lease, ttl, liveness, last_error: Mutex::default() }
+        let (last_error, may_be_forced_out) = Default::default();
+        Self { process, lease, ttl, liveness, last_error, may_be_forced_out }
     }
 
     pub(super) fn lease(&self) -> LeaseId {
@@ -142,6 +146,22 @@ impl SessionState {
         self.end();
     }
 
+    /// Marks the session as lost because the group has ended its lease, or an operator is about to.
+    pub(super) fn lose_to_group(&self, cause: Error) {
+        if self.is_alive() {
+            tracing::warn!(lease = %self.lease, %cause, "a session is lost: the group has ended its lease");
+        }
+        self.may_be_forced_out.store(true, Ordering::SeqCst);
+        self.lose_because(cause);
+    }
+
+    /// Whether other clients may wait for the deletion of this session's keys. The keys of a lost session end with its
+    /// lease. The exception is `Client::force_out`, which keeps them until the holder deletes them or its deadline passes.
+    pub(super) fn has_keys_to_delete(&self) -> bool {
+        self.is_alive()
+            || (self.may_be_forced_out.load(Ordering::SeqCst) && !self.is_past_deadline())
+    }
+
     /// Marks the session as lost. Returns `false` if it was already marked.
     fn end(&self) -> bool {
         self.liveness.send_if_modified(|liveness| {
@@ -183,6 +203,7 @@ impl SessionState {
             return lost.because(sender.closed());
         }
         match self.last_error().clone() {
+            Some(error) if *error.reason() == Reason::SessionLost => error,
             Some(error) => lost.because(error),
             None => lost,
         }

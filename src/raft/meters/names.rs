@@ -152,6 +152,7 @@ impl RequestOutcome {
             | ErrorKind::Unauthenticated
             | ErrorKind::Codec
             | ErrorKind::Storage
+            | ErrorKind::Work
             | ErrorKind::Closed => Self::Other,
         }
     }

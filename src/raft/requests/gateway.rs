@@ -54,6 +54,10 @@ use tokio::time::{Instant, timeout_at};
 /// The shortest and the longest pause before the next attempt of a request.
 const RETRY_MIN: Duration = Duration::from_millis(1);
 const RETRY_MAX: Duration = Duration::from_millis(25);
+/// A remote client's request stops waiting for a leader a tenth of its timeout early, within these bounds. Otherwise the
+/// client would time out before the answer arrives, and could not know that its write was not applied.
+const ANSWER_AHEAD_MIN: Duration = Duration::from_millis(20);
+const ANSWER_AHEAD_MAX: Duration = Duration::from_millis(200);
 
 /// The gateway for one caller: a connection, or a client in this process. Clones share their watch streams.
 #[derive(Clone, Debug)]
@@ -69,6 +73,8 @@ pub(crate) struct Gateway {
     pub(super) is_of_member: bool,
     /// Whether writes that would have to wait for a leader or for capacity are returned instead, with an error.
     returns_writes: bool,
+    /// How long before its deadline the current request stops waiting for a leader.
+    answer_ahead: Duration,
 }
 
 impl tower::Service<Call> for Gateway {
@@ -118,6 +124,7 @@ impl Gateway {
             connection: None,
             is_of_member: false,
             returns_writes: false,
+            answer_ahead: Duration::ZERO,
         }
     }
 
@@ -156,8 +163,14 @@ impl Gateway {
 
     /// Handles a request. Each kind has a boxed future of its own. One common future would be as large as the largest
     /// of them, so frequent requests would pay for rare ones.
-    fn answer(self, request: Request, times: RequestTimes) -> ResponseFuture {
+    fn answer(mut self, request: Request, times: RequestTimes) -> ResponseFuture {
         let deadline = times.deadline;
+        // A renewal uses all of its time, because a session depends on it.
+        let is_renewal = matches!(request, Request::KeepAlive { .. } | Request::RenewSessions(_));
+        if self.connection.is_some() && !self.is_of_member && !is_renewal {
+            let tenth = (deadline - times.arrived) / 10;
+            self.answer_ahead = tenth.clamp(ANSWER_AHEAD_MIN, ANSWER_AHEAD_MAX);
+        }
         match request {
             Request::Propose { proposals, forwarded } => Box::pin(async move {
                 self.propose(proposals, forwarded, times).await.map(Response::Propose)
@@ -475,6 +488,7 @@ impl Gateway {
     /// there is time left.
     pub(super) async fn wait_for_change(&self, before: &LeadershipTerm, deadline: Instant) -> bool {
         self.context.leader.request_probe();
+        let deadline = deadline.checked_sub(self.answer_ahead).unwrap_or(deadline);
         let mut changes = self.context.leader.changes();
         // Retry soon if the leader has just changed, because a new leader is ready after one round trip to a quorum.
         // The pause grows with the time since the change, so that a long outage does not cause constant retries.

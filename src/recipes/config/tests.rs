@@ -185,3 +185,52 @@ async fn a_byte_order_mark_is_accepted_and_a_comment_is_named_in_the_error() {
     let error = config.last_error().unwrap().to_string();
     assert!(error.contains("begins with a comment"), "{error}");
 }
+
+/// Its decoding panics on a negative number, and its destructor on 13.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+#[serde(from = "i64")]
+struct Fragile(i64);
+
+impl From<i64> for Fragile {
+    fn from(number: i64) -> Self {
+        assert!(number >= 0, "a panic that this test wants");
+        Self(number)
+    }
+}
+
+impl Drop for Fragile {
+    fn drop(&mut self) {
+        assert_ne!(self.0, 13, "a panic that this test wants");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_value_whose_decoding_panics_ends_no_config_and_no_mirror() {
+    let fake = Fake::new();
+    let client = fake.client();
+    let mut config = client.config("k", Fragile(1)).await.unwrap();
+    let mirror = client.mirror::<Fragile>("k").await.unwrap();
+    fake.put("k", "-1");
+    fake.settle().await;
+    let later = client.config("k", Fragile(2)).await.unwrap();
+    let read = client.map::<Fragile>("k").get("").await.err();
+    for error in [config.last_error(), mirror.last_error(), later.last_error(), read] {
+        assert!(error.unwrap().to_string().ends_with("Fragile has panicked"));
+    }
+    assert_eq!((config.get().0, later.get().0), (1, 2));
+    fake.put("k", "5");
+    assert_eq!(config.changed().await.unwrap().0, 5);
+    fake.settle().await;
+    assert_eq!(mirror.get("").unwrap().0, 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_destructor_that_panics_is_named_as_the_end_of_a_config() {
+    let fake = Fake::new();
+    let config = fake.client().config("k", Fragile(1)).await.unwrap();
+    for value in ["13", "2"] {
+        fake.put("k", value);
+        fake.settle().await;
+    }
+    assert!(config.ended().unwrap().to_string().contains("destructor"));
+}

@@ -166,7 +166,7 @@ impl Fake {
 
     pub(crate) fn client_within(&self, timeout: Duration) -> Client {
         let runtime = RuntimeHandle::new(Handle::current());
-        Client::with_service(self.service(), runtime, timeout, Arc::default())
+        Client::with_service(self.service(), runtime, timeout, Arc::default(), None)
     }
 
     /// A client that behaves as if the group ran in another process. Unlike `client()`, it keeps retrying if a member
@@ -197,6 +197,7 @@ impl Fake {
             runtime,
             Duration::from_secs(10),
             Arc::default(),
+            None,
         )
     }
 

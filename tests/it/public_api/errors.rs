@@ -112,6 +112,7 @@ fn reasons() -> Vec<(ErrorKind, Vec<Reason>)> {
             ],
         ),
         (ErrorKind::Closed, vec![Reason::Closed]),
+        (ErrorKind::Work, vec![Reason::WorkFailed]),
     ]
 }
 

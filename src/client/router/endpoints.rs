@@ -1,0 +1,151 @@
+//! The endpoints of a remote client with their recent failures, from which it makes the error of a request.
+
+use super::failures::{describe_failures, is_permanent};
+use crate::client::outage;
+use crate::error::{Error, Reason};
+use crate::types::NodeId;
+use crate::wire::RpcClient;
+use std::fmt;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// For how long the failure of an endpoint is reported in errors.
+const REPORTED_FOR: Duration = Duration::from_secs(60);
+/// For how long errors repeat a member's answer that there is no leader. During an outage the background task asks again
+/// sooner than that.
+const LEADERLESS_FOR: Duration = Duration::from_secs(15);
+/// The group counts as replaced if for this long only another group has answered at its endpoints. A single such answer
+/// proves nothing, because the address of a member that restarts can pass to a member of another group.
+const REPLACED_AFTER: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(super) struct Endpoints {
+    pub(super) all: Vec<KnownEndpoint>,
+    pub(super) current: usize,
+    /// The members with the addresses that they advertise. An endpoint that is not among them may be a proxy.
+    pub(super) members: Vec<(NodeId, String)>,
+    /// Set if the latest answer about the leader was that there is none.
+    pub(super) leaderless: Option<Leaderless>,
+    /// When another group first answered at an endpoint, unless this client's group has sent its status since.
+    pub(super) another_group_since: Option<Instant>,
+    /// Whether no configured endpoint is an advertised address, and the client has not reached one of those yet. If
+    /// so, the router chooses only among the configured endpoints when the current one fails.
+    pub(super) is_behind_proxy: bool,
+}
+
+pub(super) struct KnownEndpoint {
+    pub(super) address: String,
+    pub(super) stub: RpcClient,
+    pub(super) failed: Option<(Instant, Error)>,
+}
+
+impl fmt::Debug for KnownEndpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let failed = self.failed.as_ref().map(|(_, why)| why);
+        f.debug_struct("KnownEndpoint")
+            .field("address", &self.address)
+            .field("failed", &failed)
+            .finish()
+    }
+}
+
+/// A member's answer that it knows no leader.
+#[derive(Debug)]
+pub(super) struct Leaderless {
+    pub(super) at: Instant,
+    /// The members that this member does not reach, if it has named them.
+    pub(super) unreached: Vec<(NodeId, String)>,
+}
+
+impl KnownEndpoint {
+    fn failure(&self) -> Option<&Error> {
+        let recent = self.failed.as_ref().filter(|(when, _)| when.elapsed() < REPORTED_FOR);
+        recent.map(|(_, error)| error)
+    }
+
+    fn is_unreachable(&self) -> bool {
+        self.failure().is_some_and(|it| matches!(it.reason(), Reason::Unreachable { .. }))
+    }
+
+    fn is_of_another_group(&self) -> bool {
+        self.failed.as_ref().is_some_and(|(_, error)| *error.reason() == Reason::GroupMismatch)
+    }
+}
+
+impl Endpoints {
+    fn failures(&self) -> Vec<(&str, &Error)> {
+        self.all.iter().filter_map(|it| Some((&*it.address, it.failure()?))).collect()
+    }
+
+    /// The endpoints that the router chooses from.
+    fn usable<'a>(
+        &'a self,
+        configured: &'a [String],
+    ) -> impl Iterator<Item = &'a KnownEndpoint> + Clone {
+        self.all.iter().filter(|it| !self.is_behind_proxy || configured.contains(&it.address))
+    }
+
+    /// The final error if another group has replaced the client's, as after a restore from a backup.
+    fn replacement(&self, configured: &[String]) -> Option<Error> {
+        let mut usable = self.usable(configured);
+        let other = usable.clone().find(|it| it.is_of_another_group())?;
+        let has_lasted = self.another_group_since.is_some_and(|it| it.elapsed() >= REPLACED_AFTER);
+        usable.all(|it| it.is_of_another_group() || (has_lasted && it.is_unreachable())).then(
+            || {
+                Error::new(Reason::GroupMismatch).worded(format!(
+                    "{} belongs to another group, and no member of this client's group answers: \
+                 if the group was replaced, connect again",
+                    other.address
+                ))
+            },
+        )
+    }
+
+    /// Turns the failure of one endpoint into the error that the router returns for the request. If other endpoints can
+    /// still answer, the error is retryable, and lists the recent failures of all endpoints.
+    pub(super) fn with_all_failures(
+        &self,
+        configured: &[String],
+        address: &str,
+        error: Error,
+    ) -> Error {
+        if let Some(replaced) = self.replacement(configured) {
+            return replaced.unknown_outcome_if(error.may_have_applied());
+        }
+        if self.all.iter().all(|it| it.address == address) {
+            return error;
+        }
+        let mut failures = self.failures();
+        failures.retain(|(at, _)| *at != address);
+        let is_named = matches!(error.reason(), Reason::Unreachable { .. } | Reason::Closed);
+        if is_named || is_permanent(error.reason()) {
+            failures.push((address, &error));
+            return unreachable(failures).unknown_outcome_if(error.may_have_applied());
+        }
+        // This endpoint has answered, or may still answer. Add only what its own error does not say.
+        failures.retain(|(_, other)| matches!(other.reason(), Reason::Unreachable { .. }));
+        if failures.is_empty() { error } else { error.because(unreachable(failures)) }
+    }
+
+    /// Why the group is unavailable, as far as the recent answers and failures show.
+    pub(super) fn outage(&self, configured: &[String]) -> Option<Error> {
+        let is_any_reached = self.usable(configured).any(|it| !it.is_unreachable());
+        let leaderless = self.leaderless.as_ref();
+        let Some(leaderless) =
+            leaderless.filter(|it| is_any_reached && it.at.elapsed() < LEADERLESS_FOR)
+        else {
+            let failures = self.failures();
+            return (!failures.is_empty()).then(|| unreachable(failures));
+        };
+        let is_missing = |member: &&(NodeId, String)| {
+            leaderless.unreached.contains(member)
+                || self.all.iter().any(|it| it.address == member.1 && it.is_unreachable())
+        };
+        let missing: Vec<_> = self.members.iter().filter(is_missing).cloned().collect();
+        Some(outage::no_leader(&missing))
+    }
+}
+
+fn unreachable(failures: Vec<(&str, &Error)>) -> Error {
+    Reason::Unreachable { detail: describe_failures(failures) }.into()
+}

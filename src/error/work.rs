@@ -1,0 +1,74 @@
+//! The errors of work that the application gives to a call, such as `Election::run_as_leader`.
+//!
+//! Applications write such work in two ways, and both have to compile without a type annotation:
+//!
+//! ```text
+//! async |_| run_jobs().await                   the error type is that of `run_jobs`
+//! async |_| { run_jobs().await?; Ok(()) }      nothing in the closure determines the error type
+//! ```
+//!
+//! A fixed error type would refuse the first, and a plain type parameter the second. So the parameter has a default,
+//! which [`Work`] supplies.
+
+use std::fmt;
+use std::future::Future;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+pub(crate) type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The future of a call that runs the application's work, which can fail with `E`.
+///
+/// `E` is any type that converts into `Box<dyn Error + Send + Sync>`, as `std::io::Error`, `anyhow::Error` and `String`
+/// do. If the work does not determine its error type, `E` is that box, so `?` accepts all of them.
+///
+/// The call returns an [`Error`](crate::Error) of this crate unchanged. Any other error becomes the
+/// [`source`](std::error::Error::source) of an error with [`WorkFailed`](crate::Reason::WorkFailed).
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let folder = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let client = node.client();
+/// # let session = client.session(std::time::Duration::from_secs(10)).await?;
+/// use std::{error::Error, num::ParseIntError};
+///
+/// let error = session.try_run(async { "seven".parse::<u8>() }).await.unwrap_err();
+/// assert_eq!(*error.reason(), quorate::Reason::WorkFailed);
+/// assert!(error.source().is_some_and(|it| it.is::<ParseIntError>()));
+/// # Ok(()) }
+/// ```
+#[must_use = "the work does not run until this is awaited"]
+pub struct Work<F, E> {
+    future: Pin<Box<F>>,
+    _error: PhantomData<fn() -> E>,
+}
+
+/// Gives a type parameter a default. Each call returns an `F` that is declared as `impl DefaultsTo<AnyError>`, and
+/// awaiting it requires `F: DefaultsTo<E>`. If `E` is still unknown then, the compiler uses the declared bound, which
+/// makes `E` an `AnyError`. Any other `E` meets the requirement through the blanket impl.
+pub trait DefaultsTo<E> {}
+
+impl<T, E> DefaultsTo<E> for T {}
+
+impl<F, E> Work<F, E> {
+    pub(crate) fn new(future: F) -> Self {
+        Self { future: Box::pin(future), _error: PhantomData }
+    }
+}
+
+impl<F: Future + DefaultsTo<E>, E> Future for Work<F, E> {
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        self.future.as_mut().poll(context)
+    }
+}
+
+impl<F, E> fmt::Debug for Work<F, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Work").finish_non_exhaustive()
+    }
+}

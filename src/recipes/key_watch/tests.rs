@@ -1,0 +1,153 @@
+//! Tests of holders whose key or lease another client takes away.
+
+use crate::client::Session;
+use crate::client::fake::{Fake, Kind};
+use crate::error::{Reason, Result};
+use std::future::pending;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+const TTL: Duration = Duration::from_secs(30);
+const PROMISED: Duration = Duration::from_millis(500);
+/// Before and after the holder has opened its watch.
+const AGES: [Duration; 2] = [Duration::ZERO, Duration::from_secs(2)];
+
+async fn open(fake: &Fake) -> Session {
+    fake.client().session(TTL).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revoked_lease_ends_the_work_and_the_session_within_half_a_second() {
+    for age in AGES {
+        let fake = Fake::new();
+        let session = open(&fake).await;
+        let lock = session.lock("l").await.unwrap();
+        sleep(age).await;
+        fake.expire(session.lease_id());
+        let both = async { tokio::join!(lock.run(pending::<()>()), session.lost()).0 };
+        let error = timeout(PROMISED, both).await.unwrap().unwrap_err();
+        assert_eq!(*error.reason(), Reason::SessionLost);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_key_ends_its_lock_or_leadership_and_nothing_else() {
+    for age in AGES {
+        let fake = Fake::new();
+        let session = open(&fake).await;
+        let leadership = session.election("e").campaign("a").await.unwrap();
+        let (lock, other) = (session.lock("l").await.unwrap(), session.lock("m").await.unwrap());
+        sleep(age).await;
+        let keys = fake.keys();
+        fake.delete(&keys[0]);
+        fake.delete(&keys[1]);
+        let both = async { tokio::join!(lock.run(pending::<()>()), leadership.lost()).0 };
+        let error = timeout(PROMISED, both).await.unwrap().unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            format!("the key {} was deleted, or its lease has ended", keys[1])
+        );
+        assert_eq!(*lock.release().await.unwrap_err().reason(), Reason::SessionLost);
+        assert!(timeout(TTL * 2, other.lost()).await.is_err());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_is_noticed_after_an_outage_and_a_compaction() {
+    for age in AGES {
+        let fake = Fake::new();
+        let session = open(&fake).await;
+        let lock = session.lock("l").await.unwrap();
+        sleep(age).await;
+        fake.down();
+        sleep(Duration::from_secs(3)).await;
+        fake.delete(&fake.keys()[0]);
+        fake.compact(fake.put("x", "v"));
+        fake.outage(None);
+        timeout(TTL / 2, lock.lost()).await.unwrap();
+        assert!(session.is_alive());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_key_is_deleted_stops_and_campaigns_again() {
+    let fake = Fake::new();
+    let election = open(&fake).await.election("e");
+    let mut tokens = Vec::new();
+    let led = election.run_as_leader("a", async |leadership| -> Result<()> {
+        tokens.push(leadership.token());
+        if tokens.len() == 1 {
+            fake.delete(&fake.keys()[0]);
+            pending::<()>().await;
+        }
+        Ok(())
+    });
+    timeout(PROMISED, led).await.unwrap().unwrap();
+    assert!(tokens[0] < tokens[1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_registration_restores_a_deleted_key_until_it_is_dropped() {
+    let fake = Fake::new();
+    let session = open(&fake).await;
+    let registration = session.register("billing", &1).await.unwrap();
+    let keys = fake.keys();
+    for age in AGES {
+        sleep(age).await;
+        fake.delete(&keys[0]);
+        sleep(PROMISED).await;
+        assert_eq!(fake.keys(), keys);
+        registration.update(&2).await.unwrap();
+    }
+    drop(registration);
+    sleep(PROMISED).await;
+    assert!(fake.keys().is_empty() && session.is_alive());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_that_is_held_briefly_opens_no_watch() {
+    let fake = Fake::new();
+    let session = open(&fake).await;
+    session.lock("l").await.unwrap().release().await.unwrap();
+    sleep(PROMISED).await;
+    assert_eq!((fake.count(Kind::Query), fake.count(Kind::Watch)), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn force_out_waits_until_the_holder_drops_its_guard_or_its_time_to_live_has_passed() {
+    for (holds_on, wanted) in [(Duration::from_secs(3), Duration::from_secs(3)), (TTL * 9, TTL)] {
+        let fake = Fake::new();
+        let (holder, waiter, operator) = (open(&fake).await, open(&fake).await, fake.client());
+        let lock = holder.lock("l").await.unwrap();
+        let began = Instant::now();
+        let holding = pin!(async {
+            timeout(PROMISED, lock.lost()).await.unwrap();
+            sleep(holds_on).await;
+            drop(lock);
+            pending::<()>().await;
+        });
+        let forced =
+            async { operator.force_out(holder.lease_id()).await.map(|()| began.elapsed()) };
+        let next = async { waiter.lock("l").await.map(|_| began.elapsed()) };
+        let (forced, next) = tokio::select! {
+            () = holding => unreachable!(),
+            both = async { tokio::try_join!(forced, next) } => both.unwrap(),
+        };
+        for took in [forced, next] {
+            assert!((wanted..wanted + PROMISED).contains(&took), "{took:?}, not {wanted:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_key_of_a_lock_names_its_holder() {
+    let fake = Fake::new();
+    let session = open(&fake).await;
+    let _locks = (session.lock("a").await, session.lock_as("b", "backup").await);
+    let _tried = (session.try_lock("c").await, session.try_lock_as("d", "report").await);
+    let values: Vec<_> = fake.world().keys.values().map(|kv| kv.value.clone()).collect();
+    let own = session.process_name();
+    assert_eq!(values, [own.clone(), "backup".into(), own.clone(), "report".into()]);
+    assert!(cfg!(feature = "sim") || own.ends_with(format!(":{}", std::process::id()).as_bytes()));
+}

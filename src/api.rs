@@ -106,6 +106,8 @@ pub(crate) enum Request {
     Backup { transfer: u64, offset: u64 },
     /// A member tells another one its profile. The answer is `Profiles`.
     Introduce(Box<MemberProfile>),
+    /// The name of the group. Members before version 0.1.2 refuse this request as unknown.
+    GroupName,
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -143,6 +145,7 @@ pub(crate) enum Response {
     BackupEnd(Box<BackupInfo>),
     /// The profiles that the asked member knows, its own included.
     Profiles(Vec<MemberProfile>),
+    GroupName(String),
     EndSessions,
     RenewSessions {
         renewed: Vec<Result<Duration, Reason>>,
@@ -328,6 +331,7 @@ impl Request {
             Self::Events => "events",
             Self::Backup { .. } => "backup",
             Self::Introduce(_) => "introduce",
+            Self::GroupName => "group name",
         }
     }
 

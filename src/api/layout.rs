@@ -195,6 +195,7 @@ impl Request {
             Self::Events => 16,
             Self::Backup { .. } => 17,
             Self::Introduce(_) => 18,
+            Self::GroupName => 19,
         }
     }
 
@@ -237,7 +238,7 @@ impl Request {
                 keys.write(out);
                 forwarded.write(out);
             }
-            Self::ReadIndex | Self::Status | Self::Events => {}
+            Self::ReadIndex | Self::Status | Self::Events | Self::GroupName => {}
             Self::MoveLeader { to, forwarded } => (*to, *forwarded).write(out),
             Self::Backup { transfer, offset } => (*transfer, *offset).write(out),
             Self::Introduce(profile) => profile.write(out),
@@ -297,6 +298,7 @@ impl Request {
             16 => Self::Events,
             17 => Self::Backup { transfer: u64::read(input)?, offset: u64::read(input)? },
             18 => Self::Introduce(Layout::read(input)?),
+            19 => Self::GroupName,
             _ => return Err(Malformed),
         };
         if input.remaining() == 0 { Ok(request) } else { Err(Malformed) }
@@ -309,7 +311,7 @@ layout!(enum Response {
     9 => Join { node, bootstrap }, 10 => Members(members), 11 => ChangeMembers,
     12 => Queries(outcomes), 13 => EndSessions, 14 => RenewSessions { renewed, term },
     15 => StaleWatch(response), 16 => MoveLeader, 17 => Events(events), 18 => BackupChunk(chunk),
-    19 => BackupEnd(info), 20 => Profiles(profiles),
+    19 => BackupEnd(info), 20 => Profiles(profiles), 21 => GroupName(name),
 });
 
 /// An error is encoded as the flag `may_have_applied`, followed by the reason.

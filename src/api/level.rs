@@ -23,7 +23,8 @@
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
 //! - Members and clients receive only formats that they support. A format of a new level appears in the log only after
 //!   the `RaiseLevel` entry for that level. It is sent over a connection only if both sides have agreed on that level
-//!   in the handshake.
+//!   in the handshake. The exception is the request `GroupName` of version 0.1.2. It changes nothing, and an older member
+//!   refuses it as unknown, so it does not justify a level that would close the way back to 0.1.1.
 
 use crate::codec::layout::{Input, Layout, Malformed};
 use crate::types::limits;

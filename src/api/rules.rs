@@ -46,6 +46,7 @@ pub(crate) fn check(request: &Request) -> Result<(), Reason> {
         Request::ReadIndex
         | Request::Status
         | Request::Events
+        | Request::GroupName
         | Request::Backup { .. }
         | Request::MoveLeader { .. }
         | Request::Bootstrap(_)

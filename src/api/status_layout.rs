@@ -166,6 +166,8 @@ mod tests {
         let move_leader = Request::MoveLeader { to: 3.into(), forwarded: true };
         assert_eq!(body(move_leader), (15, [&number(3)[..], &[1]].concat()));
         assert_eq!(body(Request::Events), (16, Vec::new()));
+        assert_eq!(body(Request::GroupName), (19, Vec::new()));
+        assert_eq!(Response::GroupName("n".into()).to_bytes()[..], [21, 0, 0, 0, 1, b'n']);
         let backup = Request::Backup { transfer: 4, offset: 5 };
         assert_eq!(body(backup), (17, [number(4), number(5)].concat()));
 

@@ -33,6 +33,7 @@ pub(crate) fn unexpected(response: &Response) -> Error {
         Response::MoveLeader => "answer: unexpected confirmation of a change of the leader",
         Response::Events(_) => "answer: unexpected list of events",
         Response::BackupChunk(_) | Response::BackupEnd(_) => "answer: unexpected part of a backup",
+        Response::GroupName(_) => "answer: unexpected name of the group",
         Response::Profiles(_) => "answer: unexpected profiles of members",
         Response::EndSessions => "answer: unexpected confirmation of the end of sessions",
     })

@@ -1,4 +1,4 @@
-//! Requests of an operator: the events of a member, a change of the leader, and a backup.
+//! Requests of an operator: the name of the group, the events of a member, a change of the leader, and a backup.
 
 use super::Client;
 use super::answers::{malformed, unexpected};
@@ -11,6 +11,28 @@ use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 impl Client {
+    /// The name that the founders have given the group with `NodeBuilder::group_name`. It is empty if they have given
+    /// none. This needs no majority.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::Malformed`] if the member that answers runs a version before 0.1.2, which does not know this request.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// let node = quorate::Node::builder(folder.path()).group_name("billing").solo().await?;
+    /// assert_eq!(node.client().group_name().await?, "billing");
+    /// # Ok(()) }
+    /// ```
+    pub async fn group_name(&self) -> Result<String> {
+        match self.sender().call_with_retry(Request::GroupName, None).await? {
+            Response::GroupName(name) => Ok(name),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// Lists the latest 256 events of the member that answers, the oldest first. This needs no majority. A member keeps
     /// its events in memory, so the list has no events from before its last start.
     ///

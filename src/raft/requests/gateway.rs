@@ -231,6 +231,9 @@ impl Gateway {
                 self.on_leader(own, to_leader, forwarded, deadline).await
             }),
             Request::Events => ready(Ok(Response::Events(self.context.events.recent()))).boxed(),
+            Request::GroupName => {
+                ready(Ok(Response::GroupName(self.context.bootstrap.name()))).boxed()
+            }
             Request::Backup { transfer, offset } => {
                 Box::pin(async move { self.backup(transfer, offset).await })
             }

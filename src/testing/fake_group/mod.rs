@@ -410,6 +410,7 @@ impl Fake {
             | Request::Members { .. }
             | Request::MoveLeader { .. }
             | Request::Events
+            | Request::GroupName
             | Request::Introduce(_)
             | Request::Backup { .. }
             | Request::ChangeMembers { .. } => {

@@ -191,6 +191,9 @@ fn print(
     }
     let line = format!("{} for a heartbeat of {heartbeat:?}", verdict.name());
     match needed_ms.filter(|_| needed > Some(heartbeat)) {
+        Some(needed_ms) if needed_ms > millis(HEARTBEAT_MAX) => {
+            out.line(format!("{line}: these times are too long for every allowed heartbeat"))
+        }
         Some(needed_ms) => out.line(format!("{line}: these times need one of {needed_ms}ms")),
         None => out.line(line),
     }

@@ -4,6 +4,7 @@
 
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
+use crate::ids::TypedLease;
 use crate::output::{Output, Table, counted, or_dash, rounded};
 use crate::{escape, progress, typed};
 use base64::Engine;
@@ -192,8 +193,8 @@ pub(crate) struct Put {
     #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
     /// Attach the key to this lease
-    #[arg(long, value_name = "ID", value_parser = typed::number)]
-    lease: Option<u64>,
+    #[arg(long, value_name = "ID", value_parser = TypedLease::parse, allow_negative_numbers = true)]
+    lease: Option<TypedLease>,
     /// Attach the key to a new lease, so that it is deleted after this time
     #[arg(long, value_name = "TIME", value_parser = typed::duration, conflicts_with = "lease")]
     ttl: Option<Duration>,
@@ -212,7 +213,10 @@ pub(crate) async fn put(args: Put, connection: &Connection, out: Output) -> Resu
         Some(ttl) => Some(client.lease_grant(ttl).await?),
         None => None,
     };
-    let lease = granted.map(|it| it.id).or(args.lease.map(Into::into));
+    let lease = match &args.lease {
+        Some(typed) => Some(typed.resolve(&client).await?),
+        None => granted.map(|it| it.id),
+    };
     let put = client.put(key, value);
     let written = match lease {
         Some(lease) => put.lease(lease).await,

@@ -1,10 +1,13 @@
-//! `leases`: lists the leases with their owners and keys, and revokes one.
+//! `leases`: lists the leases with their owners and keys, and ends one.
 
 use crate::connection::Connection;
+use crate::escape;
 use crate::failure::Failure;
-use crate::output::{Output, Table, millis, rounded};
-use crate::{escape, typed};
-use quorate::{Client, LeaseId, LeaseStatus, Reason, SessionOwner};
+use crate::holders;
+use crate::ids::TypedLease;
+use crate::names::Names;
+use crate::output::{Output, Table, millis, or_dash, rounded};
+use quorate::{Client, LeaseStatus, Reason, SessionOwner};
 use serde_json::{Value, json};
 
 /// The table shows this many keys of a lease. JSON has all of them.
@@ -20,19 +23,39 @@ pub(crate) struct Args {
 enum Action {
     /// List the leases with their owners and keys (the default)
     List,
-    /// End a lease and delete its keys. Its locks pass on before their holder knows it
-    Revoke {
-        /// The id of the lease
-        #[arg(value_parser = typed::number)]
-        id: u64,
-    },
+    /// Take its locks and leaderships from a holder, and wait until it has stopped. The next holder starts only then
+    ForceOut(One),
+    /// End a lease and delete its keys. Its locks pass on at once: `leases force-out` waits until their holder has stopped
+    Revoke(One),
+}
+
+#[derive(Debug, clap::Args)]
+struct One {
+    /// The id of the lease as `quorate` or `etcdctl` prints it, or the key of a lock or election
+    #[arg(value_parser = TypedLease::parse, allow_negative_numbers = true)]
+    id: TypedLease,
 }
 
 pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
     let client = connection.connect().await?;
-    let Some(Action::Revoke { id }) = args.action else { return list(&client, out).await };
-    client.lease_revoke(LeaseId::from(id)).await?;
-    out.either(format!("lease {id} is revoked"), &json!({ "revoked": id.to_string() }))
+    match args.action {
+        None | Some(Action::List) => list(&client, out).await,
+        Some(Action::ForceOut(One { id })) => {
+            let id = id.resolve(&client).await?;
+            if let Some(lease) = client.lease_time_to_live(id).without_keys().await? {
+                let ttl = rounded(lease.ttl);
+                out.note(format!("waiting until the holder has stopped, for up to {ttl}"));
+            }
+            client.force_out(id).await?;
+            let text = format!("the holder of lease {id} is forced out");
+            out.either(text, &json!({ "forced_out": id.to_string() }))
+        }
+        Some(Action::Revoke(One { id })) => {
+            let id = id.resolve(&client).await?;
+            client.lease_revoke(id).await?;
+            out.either(format!("lease {id} is revoked"), &json!({ "revoked": id.to_string() }))
+        }
+    }
 }
 
 async fn list(client: &Client, out: Output) -> Result<(), Failure> {
@@ -44,17 +67,18 @@ async fn list(client: &Client, out: Output) -> Result<(), Failure> {
         leases => (leases?, true),
     };
     let status = client.status().await?;
+    let (names, holders) = (Names::of([&status]), holders::by_lease(client, &leases).await?);
+    let holders_of = |lease: &LeaseStatus| holders.get(&lease.id).map_or(&[][..], Vec::as_slice);
     if out.is_json() {
-        let each = leases.iter().map(|it| lease_json(it, status.session_owner(it.id), has_keys));
+        let each = leases
+            .iter()
+            .map(|it| lease_json(it, status.session_owner(it.id), holders_of(it), has_keys));
         return out.json(&json!({ "leases": each.collect::<Vec<_>>() }));
     }
     let mut table = Table::new(&["ID", "OWNER", "TTL", "REMAINING", "KEYS"]);
     for lease in &leases {
-        let owner = match status.session_owner(lease.id) {
-            Some(SessionOwner::Member(id)) => format!("member {id}"),
-            Some(SessionOwner::RemoteClient) => "remote client".to_owned(),
-            _ => "-".to_owned(),
-        };
+        let owner =
+            or_dash(holders::process(holders_of(lease), status.session_owner(lease.id), &names));
         let shown = lease.keys.iter().take(KEYS_SHOWN_MAX);
         let mut keys: Vec<_> = shown.map(|key| escape::bytes(key)).collect();
         if lease.keys.len() > KEYS_SHOWN_MAX {
@@ -66,7 +90,12 @@ async fn list(client: &Client, out: Output) -> Result<(), Failure> {
     table.print(out)
 }
 
-fn lease_json(lease: &LeaseStatus, owner: Option<SessionOwner>, has_keys: bool) -> Value {
+fn lease_json(
+    lease: &LeaseStatus,
+    owner: Option<SessionOwner>,
+    holders: &[String],
+    has_keys: bool,
+) -> Value {
     let keys = lease.keys.iter().map(|key| {
         let mut object = json!({});
         escape::set_bytes(&mut object, "key", key);
@@ -75,6 +104,7 @@ fn lease_json(lease: &LeaseStatus, owner: Option<SessionOwner>, has_keys: bool) 
     json!({
         "id": lease.id.to_string(),
         "owner": owner,
+        "holders": holders,
         "ttl_ms": millis(lease.ttl),
         "remaining_ms": millis(lease.remaining),
         "keys": has_keys.then(|| keys.collect::<Vec<_>>()),

@@ -6,12 +6,16 @@ mod connection;
 mod escape;
 mod exclusive;
 mod failure;
+mod holders;
+mod ids;
 mod interrupt;
 mod keys;
 mod leases;
 mod members;
+mod names;
 mod output;
 mod progress;
+mod resilience;
 mod status;
 mod survey;
 mod typed;
@@ -66,12 +70,12 @@ enum Command {
     Delete(keys::Delete),
     /// Print the changes of a key, or of all keys with a prefix
     Watch(keys::Watch),
-    /// List or revoke leases
+    /// List leases, force their holders out, or revoke them
     Leases(leases::Args),
     /// Run a command while holding a lock
     Lock(exclusive::Args),
     /// Run a command while leading an election
-    Elect(exclusive::Elect),
+    Elect(exclusive::Args),
     /// Write the state of the group into a file
     Backup(backup::Save),
     /// Verify a backup, and show what it contains

@@ -2,8 +2,10 @@
 
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
+use crate::names::{self, Names};
 use crate::output::{Output, Table, hex, millis, or_dash, rounded};
 use crate::progress;
+use crate::resilience::WITHOUT_MAJORITY;
 use crate::survey::{Answer, Row, Survey, confirm_majority};
 use futures::future::select_ok;
 use indicatif::HumanBytes;
@@ -13,30 +15,51 @@ use std::time::SystemTime;
 
 pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), Failure> {
     let survey = take_survey(connection).await?;
+    let names = Names::of(survey.answers().map(|answer| &answer.status));
+    let group_name = match survey.answers().find(|it| names::tells_group_name(&it.status)) {
+        Some(Answer { client, status }) => names::of_group(client, status).await,
+        None => None,
+    };
     if out.is_json() {
+        let members = survey.rows.iter().map(|row| {
+            let mut member = member_json(row);
+            member["name"] = json!(names.get(row.id));
+            member
+        });
         return out.json(&json!({
             "group": hex(survey.newest.group),
+            "group_name": group_name,
             "leader": survey.leader(),
             "voters": survey.newest.voters,
             "quorum": survey.newest.quorum,
-            "members": survey.rows.iter().map(member_json).collect::<Vec<_>>(),
+            "members": members.collect::<Vec<_>>(),
             "stray_endpoints": survey.stray_endpoints,
         }));
     }
-    let mut table = Table::new(&[
+    let mut header = vec![
         "ID", "ADDRESS", "ROLE", "STATE", "TERM", "APPLIED", "REVISION", "IN USE", "QUOTA",
         "VERSION",
-    ]);
+    ];
+    // The name comes last, so that scripts find the other columns where they have always been.
+    let columns = header.len();
+    header.extend((!names.is_empty()).then_some("NAME"));
+    let mut table = Table::new(&header);
     for row in &survey.rows {
-        let cells = match &row.answer {
+        let mut cells = vec![row.id.to_string(), row.address.clone()];
+        cells.extend(match &row.answer {
             Ok(answer) => member_cells(&answer.status),
             Err(_) => vec!["-".to_owned(), "no answer".to_owned()],
-        };
-        table.row([row.id.to_string(), row.address.clone()].into_iter().chain(cells));
+        });
+        if !names.is_empty() {
+            cells.resize(columns, String::new());
+            cells.push(or_dash(names.get(row.id)));
+        }
+        table.row(cells);
     }
     table.print(out)?;
     out.line("")?;
-    out.line(summary(&survey))?;
+    let named = group_name.map(|name| format!("; the group is named \"{name}\""));
+    out.line(summary(&survey) + &named.unwrap_or_default())?;
     problems(&survey).iter().try_for_each(|problem| out.line(problem))
 }
 
@@ -143,9 +166,7 @@ pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), F
         problems.iter().try_for_each(|problem| out.line(problem))?;
     }
     if !has_majority {
-        out.note(
-            "start the stopped members; `quorate recover --help` is for a majority that is lost",
-        );
+        out.note(WITHOUT_MAJORITY);
     }
     exit.map_or(Ok(()), |exit| Err(Failure::silent(exit as u8)))
 }

@@ -20,7 +20,8 @@ const REPORT_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Descendants {
-    /// The children that this process had before, from a shell that has started it with `exec`.
+    /// The children that are no part of the command: the witness, and those that this process had before, from a shell
+    /// that has started it with `exec`.
     spared: Vec<Pid>,
 }
 
@@ -37,18 +38,25 @@ impl Descendants {
         Ok(Self { spared: ProcessTree::read().children(own) })
     }
 
+    pub(super) fn spare(&mut self, child: Pid) {
+        self.spared.push(child);
+    }
+
     /// Reaps all children that have ended. Returns the status of `child` if it is among them.
-    pub(super) fn reap(&self, child: Option<Pid>) -> Option<WaitStatus> {
+    pub(super) fn reap(&mut self, child: Option<Pid>) -> Option<WaitStatus> {
         let mut found = None;
         while let Ok(Some((pid, status))) = process::wait(WaitOptions::NOHANG) {
+            // A descendant can get this id next.
+            self.spared.retain(|spared| *spared != pid);
             found = found.or((Some(pid) == child).then_some(status));
         }
         found
     }
 
-    /// Sends `signal` to all descendants, parents first, and returns them.
-    pub(super) fn signal(&self, signal: Signal) -> Vec<Pid> {
-        let all = self.list();
+    /// Sends `signal` to the descendants that are `chosen`, parents first, and returns them.
+    pub(super) fn signal(&mut self, signal: Signal, chosen: impl Fn(Pid) -> bool) -> Vec<Pid> {
+        let mut all = self.list();
+        all.retain(|pid| chosen(*pid));
         for pid in &all {
             // The process may have ended meanwhile, or belong to another user. `kill` reports the second case.
             let _ = process::kill_process(*pid, signal);
@@ -56,16 +64,18 @@ impl Descendants {
         all
     }
 
-    pub(super) async fn ended(&self) {
+    pub(super) async fn ended(&mut self) {
         while !self.list().is_empty() {
             tokio::time::sleep(POLL * 5).await;
         }
     }
 
-    /// Returns when no descendant is left. It repeats SIGKILL, because a process can fork before the signal reaches it.
-    pub(super) async fn kill(&self, out: Output) {
+    /// Returns when no descendant is left, with the number of those that it has found at first. It repeats SIGKILL,
+    /// because a process can fork before the signal reaches it.
+    pub(super) async fn kill(&mut self, out: Output) -> usize {
         let (began, mut pause) = (Instant::now(), POLL);
-        while let Some(survivor) = self.signal(Signal::KILL).first() {
+        let found = self.signal(Signal::KILL, |_| true).len();
+        while let Some(survivor) = self.signal(Signal::KILL, |_| true).first() {
             if pause == POLL && began.elapsed() > REPORT_AFTER {
                 let pid = survivor.as_raw_nonzero();
                 out.note(format!("process {pid} of the command cannot be killed: waiting for it"));
@@ -73,9 +83,10 @@ impl Descendants {
             }
             tokio::time::sleep(pause).await;
         }
+        found
     }
 
-    fn list(&self) -> Vec<Pid> {
+    fn list(&mut self) -> Vec<Pid> {
         self.reap(None);
         let tree = ProcessTree::read();
         let mut all = tree.children(process::getpid());
@@ -127,8 +138,8 @@ impl ProcessTree {
 }
 
 /// `None` if the group was made outside the namespace of this process, and so has no id here.
-pub(super) fn own_process_group() -> Option<Pid> {
-    id_in_stat(Path::new("/proc/self"), GROUP_FIELD)
+pub(super) fn process_group_of(pid: Pid) -> Option<Pid> {
+    id_in_stat(Path::new(&format!("/proc/{}", pid.as_raw_nonzero())), GROUP_FIELD)
 }
 
 /// Reads a field of the line `pid (name) state parent group ...`. The name can contain any character.

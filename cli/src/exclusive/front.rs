@@ -2,15 +2,17 @@
 
 use super::descendants::Descendants;
 use super::signals::{Received, Signals};
-use super::{keeper, not_started};
+use super::{keeper, not_started, relay};
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal};
+use std::io::{self, Write};
 
 pub(super) async fn run(out: Output) -> Result<(), Failure> {
-    let descendants = Descendants::adopt().map_err(not_started)?;
+    let mut descendants = Descendants::adopt().map_err(not_started)?;
     let mut signals = Signals::listen().map_err(not_started)?;
-    let keeper = keeper::command().spawn().map_err(not_started)?;
+    let (reader, mut reports) = io::pipe().map_err(not_started)?;
+    let keeper = keeper::command(&reader).spawn().map_err(not_started)?;
     let keeper = Pid::from_child(&keeper);
     let mut has_seen_ctrl_c = false;
     let status = loop {
@@ -19,13 +21,13 @@ pub(super) async fn run(out: Output) -> Result<(), Failure> {
                 Some(status) => break status,
                 None => continue,
             },
-            // The command has got it from the terminal, and many programs take a second Ctrl-C as an order to abort.
-            Received::FromKeyboard(signal) => has_seen_ctrl_c |= signal == Signal::INT,
-            // The keeper is not reaped yet, so its id is still its own.
-            Received::Other(signal) => _ = kill_process(keeper, signal),
+            Received::Signal { signal, is_from_keyboard } => {
+                has_seen_ctrl_c |= is_from_keyboard && signal == Signal::INT;
+                // This process keeps the other end open, so the write does not fail.
+                let _ = reports.write_all(relay::report(signal, is_from_keyboard).as_bytes());
+            }
         }
     };
-    // If the keeper was killed, the group ends its session in less than a second.
     descendants.kill(out).await;
     if has_seen_ctrl_c && status.exit_status() == Some(128 + Signal::INT.as_raw()) {
         // A shell leaves its loop or script after Ctrl-C only if the signal has ended its child.

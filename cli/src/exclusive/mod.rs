@@ -1,8 +1,9 @@
 //! `lock` and `elect`: run a command while no other process has the lock, or leads the election.
 //!
 //! ```text
-//! front    the process that the operator has started: passes signals on, and ends with the keeper's exit code
+//! front    the process that the operator has started: reports its signals to the keeper, and ends with the keeper's exit code
 //!  └ keeper    this program again: holds the session, and starts and stops the command
+//!     ├ witness    a shell in the process group of the command: reports the signals that the whole group gets
 //!     └ command, and its descendants
 //! ```
 //!
@@ -12,11 +13,15 @@
 //! Invariant: the keeper releases the lock only when it has no descendant left.
 
 #[cfg(target_os = "linux")]
+mod contender;
+#[cfg(target_os = "linux")]
 mod descendants;
 #[cfg(target_os = "linux")]
 mod front;
 #[cfg(target_os = "linux")]
 mod keeper;
+#[cfg(target_os = "linux")]
+mod relay;
 #[cfg(target_os = "linux")]
 mod signals;
 
@@ -38,9 +43,15 @@ pub(crate) struct Args {
     /// The time to live of the session: how long others wait if this process is killed or cut off
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = typed::duration)]
     ttl: Duration,
-    /// Give up with exit code 124 after this time; 0 does not wait [default: no limit]
+    /// Give up with exit code 124 after this time, also if the group is down; 0 does not wait [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = typed::duration)]
     wait: Option<Duration>,
+    /// The time between SIGTERM and SIGKILL [default: no limit for the command, and 10s for the processes that it leaves]
+    #[arg(long, value_name = "TIME", value_parser = typed::duration)]
+    grace: Option<Duration>,
+    /// The name that others see for this holder or candidate [default: host name and process id]
+    #[arg(long = "as", value_name = "HOLDER")]
+    holder: Option<String>,
     /// End the session 850 ms after its connection has closed, if the members allow it. Not safe on every network
     #[arg(long, overrides_with = "no_detect_exits")]
     detect_exits: bool,
@@ -49,31 +60,18 @@ pub(crate) struct Args {
     no_detect_exits: bool,
 }
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct Elect {
-    #[command(flatten)]
-    common: Args,
-    /// The name that observers see while this candidate leads [default: host name and process id]
-    #[arg(long = "as", value_name = "CANDIDATE")]
-    candidate: Option<String>,
-}
-
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 enum Contest {
     Lock,
-    Election { candidate: Option<String> },
+    Election,
 }
 
 pub(crate) async fn lock(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
     run(Contest::Lock, args, connection, out).await
 }
 
-pub(crate) async fn elect(
-    args: Elect,
-    connection: &Connection,
-    out: Output,
-) -> Result<(), Failure> {
-    run(Contest::Election { candidate: args.candidate }, args.common, connection, out).await
+pub(crate) async fn elect(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
+    run(Contest::Election, args, connection, out).await
 }
 
 #[cfg(target_os = "linux")]

@@ -8,7 +8,7 @@ use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use std::{io, thread};
 use tokio::sync::mpsc;
 
-const PASSED_ON: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
+pub(super) const PASSED_ON: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 /// The `si_code` of a signal that no process has sent.
 const SI_KERNEL: i32 = 0x80;
 
@@ -16,9 +16,11 @@ const SI_KERNEL: i32 = 0x80;
 pub(super) enum Received {
     /// SIGCHLD: a child may have ended.
     Child,
-    /// Ctrl-C or Ctrl-\. The terminal has sent it to the whole process group.
-    FromKeyboard(Signal),
-    Other(Signal),
+    Signal {
+        signal: Signal,
+        /// Ctrl-C or Ctrl-\. The terminal has sent it to the whole process group.
+        is_from_keyboard: bool,
+    },
 }
 
 #[derive(Debug)]
@@ -40,8 +42,11 @@ impl Signals {
                 let Some(signal) = Signal::from_named_raw(info.si_signo) else { continue };
                 let received = match info.si_signo {
                     SIGCHLD => Received::Child,
-                    SIGINT | SIGQUIT if info.si_code == SI_KERNEL => Received::FromKeyboard(signal),
-                    _ => Received::Other(signal),
+                    number => {
+                        let has_key = matches!(number, SIGINT | SIGQUIT);
+                        let is_from_keyboard = has_key && info.si_code == SI_KERNEL;
+                        Received::Signal { signal, is_from_keyboard }
+                    }
                 };
                 if sender.blocking_send(received).is_err() {
                     return;

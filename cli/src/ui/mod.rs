@@ -14,7 +14,7 @@ mod holdings;
 mod http;
 mod monitor;
 mod survey;
-mod text;
+pub(crate) mod text;
 mod verdict;
 mod view;
 

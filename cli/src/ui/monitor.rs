@@ -15,6 +15,7 @@ use super::holdings::{self, Costed, Leases, Queues, Reading};
 use super::survey::Survey;
 use super::view;
 use crate::failure::Failure;
+use crate::names;
 use axum::body::Bytes;
 use quorate::{Client, ClientBuilder, Error, Member, Reason, RecentEvent, Result, Status};
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,6 +91,8 @@ struct Report {
     client: Client,
     status: (Status, Instant),
     events: (Vec<RecentEvent>, Instant),
+    /// `None` if the name was not asked for, or not told.
+    group_name: Option<String>,
 }
 
 impl Monitor {
@@ -165,9 +168,10 @@ impl Monitor {
             if self.start(Question::Status { address: address.clone() }) {
                 let client = self.clients.get(&address).cloned();
                 let builder = self.builder.clone().endpoints([&address]);
+                let named = self.survey.group_name.as_ref().map(|(group, _)| *group);
                 self.requests.spawn(async move {
                     let sent = Instant::now();
-                    Answer::Status { address, sent, report: report(client, builder).await }
+                    Answer::Status { address, sent, report: report(client, builder, named).await }
                 });
             }
         }
@@ -235,9 +239,12 @@ impl Monitor {
     }
 
     fn take_report(&mut self, address: String, report: Report) {
-        let Report { client, status: (status, at), events } = report;
-        let (member, before) = (status.id, self.group());
+        let Report { client, status: (status, at), events, group_name } = report;
+        let (member, group, before) = (status.id, status.group, self.group());
         if self.survey.answered(&address, status, at) {
+            if let Some(name) = group_name {
+                self.survey.group_name = Some((group, name));
+            }
             if self.group() != before {
                 // Ids, terms and leases of another group mean something else.
                 self.history = History::new();
@@ -262,8 +269,13 @@ fn describe(address: &str, error: Error) -> String {
     text.trim_start_matches(&format!("{address}: ")).to_owned()
 }
 
-/// Asks one member for its status and its events. Connects first if there is no client.
-async fn report(client: Option<Client>, builder: ClientBuilder) -> Result<Box<Report>> {
+/// Asks one member for its status and its events. Connects first if there is no client. The name of a group never
+/// changes, so the members of the group `named` are not asked for it.
+async fn report(
+    client: Option<Client>,
+    builder: ClientBuilder,
+    named: Option<u128>,
+) -> Result<Box<Report>> {
     let client = match client {
         Some(client) => client,
         None => builder.connect().await?,
@@ -274,5 +286,10 @@ async fn report(client: Option<Client>, builder: ClientBuilder) -> Result<Box<Re
         Some(_) => client.recent_events().await.unwrap_or_default(),
         None => Vec::new(),
     };
-    Ok(Box::new(Report { client, status, events: (events, Instant::now()) }))
+    let events = (events, Instant::now());
+    let group_name = match named != Some(status.0.group) && names::tells_group_name(&status.0) {
+        true => client.group_name().await.ok(),
+        false => None,
+    };
+    Ok(Box::new(Report { client, status, events, group_name }))
 }

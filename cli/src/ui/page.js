@@ -94,7 +94,8 @@ function alarms({ alarms }) {
 
 function leader({ leader, revision }) {
   const facts = [leader && `term ${count(leader.term)}`, revision !== null && `revision ${count(revision)}`];
-  return [figure(leader ? `Member ${leader.id}` : "None known"), small(facts.filter(Boolean).join(" · "))];
+  const name = leader?.name ? [" ", quiet(isolated(leader.name))] : [];
+  return [figure(leader ? `Member ${leader.id}` : "None known", ...name), small(facts.filter(Boolean).join(" · "))];
 }
 
 function room({ room }) {
@@ -132,10 +133,10 @@ function requests({ requests: { points, span_ms } }) {
 }
 
 function members({ members, strays }) {
-  const columns = [["Member", "short"], ["Address"], ["Role", "short"], ["Health"], ["Version", "short"],
+  const columns = [["Member"], ["Address"], ["Role", "short"], ["Health"], ["Version", "short"],
     ["Entries behind", "number"], ["In use", "number"], ["Requests/s", "number"]];
   const rows = members.map((member) => [
-    element("strong", "", member.id),
+    [element("strong", "", member.id), member.name && " ", member.name && isolated(member.name)],
     element("span", "mono", member.address),
     element("span", member.role === "leader" ? "leader" : "", member.role),
     [element("span", `dot ${member.level}`, member.health), member.why && small(member.why)],
@@ -159,12 +160,12 @@ function freshness({ last, age_ms, pause_ms, error }) {
   return age_ms > CURRENT_MS && note("warning", `${age}.`);
 }
 
-// The value is the name of a candidate. A waiter that has none is told from the others by its session.
+// The value is the name of a holder or candidate. A waiter that has none is told from the others by its session.
 function contender({ value, owner, lease }, isHolder) {
   const process = owner ?? (lease ? `lease ${lease}` : "no lease");
   return element("div", "",
-    value ? [isolated(value), quiet(` · ${process}`)] : process,
-    owner && (isHolder || !value) && small(`session ${lease}`));
+    value ? [isolated(value), owner && quiet(` · ${owner}`)] : process,
+    lease && (value ? isHolder : owner) && small(`session ${lease}`));
 }
 
 function queues({ queues }) {
@@ -193,7 +194,7 @@ function leases({ leases }) {
   const { listed, count: all } = leases.last;
   const rows = listed.map(({ id, owner, holds, remaining_ms, ttl_ms }) => [
     element("span", "mono", id),
-    owner ?? quiet("unknown"),
+    owner ? isolated(owner) : quiet("unknown"),
     holds.length === 0 ? NONE : [
       ...holds.slice(0, 3).map((name) => element("div", "", isolated(name))),
       holds.length > 3 && small("and more"),
@@ -204,7 +205,7 @@ function leases({ leases }) {
     freshness(leases),
     all > listed.length && note("neutral", `${count(listed.length)} of ${count(all)} are listed, holders first.`),
     rows.length > 0
-      ? table([["Lease", "short"], ["Process", "short"], ["Holds"], ["Time left", "number"]], rows)
+      ? table([["Lease", "short"], ["Process"], ["Holds"], ["Time left", "number"]], rows)
       : note("neutral", "There is no session and no lease."),
   ];
 }
@@ -224,7 +225,7 @@ let isFetching = false;
 
 function show(state) {
   showVerdict(state.verdict.level, state.verdict.text);
-  fill("group", state.group && `group ${state.group}`);
+  fill("group", state.group_name && [isolated(state.group_name), " · "], state.group && `group ${state.group}`);
   for (const [id, section] of Object.entries(SECTIONS)) fill(id, section(state));
   main.classList.remove("old");
   shownAt = new Date();

@@ -7,6 +7,7 @@
 //! - Only answers of one group count. Another group takes its place only when it answers at a configured endpoint, and
 //!   all addresses of the first group have failed.
 
+use crate::names::Names;
 use quorate::{Member, NodeId, Status};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -26,6 +27,8 @@ pub(super) struct Survey {
     pub(super) endpoints: Vec<String>,
     /// The most advanced status so far. It names the group and its members.
     pub(super) roster: Option<Status>,
+    /// The id and the name of the group that has last told its name.
+    pub(super) group_name: Option<(u128, String)>,
     /// The latest outcome at each address.
     outcomes: BTreeMap<String, Outcome>,
     /// The members as the leader sees them, and the time of that answer.
@@ -179,6 +182,11 @@ impl Survey {
             MemberState { id: *id, address, is_voter, contact, behind, rate }
         });
         members.collect()
+    }
+
+    /// The names of the members, also of those that do not answer.
+    pub(super) fn names(&self) -> Names {
+        Names::of(self.roster.iter().chain(self.answers().map(|(_, status, _)| status)))
     }
 
     /// Whether a first request to some address has not ended yet.

@@ -8,7 +8,7 @@ const CHARACTERS_MAX: usize = 160;
 
 /// Shows bytes of a user. Bytes that are not UTF-8, and characters that are invisible or reorder the text around them,
 /// become escapes. Long text is cut, and followed by its size.
-pub(super) fn printable(bytes: &[u8]) -> String {
+pub(crate) fn printable(bytes: &[u8]) -> String {
     let mut units = bytes.utf8_chunks().flat_map(|chunk| {
         chunk.valid().chars().map(Ok).chain(chunk.invalid().iter().copied().map(Err))
     });
@@ -34,7 +34,7 @@ fn is_invisible(character: char) -> bool {
 }
 
 /// "member 1", "members 1 and 2", "members 1, 2 and 3".
-pub(super) fn members(ids: impl IntoIterator<Item = NodeId>) -> String {
+pub(crate) fn members(ids: impl IntoIterator<Item = NodeId>) -> String {
     let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
     match ids.split_last() {
         None => "no member".to_owned(),

@@ -8,6 +8,8 @@ use super::holdings::{Contender, Leases, Queues, Reading};
 use super::survey::{CHART_SPAN, Contact, MemberState, Survey};
 use super::text;
 use super::verdict::{self, Level};
+use crate::holders;
+use crate::names::Names;
 use quorate::{GroupEvent, LeaderLoss, LeaseId, NodeId, Role, SessionOwner, Status};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -31,23 +33,34 @@ pub(super) fn view(
     let no_source = source.is_none().then_some("no member answers");
     let no_leader = no_source.or(leader.is_none().then_some("only a leader can list them"));
     let last_queues = queues.last.as_ref().map(|(queues, _)| queues);
+    let names = survey.names();
+    let group_name = survey.group_name.as_ref().filter(|(group, name)| {
+        !name.is_empty() && roster.is_some_and(|roster| roster.group == *group)
+    });
     json!({
         "verdict": { "level": level, "text": text },
         "group": roster.map(|roster| format!("{:032x}", roster.group)),
-        "leader": leader.map(|(id, term)| json!({ "id": id.to_string(), "term": term })),
+        "group_name": group_name.map(|(_, name)| text::printable(name.as_bytes())),
+        "leader": leader.map(|(id, term)| {
+            json!({ "id": id.to_string(), "name": name(id, &names), "term": term })
+        }),
         "revision": source.map(|status| status.revision),
         "room": source.map(|it| json!({ "used": it.bytes_in_use, "quota": it.quota, "of": it.id.to_string() })),
-        "members": list(members.iter().map(|it| member(it, leader.map(|(id, _)| id)))),
+        "members": list(members.iter().map(|it| member(it, leader.map(|(id, _)| id), &names))),
         "strays": list(strays.map(|(address, why)| json!({ "address": address, "why": why }))),
         "requests": { "span_ms": ms(CHART_SPAN), "points": list(rates) },
         "alarms": list(alarms),
-        "queues": reading(queues, no_source, now, |it| queue_list(it, roster)),
-        "leases": reading(leases, no_leader, now, |it| lease_list(it, last_queues, roster)),
+        "queues": reading(queues, no_source, now, |it| queue_list(it, roster, &names)),
+        "leases": reading(leases, no_leader, now, |it| lease_list(it, last_queues, roster, &names)),
         "events": list(history.entries(now).map(|(age_ms, entry)| event(age_ms, entry))),
     })
 }
 
-fn member(member: &MemberState<'_>, leader: Option<NodeId>) -> Value {
+fn name(id: NodeId, names: &Names) -> Option<String> {
+    names.get(id).map(|name| text::printable(name.as_bytes()))
+}
+
+fn member(member: &MemberState<'_>, leader: Option<NodeId>, names: &Names) -> Value {
     let (level, health, why, status) = match &member.contact {
         Contact::Pending => (Level::Neutral, "asking…", None, None),
         Contact::Silent { why } => (Level::Bad, "does not answer", Some(why.clone()), None),
@@ -79,6 +92,7 @@ fn member(member: &MemberState<'_>, leader: Option<NodeId>) -> Value {
     };
     json!({
         "id": member.id.to_string(),
+        "name": name(member.id, names),
         "address": member.address,
         "role": role,
         "level": level,
@@ -106,11 +120,15 @@ fn reading<T>(
     })
 }
 
-fn queue_list(queues: &Queues, roster: Option<&Status>) -> Value {
+fn queue_list(queues: &Queues, roster: Option<&Status>, names: &Names) -> Value {
     let contender = |it: &Contender| {
+        // Beside a name, "remote client" tells nothing.
+        let owner = it.lease.and_then(|lease| owner(lease, roster));
+        let owner =
+            owner.filter(|owner| it.value.is_empty() || *owner != SessionOwner::RemoteClient);
         json!({
             "lease": it.lease.map(|lease| lease.to_string()),
-            "owner": it.lease.and_then(|lease| owner(lease, roster)),
+            "owner": holders::process(&[], owner, names),
             "token": it.token.to_string(),
             "value": it.value,
         })
@@ -127,14 +145,24 @@ fn queue_list(queues: &Queues, roster: Option<&Status>) -> Value {
     })
 }
 
-fn lease_list(leases: &Leases, queues: Option<&Queues>, roster: Option<&Status>) -> Value {
+fn lease_list(
+    leases: &Leases,
+    queues: Option<&Queues>,
+    roster: Option<&Status>,
+    names: &Names,
+) -> Value {
     let listed = leases.listed.iter().map(|lease| {
+        let contenders = queues.iter().flat_map(|queues| &queues.listed).flat_map(|it| &it.first);
+        let mut holders = Vec::new();
+        for contender in contenders.filter(|it| it.lease == Some(lease.id)) {
+            holders::add_name(&mut holders, contender.value.clone());
+        }
         let held = queues.iter().flat_map(|queues| &queues.listed).filter(|queue| {
             queue.first.first().is_some_and(|holder| holder.lease == Some(lease.id))
         });
         json!({
             "id": lease.id.to_string(),
-            "owner": owner(lease.id, roster),
+            "owner": holders::process(&holders, owner(lease.id, roster), names),
             "ttl_ms": ms(lease.ttl),
             "remaining_ms": ms(lease.remaining),
             "holds": list(held.map(|queue| json!(queue.name))),
@@ -143,12 +171,8 @@ fn lease_list(leases: &Leases, queues: Option<&Queues>, roster: Option<&Status>)
     json!({ "listed": list(listed), "count": leases.count })
 }
 
-fn owner(lease: LeaseId, roster: Option<&Status>) -> Option<String> {
-    match roster?.session_owner(lease)? {
-        SessionOwner::Member(id) => Some(format!("member {id}")),
-        SessionOwner::RemoteClient => Some("remote client".to_owned()),
-        _ => None,
-    }
+fn owner(lease: LeaseId, roster: Option<&Status>) -> Option<SessionOwner> {
+    roster?.session_owner(lease)
 }
 
 fn event(age_ms: i64, entry: &Entry) -> Value {

@@ -152,6 +152,27 @@ fn revoked_lease_or_deleted_key_kills_the_command_without_waiting_for_a_renewal(
 }
 
 #[test]
+fn holder_that_is_forced_out_has_no_process_left_when_the_lock_passes_on() {
+    let group = Group::start(1);
+    let holder = Holder::start(&group, &["--ttl", "1h"]);
+    let key = group.run(&["get", "quorate/lock/", "--prefix", "--keys-only"]).ok().stdout;
+    let successor = holder.successor(&group, &[]);
+    // A paused keeper cannot stop the command, so the lock must not pass on yet.
+    kill_process(holder.keeper, Signal::STOP).unwrap();
+    let forcing = Running::start(&mut group.command(&["leases", "force-out", key.trim()]));
+    wait_for("the end of the lease", || {
+        (group.run(&["put", "a", "1", "--lease", key.trim()]).code == Some(3)).then_some(())
+    });
+    assert_eq!(forcing.stdout(), "");
+    kill_process(holder.keeper, Signal::CONT).unwrap();
+    forcing.finish().exits(0, "for up to 1h");
+    assert!(are_gone(holder.descendants));
+    successor.finish().ok();
+    holder.front.finish().exits(123, "the command was killed");
+    group.run(&["leases", "force-out", key.trim()]).exits(3, "unknown");
+}
+
+#[test]
 fn next_candidate_leads_when_the_command_of_the_leader_ends() {
     let group = Group::start(1);
     let elect = |flags: &[&str]| {

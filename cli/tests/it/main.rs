@@ -1,15 +1,20 @@
 //! Tests of the built command against groups of real processes.
 #![cfg(target_os = "linux")] // `lock` and `elect` run commands only on Linux
 
+mod advice;
 mod backup;
 mod check;
 mod connection;
 mod documents;
 mod exclusive;
+mod ids;
 mod keys;
 mod kit;
 mod members;
+mod names;
 #[path = "../../../src/testing/ports.rs"]
 mod ports;
+mod signals;
 mod terminal;
 mod ui;
+mod waiting;

@@ -350,10 +350,10 @@ fn markup_of_users_stays_text_and_nothing_is_loaded_from_elsewhere() {
     browser.open(&ui.url());
     browser.wait_for_text("#queues", NAME);
     browser.wait_for_text("#leases", NAME);
+    browser.wait_for_text("#leases", VALUE);
     let queues = browser.text("#queues");
-    for text in
-        [VALUE, r"raw\xff\xfe", r"\xc3(\n", "n… (900 bytes)", "v… (1000000 bytes)", "remote client"]
-    {
+    assert!(!queues.contains("remote client"), "{queues}");
+    for text in [VALUE, r"raw\xff\xfe", r"\xc3(\n", "n… (900 bytes)", "v… (1000000 bytes)"] {
         assert!(queues.contains(text), "{text} is not in: {queues}");
     }
     assert_eq!(
@@ -383,6 +383,21 @@ fn markup_of_users_stays_text_and_nothing_is_loaded_from_elsewhere() {
     log.retain(|it| it["entry"]["source"] != "network");
     log.extend(browser.events("Runtime.exceptionThrown"));
     assert!(log.is_empty(), "{log:?}");
+}
+
+#[test]
+fn the_page_shows_the_names_of_the_group_and_its_members() {
+    let Some(mut browser) = Browser::start() else { return };
+    let (runtime, group) = (Runtime::new().unwrap(), Group::start(0));
+    let address = group.free_address();
+    let node = Node::builder(group.path("data")).listen(&address).group_name("billing");
+    let _node =
+        runtime.block_on(node.display_name("north").form([&address]).into_future()).unwrap();
+    let ui = Ui::start_with(&group, &address, "127.0.0.1:0");
+    browser.open(&ui.url());
+    browser.wait_for_text("#group", "billing");
+    browser.wait_for_text("#members", "1 north");
+    browser.wait_for_text("#leader", "Member 1 north");
 }
 
 /// Writes `docs/ui.png`. The dark and the narrow page go to cargo's folder for temporary files of tests.

@@ -1,5 +1,10 @@
 //! The command line of quorate: parses the arguments, runs one command, and turns its result into an exit code.
 
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(dead_code, reason = "only Linux has `lock` and `elect`")
+)]
+
 mod backup;
 mod check;
 mod connection;

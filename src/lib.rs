@@ -125,8 +125,10 @@ pub mod _docs {
     #[doc = "[docs/tls.md]: tls\n[docs/recovery.md]: recovery\n[docs/guarantees.md]: guarantees#sessions-and-locks\n\n"]
     #[doc = include_str!("../docs/operations.md")]
     pub mod operations {}
+    #[doc = "[docs/operations.md]: operations#replacing-a-member\n[docs/recovery.md]: recovery\n\n"]
     #[doc = include_str!("../docs/storage.md")]
     pub mod storage {}
+    #[doc = "[docs/limits.md]: limits#connections-and-calls\n\n"]
     #[doc = include_str!("../docs/logging.md")]
     pub mod logging {}
     #[doc = include_str!("../docs/health.md")]
@@ -155,6 +157,7 @@ pub mod _docs {
     #[doc = "[docs/tls.md]: tls\n\n"]
     #[doc = include_str!("../docs/building.md")]
     pub mod building {}
+    #[doc = "[docs/etcd.md]: etcd#limits\n\n"]
     #[doc = include_str!("../docs/limits.md")]
     pub mod limits {}
     #[doc = "[docs/backup.md]: backup\n[docs/etcd-model.md]: etcd_model\n[docs/limits.md]: limits\n"]

@@ -26,16 +26,18 @@
 mod audit;
 mod errors;
 mod files;
+mod known_file;
 mod lock;
 mod readers;
 mod scan_marker;
 mod worker;
 
-pub(crate) use errors::{Failure, cannot, disk_fault, failed};
+pub(crate) use errors::{Failure, cannot, disk_fault, failed, lacks_descriptors};
 pub(crate) use files::{
-    DiskSpace, MAP_STEP, disk_space, make_folder, publish_draft, replace_file, sync_existing_names,
-    sync_folder, write_draft,
+    DiskSpace, FileDraft, LOG_FILE_BYTES_MAX, MAP_STEP, OpenFolder, disk_space, make_folder,
+    open_files_limit, replace_file, sync_existing_names, sync_folder,
 };
+pub(crate) use known_file::KnownFile;
 pub(crate) use lock::FolderLock;
 pub(crate) use scan_marker::{ScanCount, ScanMarker, mark_full_scan};
 pub(crate) use worker::{Inbox, Worker, panic_text};
@@ -65,6 +67,9 @@ pub(crate) type OwnedReadTxn = heed::RoTxn<'static, WithoutTls>;
 /// queued work first.
 const CLOSE_TIMEOUT: Duration =
     if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(5) };
+
+/// The folder in which a new environment is created, inside its final folder.
+const DRAFT: &str = "draft";
 
 /// The version of the bundled LMDB.
 const LMDB_VERSION: (i32, i32, i32) = (0, 9, 70);
@@ -107,6 +112,34 @@ impl Sync {
     }
 }
 
+/// The data file of an open environment. heed would duplicate LMDB's descriptor for each question about the file, which
+/// fails while the process has no free descriptor.
+#[derive(Debug)]
+pub(crate) struct DataFile {
+    file: fs::File,
+    known: KnownFile,
+    /// The full scans of the file that are running.
+    pub(crate) scans: ScanCount,
+}
+
+impl DataFile {
+    pub(crate) fn of(env: &Env) -> Result<Self, Fault> {
+        let path = env.path().join(DATA);
+        let file = env.try_clone_inner_file();
+        let file = file.map_err(|error| errors::lmdb_fault("open", &path, error))?;
+        Ok(Self { file, known: KnownFile::at(&path), scans: ScanCount::default() })
+    }
+
+    /// The size of the file.
+    pub(crate) fn bytes(&self) -> Result<u64, Fault> {
+        Ok(self.file.metadata().map_err(heed::Error::Io)?.len())
+    }
+
+    pub(crate) fn known_file(&self) -> &KnownFile {
+        &self.known
+    }
+}
+
 /// Opens the environment in `folder`, and creates it if there is none.
 pub(crate) fn open(folder: &Path, options: Options) -> Result<Env, Fault> {
     let version = heed::lmdb_version();
@@ -139,7 +172,7 @@ pub(crate) fn open(folder: &Path, options: Options) -> Result<Env, Fault> {
 /// the file in place, a loss of power could leave an incomplete file, which the next start could not tell from a
 /// damaged file that held data.
 fn make_empty(folder: &Path, options: Options) -> Result<(), Fault> {
-    let draft = folder.join("draft");
+    let draft = folder.join(DRAFT);
     let fault = cannot("make", &draft);
     // Remove the incomplete draft that an earlier, interrupted attempt may have left.
     remove_if_there(&draft).map_err(fault)?;
@@ -164,6 +197,20 @@ fn remove_if_there(folder: &Path) -> io::Result<()> {
     }
 }
 
+/// Removes the folder of an environment, also while the process has no free descriptor to list its files.
+pub(crate) fn remove(folder: &Path) -> io::Result<()> {
+    fs::remove_dir_all(folder).or_else(|error| {
+        let remove_by_names = |folder: &Path| {
+            for name in [DATA, readers::TABLE, scan_marker::WALK] {
+                let _ = fs::remove_file(folder.join(name));
+            }
+            fs::remove_dir(folder)
+        };
+        let _ = remove_by_names(&folder.join(DRAFT));
+        remove_by_names(folder).map_err(|_| error)
+    })
+}
+
 /// Opens an environment. If the process has too little address space, the map is smaller than `options.map_bytes`.
 fn open_mapped(folder: &Path, options: Options) -> Result<Env, Fault> {
     readers::reserve(folder, options.readers)?;
@@ -183,8 +230,11 @@ fn open_mapped(folder: &Path, options: Options) -> Result<Env, Fault> {
             Err(heed::Error::EnvAlreadyOpened) => return Err(Fault::already_open(folder)),
             Err(error) => return Err(errors::lmdb_fault("open", &file, error)),
             Ok(env) => {
-                close_on_exec(&env);
-                return Ok(env);
+                return match close_on_exec(&env) {
+                    Err(fault) if lacks_descriptors(&fault) => Err(fault),
+                    // The system may have no `/dev/fd`.
+                    Ok(()) | Err(_) => Ok(env),
+                };
             }
         }
     }
@@ -233,22 +283,23 @@ fn open_once(folder: &Path, options: Options) -> heed::Result<Env> {
 /// this function searches `/dev/fd` for the descriptor with the same inode. A child process that starts between LMDB's
 /// `open` and this call still inherits the descriptor.
 #[expect(unsafe_code, reason = "a descriptor can only be borrowed by its number")]
-fn close_on_exec(env: &Env) {
+fn close_on_exec(env: &Env) -> Result<(), Fault> {
     // Skip the search in a simulation, which starts no child processes and opens thousands of environments.
     #[cfg(feature = "sim")]
     if crate::sim::world().is_some() {
-        return;
+        return Ok(());
     }
     let identity = |found: fs::Metadata| (found.dev(), found.ino());
-    let data = env.try_clone_inner_file().ok().and_then(|file| file.metadata().ok()).map(identity);
+    let data = DataFile::of(env)?.file.metadata().ok().map(identity);
     let is_data = |path| data.is_some() && fs::metadata(path).ok().map(identity) == data;
-    let open = fs::read_dir("/dev/fd").into_iter().flatten().flatten();
+    let open = fs::read_dir("/dev/fd").map_err(cannot("open", env.path()))?.flatten();
     for entry in open.filter(|entry| is_data(entry.path())) {
         let Some(Ok(number)) = entry.file_name().to_str().map(str::parse) else { continue };
         // SAFETY: the descriptor belongs to LMDB, which keeps it open as long as `env` lives.
         let descriptor = unsafe { BorrowedFd::borrow_raw(number) };
         let _ = fcntl_setfd(descriptor, FdFlags::CLOEXEC);
     }
+    Ok(())
 }
 
 /// The id of this process, without a system call on each use. The id is cached on a page that the kernel clears in a

@@ -7,6 +7,8 @@
 //! one of the three errors, the disk is full. Otherwise the EIO is reported as it is.
 
 use crate::error::Fault;
+use rustix::io::Errno;
+use std::error::Error as _;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
@@ -36,6 +38,13 @@ pub(crate) fn disk_fault(context: String, path: &Path, error: io::Error) -> Faul
         _ => context,
     };
     Fault::disk(text, error)
+}
+
+/// Whether the process or the system had no free file descriptor. Then a file was not opened, and no write or sync has
+/// failed.
+pub(crate) fn lacks_descriptors(fault: &Fault) -> bool {
+    let error = fault.source().and_then(|source| source.downcast_ref::<io::Error>());
+    matches!(error.and_then(Errno::from_io_error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Describes the free space on the file system of `path`, as text to append to an error message.
@@ -125,7 +134,7 @@ fn by_kind(context: String, error: heed::Error) -> Fault {
 /// If `error` is an EIO and a test write finds the disk full, returns the error of that write. Otherwise returns
 /// `error`.
 fn cause(path: &Path, error: io::Error) -> io::Error {
-    if rustix::io::Errno::from_io_error(&error) != Some(rustix::io::Errno::IO) {
+    if Errno::from_io_error(&error) != Some(Errno::IO) {
         return error;
     }
     let probe = path.with_file_name(PROBE);
@@ -145,7 +154,6 @@ fn cause(path: &Path, error: io::Error) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rustix::io::Errno;
 
     #[test]
     fn each_error_of_a_full_disk_names_the_cause_and_the_file() {

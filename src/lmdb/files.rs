@@ -60,47 +60,85 @@ pub(crate) fn sync_existing_names(folder: &Path) -> Result<(), Fault> {
 
 /// Syncs a folder, so that its directory entries survive a loss of power.
 pub(crate) fn sync_folder(folder: &Path) -> Result<(), Fault> {
-    let synced = File::open(folder).and_then(|folder| folder.sync_all());
-    point(Point::FolderSynced);
-    synced.map_err(cannot("sync the folder", folder))
+    OpenFolder::open(folder)?.sync()
 }
 
-/// Replaces a small file atomically: after a loss of power it has either the old or the new content.
+/// A folder that can be synced while the process has no free file descriptor.
+#[derive(Debug)]
+pub(crate) struct OpenFolder {
+    path: PathBuf,
+    file: File,
+}
+
+impl OpenFolder {
+    pub(crate) fn open(path: &Path) -> Result<Self, Fault> {
+        let file = File::open(path).map_err(cannot("sync the folder", path))?;
+        Ok(Self { path: path.to_owned(), file })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns when the directory entries of the folder are on the disk.
+    pub(crate) fn sync(&self) -> Result<(), Fault> {
+        let synced = self.file.sync_all();
+        point(Point::FolderSynced);
+        synced.map_err(cannot("sync the folder", &self.path))
+    }
+}
+
+/// Replaces a small file atomically: after a loss of power it has either the old or the new content. If this fails for
+/// a lack of file descriptors, the file is unchanged.
 pub(crate) fn replace_file(path: &Path, content: &[u8]) -> Result<(), Fault> {
-    write_draft(path, content)?;
-    publish_draft(path)
+    FileDraft::write(path, content)?.publish()
 }
 
 fn draft_of(path: &Path) -> PathBuf {
     path.with_extension("draft")
 }
 
-/// The first half of [`replace_file`]: writes `content` to the draft, a temporary file beside `path`, and syncs the
-/// draft. This needs disk space, and does not change `path` yet.
-pub(crate) fn write_draft(path: &Path, content: &[u8]) -> Result<(), Fault> {
-    let write = || -> io::Result<()> {
-        let mut file = File::create(draft_of(path))?;
-        io::Write::write_all(&mut file, content)?;
-        point(Point::FileDrafted);
-        file.sync_all()?;
-        point(Point::FileSynced);
-        Ok(())
-    };
-    write().map_err(cannot("write", path))
+/// The new content of a file, in a temporary file beside it. The two halves of [`replace_file`].
+#[derive(Debug)]
+pub(crate) struct FileDraft {
+    path: PathBuf,
+    /// Opened before the rename, so that no lack of descriptors can keep the rename from being synced.
+    folder: Option<OpenFolder>,
 }
 
-/// The second half of [`replace_file`]: renames the draft to `path`. If this fails, it is unknown which content the
-/// file has after a loss of power.
-pub(crate) fn publish_draft(path: &Path) -> Result<(), Fault> {
-    fs::rename(draft_of(path), path).map_err(cannot("write", path))?;
-    point(Point::FileRenamed);
-    path.parent().map_or(Ok(()), sync_folder)
+impl FileDraft {
+    /// Writes and syncs the draft. This needs disk space, and does not change `path` yet.
+    pub(crate) fn write(path: &Path, content: &[u8]) -> Result<Self, Fault> {
+        let write = || -> io::Result<()> {
+            let mut file = File::create(draft_of(path))?;
+            io::Write::write_all(&mut file, content)?;
+            point(Point::FileDrafted);
+            file.sync_all()?;
+            point(Point::FileSynced);
+            Ok(())
+        };
+        write().map_err(cannot("write", path))?;
+        Ok(Self { path: path.to_owned(), folder: path.parent().map(OpenFolder::open).transpose()? })
+    }
+
+    /// Gives the draft the name of the file. If this fails, it is unknown which content the file has after a loss of
+    /// power.
+    pub(crate) fn publish(self) -> Result<(), Fault> {
+        fs::rename(draft_of(&self.path), &self.path).map_err(cannot("write", &self.path))?;
+        point(Point::FileRenamed);
+        self.folder.map_or(Ok(()), |folder| folder.sync())
+    }
 }
 
 /// The size of LMDB's memory map is a multiple of this many bytes, and therefore of every page size in use.
 pub(crate) const MAP_STEP: usize = 1 << 20;
 /// An upper bound for the size of one file of the Raft log.
-const LOG_BYTES: u64 = 64 << 20;
+pub(crate) const LOG_FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// How many files and sockets this process may have open. `None` if there is no limit.
+pub(crate) fn open_files_limit() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
+}
 
 /// The largest file that this process may write.
 fn file_size_limit() -> u64 {
@@ -109,7 +147,7 @@ fn file_size_limit() -> u64 {
 
 /// Fails if this process may not write files as large as those of the log.
 pub(super) fn check_log(folder: &Path) -> Result<(), Fault> {
-    check(folder, LOG_BYTES, file_size_limit())
+    check(folder, LOG_FILE_BYTES_MAX, file_size_limit())
 }
 
 /// The size of the memory map for an LMDB file that has `in_file` bytes now: `map_bytes`, or less if the file size

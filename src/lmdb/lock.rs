@@ -7,18 +7,17 @@
 
 use super::errors::{cannot, disk_fault};
 use super::files::{check_log, make_folder};
+use super::known_file::{KnownFile, LOCK};
 use crate::error::Fault;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::process;
 
-/// The name of the lock file.
-const LOCK: &str = "LOCK";
-
 /// Keeps other processes, and other nodes of this process, out of a data folder until it is dropped.
 #[derive(Debug)]
 pub(crate) struct FolderLock {
     file: File,
+    known: KnownFile,
     /// The id of the process that took the lock.
     owner: u32,
 }
@@ -33,10 +32,15 @@ impl FolderLock {
         let context = || format!("cannot write to {}", folder.display());
         let file = opened.map_err(|error| disk_fault(context(), folder, error))?;
         match file.try_lock() {
-            Ok(()) => Ok(Self { file, owner: process::id() }),
+            Ok(()) => Ok(Self { file, known: KnownFile::lock_of(folder), owner: process::id() }),
             Err(TryLockError::WouldBlock) => Err(Fault::already_open(folder)),
             Err(TryLockError::Error(error)) => Err(cannot("lock", &path)(error)),
         }
+    }
+
+    /// The lock file. The lock keeps other nodes out only as long as this file has its name.
+    pub(crate) fn known_file(&self) -> &KnownFile {
+        &self.known
     }
 }
 
@@ -68,7 +72,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let lock = FolderLock::take(folder.path()).unwrap();
         let file_of_child = || lock.file.try_clone().unwrap();
-        drop(FolderLock { file: file_of_child(), owner: lock.owner + 1 });
+        drop(FolderLock {
+            file: file_of_child(),
+            known: lock.known.clone(),
+            owner: lock.owner + 1,
+        });
         assert!(FolderLock::take(folder.path()).is_err(), "the parent still has the folder");
         let _child = file_of_child();
         drop(lock);

@@ -23,7 +23,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 /// The name that LMDB gives the file.
-const TABLE: &str = "lock.mdb";
+pub(super) const TABLE: &str = "lock.mdb";
 const SLOT_BYTES: usize = 64;
 /// The space that is reserved for the head of the file, counted in slots. The head takes three slots on Linux, and the
 /// rest is a margin for other systems.

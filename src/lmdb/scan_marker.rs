@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The name of the marker file.
-const WALK: &str = "WALK";
+pub(super) const WALK: &str = "WALK";
 
 // The length of the marker file encodes one of the three states below. Changing the length needs no disk space.
 

@@ -84,14 +84,15 @@ pub(crate) struct Generations {
 pub(crate) struct PreparedState<'a> {
     generations: &'a Generations,
     number: u64,
+    current: lmdb::FileDraft,
 }
 
 impl PreparedState<'_> {
     /// Makes the draft the current state. After an error `CURRENT` may name the old state or the draft, so the caller
     /// must not write to either.
     pub(crate) fn publish(self) -> Result<(), Fault> {
-        let Self { generations, number } = self;
-        lmdb::publish_draft(&generations.folder.join(CURRENT))?;
+        let Self { generations, number, current } = self;
+        current.publish()?;
         generations.current.store(number, Ordering::SeqCst);
         generations.has_older.store(true, Ordering::SeqCst);
         Ok(())
@@ -149,6 +150,16 @@ impl Generations {
         self.disk().map(|disk| disk.left)
     }
 
+    /// The data folder.
+    pub(crate) fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// The file `CURRENT`.
+    pub(crate) fn known_file(&self) -> lmdb::KnownFile {
+        lmdb::KnownFile::any_at(&self.folder.join(CURRENT))
+    }
+
     /// The folder of the current state.
     pub(crate) fn current(&self) -> PathBuf {
         self.path(self.number())
@@ -163,7 +174,8 @@ impl Generations {
         self.path(self.highest.fetch_add(1, Ordering::SeqCst) + 1)
     }
 
-    /// Makes a draft the current state. Its content must be durable.
+    /// Makes a draft the current state. Its content must be durable. After a lack of file descriptors `CURRENT` is
+    /// unchanged, and the call can be repeated.
     pub(crate) fn publish(&self, draft: &Path) -> Result<(), Fault> {
         self.prepare(draft)?.publish()?;
         point(Point::SnapshotPublished);
@@ -179,8 +191,9 @@ impl Generations {
         })?;
         lmdb::sync_folder(draft)?;
         lmdb::sync_folder(&self.folder)?;
-        lmdb::write_draft(&self.folder.join(CURRENT), current_content(number).as_bytes())?;
-        Ok(PreparedState { generations: self, number })
+        let content = current_content(number);
+        let current = lmdb::FileDraft::write(&self.folder.join(CURRENT), content.as_bytes())?;
+        Ok(PreparedState { generations: self, number, current })
     }
 
     /// Marks the current state as untrusted, with a note for the next start. Another state must replace it before
@@ -211,7 +224,7 @@ impl Generations {
     }
 
     /// Deletes the states that are older than the current state and closed. States that are still open remain for a
-    /// later call. Returns whether a state was deleted.
+    /// later call, as do all while the process has no free file descriptor. Returns whether a state was deleted.
     pub(crate) fn remove_older(&self) -> Result<bool, Fault> {
         if !self.has_older.swap(false, Ordering::SeqCst) {
             return Ok(false);
@@ -224,7 +237,10 @@ impl Generations {
             is_over
         });
         self.has_older.fetch_or(is_left || removed.is_err(), Ordering::SeqCst);
-        removed.map(|()| any)
+        match removed {
+            Err(fault) if lmdb::lacks_descriptors(&fault) => Ok(false),
+            removed => removed.map(|()| any),
+        }
     }
 
     fn path(&self, number: u64) -> PathBuf {

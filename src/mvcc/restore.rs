@@ -113,7 +113,7 @@ impl Restorer {
         tables.put_meta(&mut txn, &Format::of(head.level))?;
         tables.put_meta(&mut txn, &head)?;
         txn.commit().map_err(lmdb::failed(&env))?;
-        let store = Store::of(env, tables);
+        let store = Store::of(lmdb::DataFile::of(&env)?, env, tables);
         // The verifier has checked the bytes of the backup. Now check the rows that were written to disk.
         let checked = check_sums(&store.view()?, store.bytes()? <= VERIFIED_BYTES);
         checked.map_err(|error| match error {

@@ -244,6 +244,7 @@ impl std::error::Error for LoadError {}
 
 /// Loads a stream into a new environment. After an error the folder must be deleted.
 pub(crate) struct SnapshotLoader {
+    file: lmdb::DataFile,
     env: lmdb::Env,
     tables: Tables,
     stream: SnapshotParser,
@@ -270,8 +271,8 @@ impl SnapshotLoader {
         sync: lmdb::Sync,
     ) -> Result<Self, Fault> {
         let env = open_environment(folder, map_bytes, sync)?;
-        let tables = Tables::make(&env)?;
-        Ok(Self { env, tables, stream: SnapshotParser::new(), batch_bytes: LOAD_BYTES })
+        let (file, tables) = (lmdb::DataFile::of(&env)?, Tables::make(&env)?);
+        Ok(Self { file, env, tables, stream: SnapshotParser::new(), batch_bytes: LOAD_BYTES })
     }
 
     /// Writes smaller transactions, so that other users of the disk wait less.
@@ -300,8 +301,8 @@ impl SnapshotLoader {
     fn try_finish(mut self) -> Result<Store, LoadError> {
         self.load()?;
         self.stream.finish()?;
-        let Self { env, tables, .. } = self;
-        let store = Store::of(env, tables);
+        let Self { file, env, tables, .. } = self;
+        let store = Store::of(file, env, tables);
         let view = match store.view() {
             Ok(view) => view,
             Err(_) => return Err(LoadError::Malformed("the snapshot has no head")),

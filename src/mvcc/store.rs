@@ -43,11 +43,12 @@ const READERS_SPARE: u32 = 16;
 /// A state on disk. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Store {
+    /// Declared first, so that the file is closed by the time at which the environment counts as closed.
+    file: Arc<lmdb::DataFile>,
     pub(super) env: lmdb::Env,
     pub(super) tables: Tables,
     pub(super) newest: NewestHead,
     views: Arc<AtomicU32>,
-    walks: lmdb::ScanCount,
 }
 
 impl std::fmt::Debug for Store {
@@ -68,13 +69,13 @@ impl Store {
         sync: lmdb::Sync,
     ) -> Result<Self, Fault> {
         let env = open_environment(folder, map_bytes, sync)?;
-        let tables = Tables::open(&env)?;
-        Ok(Self::of(env, tables))
+        let (file, tables) = (lmdb::DataFile::of(&env)?, Tables::open(&env)?);
+        Ok(Self::of(file, env, tables))
     }
 
-    pub(super) fn of(env: lmdb::Env, tables: Tables) -> Self {
-        let (newest, views, walks) = (NewestHead::default(), Arc::default(), Arc::default());
-        Self { env, tables, newest, views, walks }
+    pub(super) fn of(file: lmdb::DataFile, env: lmdb::Env, tables: Tables) -> Self {
+        let (newest, views) = (NewestHead::default(), Arc::default());
+        Self { file: Arc::new(file), env, tables, newest, views }
     }
 
     /// Whether `self` and `other` are handles of the same tables. Compares paths, because a node uses no folder name
@@ -114,7 +115,7 @@ impl Store {
     /// Creates a marker file for a scan of all rows, and keeps it until the result is dropped. If a damaged page
     /// crashes the process during the scan, the next start finds the file and checks all pages.
     pub(crate) fn walk(&self) -> lmdb::ScanMarker {
-        lmdb::mark_full_scan(&self.env, &self.walks)
+        lmdb::mark_full_scan(&self.env, &self.file.scans)
     }
 
     /// Copies the file of the tables into the new folder `folder`, and opens the copy. No flush may run meanwhile.
@@ -130,7 +131,12 @@ impl Store {
 
     /// The size of the file.
     pub(crate) fn bytes(&self) -> Result<u64, Fault> {
-        Ok(self.env.real_disk_size()?)
+        self.file.bytes()
+    }
+
+    /// The name and the identity of the file.
+    pub(crate) fn known_file(&self) -> &lmdb::KnownFile {
+        self.file.known_file()
     }
 
     /// The maximum size of the file. It can be lower than the `map_bytes` that was passed to `open`.

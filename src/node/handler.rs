@@ -151,6 +151,10 @@ impl Handler for NodeHandler {
         self.traffic.clone()
     }
 
+    fn open_files_limit(&self) -> Option<u64> {
+        crate::lmdb::open_files_limit()
+    }
+
     fn connected(&self, from: u64) {
         self.exits.connected(from);
     }

@@ -49,6 +49,7 @@ use std::fmt;
 use std::mem::ManuallyDrop;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -64,6 +65,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for each step of a shutdown, such as finishing the calls that are under way, or closing the files of
 /// the state or of the log.
 const GRACE: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 5000 });
+/// The blocking threads of a node's runtime last as long as the node. If the system refuses a new thread, tokio queues
+/// the work for an existing blocking thread, but panics if it has none.
+const THREADS_STAY_FOR: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// A member of a group, running inside this process.
 ///
@@ -249,8 +253,8 @@ impl Node {
         self.runtime.run(unless_failed(failed, ready)).await
     }
 
-    /// Completes when the node has failed, and returns the cause: its disk has failed, its data is damaged, or its
-    /// state [differs](Reason::StateDiffers) from that of the group.
+    /// Completes when the node has failed, and returns the cause: its disk has failed, its data is damaged or was
+    /// deleted, or its state [differs](Reason::StateDiffers) from that of the group.
     ///
     /// A failed node takes no part in the group any more, while the application goes on. Shut the node down and start
     /// it again. If its state was damaged or different, it then gets the state of another member first. If it fails
@@ -442,14 +446,22 @@ impl PrivateRuntime {
         // All tasks are short, so two threads are enough. With one or two processors use a single thread: wake-ups
         // between two threads would cost more than the second thread gains.
         let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(if processors <= 2 { 1 } else { 2 })
-            .thread_name("quorate")
-            .enable_all()
-            .build();
-        let cannot = |error| Error::from(Fault::disk("cannot start the node's threads", error));
-        let runtime = runtime.map_err(cannot)?;
-        Ok(Self { handle: runtime.handle().clone(), own: Some(runtime) })
+        let start = || {
+            let runtime = tokio::runtime::Builder::new_multi_thread()
+                .worker_threads(if processors <= 2 { 1 } else { 2 })
+                .thread_name("quorate")
+                .thread_keep_alive(THREADS_STAY_FOR)
+                .enable_all()
+                .build()?;
+            let started = Self { handle: runtime.handle().clone(), own: Some(runtime) };
+            // Start the first blocking thread.
+            drop(started.handle.spawn_blocking(|| ()));
+            Ok(started)
+        };
+        // tokio panics if the system refuses a thread.
+        let started = catch_unwind(AssertUnwindSafe(start))
+            .unwrap_or_else(|panic| Err(std::io::Error::other(lmdb::panic_text(&*panic))));
+        started.map_err(|error| Fault::disk("cannot start the node's threads", error).into())
     }
 
     fn handle(&self) -> Handle {

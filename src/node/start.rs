@@ -108,6 +108,8 @@ impl NodeBuilder {
         let lock = Arc::new(lock_folder(&self.folder).await?);
         point(Point::StartLocked);
         raft::member::backup::check_restored(&self.folder)?;
+        // The application may change its working directory while the node runs.
+        self.folder = std::path::absolute(&self.folder).unwrap_or(self.folder);
         let listener = self.bind(&awaited).await?;
         awaited.set(self.own_files());
         let map_bytes = map_size::to_reserve(self.map_bytes);

@@ -51,6 +51,7 @@ pub(crate) mod meters;
 #[path = "../testing/peek.rs"]
 pub(crate) mod peek;
 pub(crate) mod requests;
+mod shortage;
 pub(crate) mod state;
 pub(crate) mod trace;
 

@@ -49,6 +49,11 @@ pub(crate) trait Handler: Send + Sync + 'static {
         Traffic::default()
     }
 
+    /// How many files and sockets the process may have open now. The server keeps a part of them from clients.
+    fn open_files_limit(&self) -> Option<u64> {
+        None
+    }
+
     /// The member `from` has opened a connection.
     fn connected(&self, _from: u64) {}
 

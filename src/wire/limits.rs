@@ -39,6 +39,9 @@ pub(super) const CLIENT_IDLE: Duration = Duration::from_secs(5 * 60);
 /// How long the peer may be silent in the middle of a frame, or not read what is written to it.
 pub(super) const STALL: Duration = Duration::from_secs(10);
 
+/// The default of [`ServerLimits::rpc_connections`].
+pub(super) const CLIENT_CONNECTIONS_MAX: usize = 1024;
+
 /// The limits of a server.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ServerLimits {
@@ -55,6 +58,8 @@ pub(crate) struct ServerLimits {
     pub(crate) peer_idle: Duration,
     /// The most simultaneous handshakes. Further connections wait in the kernel's queue.
     pub(crate) handshakes: usize,
+    /// The most simultaneous handshakes on descriptors that are [kept from clients](super::shortage).
+    pub(crate) scarce_handshakes: usize,
     /// The most Rpc connections from clients. Each client opens up to two, and one to the leader while it writes often.
     pub(crate) rpc_connections: usize,
     /// The most Rpc connections from members, which forward requests to the leader. This limit is separate, so that
@@ -86,7 +91,8 @@ impl Default for ServerLimits {
             rpc_idle: Duration::from_secs(15 * 60),
             peer_idle: Duration::from_secs(90),
             handshakes: 256,
-            rpc_connections: 1024,
+            scarce_handshakes: 16,
+            rpc_connections: CLIENT_CONNECTIONS_MAX,
             member_connections: 64,
             raft_connections: 64,
             snapshot_connections: 16,

@@ -19,6 +19,7 @@
 //! - [`Server`] owns the accepting task, which owns the tasks of the connections, and each of these owns its handlers.
 //!   Dropping the server ends all of them, and [`Server::shutdown`] returns only when they have ended.
 //! - The accepting task keeps running if a connection or `accept` fails.
+//! - Clients cannot use up the file descriptors of the process ([`shortage`]).
 //! - A caller has to finish the handshake within [`ServerLimits::handshake`]. The caller counts against the limits of
 //!   connections only after the server has read its preamble.
 
@@ -32,7 +33,8 @@ use super::preamble::{
 };
 use super::rpc::serve_rpc;
 use super::security::Security;
-use super::socket::{Socket, Stream};
+use super::shortage::{self, Spares};
+use super::socket::{self, Socket, Stream};
 use super::tcp::{self, BoundPort};
 use crate::api::level::{Level, Levels};
 use crate::error::{Error, Reason};
@@ -41,7 +43,7 @@ use futures::future::{Either, select};
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -93,6 +95,9 @@ pub(crate) fn serve_with(
         handler,
         security: listener.security,
         handshakes: slots(limits.handshakes),
+        scarce_handshakes: slots(limits.scarce_handshakes),
+        spares: Spares::default(),
+        refusing: Mutex::new(LoggedCondition::new(Duration::ZERO)),
         rpc: slots(limits.rpc_connections),
         members: slots(limits.member_connections),
         raft: slots(limits.raft_connections),
@@ -100,6 +105,7 @@ pub(crate) fn serve_with(
         limits,
         shutdown: ShutdownSignal::new(shutdown),
     };
+    context.spares.refill();
     let mut tasks = JoinSet::new();
     tasks.spawn(accept_connections(listener.port, Arc::new(context)));
     Server { phase, tasks, local_address: listener.local_address }
@@ -139,6 +145,10 @@ struct ServerContext {
     handler: Arc<dyn Handler>,
     security: Security,
     handshakes: Arc<Semaphore>,
+    scarce_handshakes: Arc<Semaphore>,
+    spares: Spares,
+    /// Limits the warnings that clients are turned away.
+    refusing: Mutex<LoggedCondition>,
     rpc: Arc<Semaphore>,
     members: Arc<Semaphore>,
     raft: Arc<Semaphore>,
@@ -161,11 +171,23 @@ async fn accept_connections(port: BoundPort, context: Arc<ServerContext>) {
                 Poll::Pending => next.as_mut().poll(cx).map(Some),
             }
         });
-        let Some((socket, handshake_slot)) = next.await else { break };
-        connections.spawn(serve_connection(socket, handshake_slot, context.clone()));
+        let Some((socket, slots)) = next.await else { break };
+        let context = context.clone();
+        connections.spawn(async move {
+            serve_connection(socket, slots, &context).await;
+            // The connection may have had the descriptor of a spare.
+            context.spares.refill();
+        });
     }
     drop(port);
     while connections.join_next().await.is_some() {}
+}
+
+/// The slots that a connection holds during its handshake.
+struct HandshakeSlots {
+    _any: OwnedSemaphorePermit,
+    /// Held if the process has few descriptors left. A client is then turned away.
+    scarce: Option<OwnedSemaphorePermit>,
 }
 
 /// Waits for a free handshake slot and then for a connection.
@@ -173,16 +195,19 @@ async fn accept_next(
     port: &BoundPort,
     context: &ServerContext,
     failing: &mut LoggedCondition,
-) -> (Stream, OwnedSemaphorePermit) {
+) -> (Stream, HandshakeSlots) {
     loop {
-        let slot = context.handshakes.clone().acquire_owned().await;
-        let slot = slot.expect("the semaphore is never closed");
-        match port.accept().await {
+        let _any = wait_for_slot(&context.handshakes).await;
+        match port.accept_with(&context.spares).await {
             Ok(socket) => {
                 if let Some(lasted) = failing.ends() {
                     tracing::warn!(?lasted, "connections are accepted again");
                 }
-                return (socket, slot);
+                let scarce = match context.is_scarce(&socket) {
+                    true => Some(wait_for_slot(&context.scarce_handshakes).await),
+                    false => None,
+                };
+                return (socket, HandshakeSlots { _any, scarce });
             }
             Err(error) => {
                 if failing.holds().is_some() {
@@ -192,6 +217,10 @@ async fn accept_next(
             }
         }
     }
+}
+
+async fn wait_for_slot(slots: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    slots.clone().acquire_owned().await.expect("the semaphore is never closed")
 }
 
 /// A connection that has passed the handshake. It counts against the limit of connections until `_slot` is dropped.
@@ -205,20 +234,17 @@ struct Admitted {
 }
 
 /// The task of a connection: the handshake, and then its calls.
-async fn serve_connection(
-    socket: Stream,
-    handshake_slot: OwnedSemaphorePermit,
-    context: Arc<ServerContext>,
-) {
+async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &ServerContext) {
     let admitted = {
-        let admitted = pin!(timeout(context.limits.handshake, handshake(socket, &context)));
+        let handshake = handshake(socket, slots.scarce.is_some(), context);
+        let admitted = pin!(timeout(context.limits.handshake, handshake));
         match select(admitted, pin!(context.shutdown.clone().stopping())).await {
             Either::Left((Ok(Ok(Some(admitted))), _)) => admitted,
             Either::Left((Ok(Ok(None)) | Err(_), _)) | Either::Right(_) => return,
             Either::Left((Ok(Err(error)), _)) => return log_end(&error),
         }
     };
-    drop(handshake_slot);
+    drop(slots);
     let Admitted { connection, kind, level, caller, is_member, _slot } = admitted;
     let shutdown = context.shutdown.clone();
     let _member = (caller != 0).then(|| MemberConnection::new(caller, context.handler.clone()));
@@ -265,6 +291,7 @@ fn log_end(error: &ConnectionError) {
 /// Carries out the server's side of the handshake. Returns `None` if the server has sent the caller a refusal.
 async fn handshake(
     stream: Stream,
+    is_scarce: bool,
     context: &ServerContext,
 ) -> Result<Option<Admitted>, ConnectionError> {
     let (mut socket, is_member) =
@@ -275,7 +302,7 @@ async fn handshake(
         return Err(ConnectionError::Io(std::io::ErrorKind::InvalidData.into()));
     };
     let Preamble { kind, caller, .. } = preamble;
-    let slot = context.slot(kind, caller.node != 0);
+    let slot = context.slot(kind, caller.node != 0, is_scarce);
     let welcome = context.handler.welcome(&preamble);
     let status = context.status(&preamble, is_member, slot.is_some(), &welcome);
     let accepted = welcome.callee.levels;
@@ -300,10 +327,40 @@ async fn handshake(
 }
 
 impl ServerContext {
-    fn slot(&self, kind: ConnectionKind, claims_membership: bool) -> Option<OwnedSemaphorePermit> {
+    /// Whether the process has too few descriptors to leave the one of `accepted` to a client.
+    fn is_scarce(&self, accepted: &Stream) -> bool {
+        let numbers = socket::descriptor(accepted).zip(self.handler.open_files_limit());
+        !self.spares.refill()
+            || numbers.is_some_and(|(own, limit)| shortage::is_kept_from_clients(own, limit))
+    }
+
+    fn client_slot(&self, is_scarce: bool) -> Option<OwnedSemaphorePermit> {
+        let slot = if is_scarce { None } else { self.rpc.clone().try_acquire_owned().ok() };
+        let mut refusing = self.refusing.lock().unwrap_or_else(PoisonError::into_inner);
+        if slot.is_some() {
+            if let Some(lasted) = refusing.ends() {
+                tracing::warn!(?lasted, "clients are admitted again");
+            }
+        } else if refusing.holds().is_some() {
+            let connections = self.limits.rpc_connections - self.rpc.available_permits();
+            let cause = match is_scarce {
+                true => "the process is close to its limit of open files: raise ulimit -n",
+                false => "the member has reached its limit of connections",
+            };
+            tracing::warn!(connections, cause, "clients are turned away");
+        }
+        slot
+    }
+
+    fn slot(
+        &self,
+        kind: ConnectionKind,
+        claims_membership: bool,
+        is_scarce: bool,
+    ) -> Option<OwnedSemaphorePermit> {
         let slots = match kind {
             ConnectionKind::Rpc if claims_membership => &self.members,
-            ConnectionKind::Rpc => &self.rpc,
+            ConnectionKind::Rpc => return self.client_slot(is_scarce),
             ConnectionKind::Peer(PeerKind::Raft) => &self.raft,
             ConnectionKind::Peer(PeerKind::Snapshot) => &self.snapshot,
         };

@@ -63,6 +63,7 @@ mod request_buffers;
 mod rpc;
 mod runtime;
 mod security;
+mod shortage;
 mod socket;
 mod tcp;
 #[cfg(test)]
@@ -85,6 +86,7 @@ pub(crate) use preamble::{
 pub(crate) use rpc::{ConnectionChange, PING_EVERY, RENEW_WITHIN, RenewalConnections, RpcClient};
 pub(crate) use runtime::check as check_runtime;
 pub(crate) use security::Security;
+pub(crate) use shortage::is_own_shortage;
 pub(crate) use tcp::refuses_connections;
 #[cfg(feature = "tls")]
 pub use tls::Tls;

@@ -35,6 +35,7 @@
 //! - A refused caller gets a status with the reason, unless its bytes are not a preamble.
 //! - If a newer callee sends a status that the caller does not know, the caller fails with `Reason::Unrecognized`.
 
+use super::limits::CLIENT_CONNECTIONS_MAX;
 use crate::api::level::{Level, Levels};
 use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::error::{Error, Reason};
@@ -271,7 +272,8 @@ impl PreambleStatus {
             Self::CallerRemoved => Reason::MemberRemoved { node: caller_id },
             Self::IncarnationRefused => Reason::IncarnationRefused { node: caller_id },
             Self::TimingDiffers => Reason::TimingDiffers,
-            Self::TooManyConnections => Reason::TooManyRequests,
+            // Return `Unreachable`, not `TooManyRequests`: a client stays with a member that is only busy.
+            Self::TooManyConnections => too_many_connections(address, caller),
             Self::Starting => Reason::Starting,
             // Return `Unreachable`, not `Closed`. A client takes `Closed` to mean that the client itself was closed,
             // and would end its sessions although it could still renew them through another member.
@@ -297,6 +299,20 @@ impl PreambleStatus {
             number.map_err(|_| Reason::Malformed { what: "answer to a hello".into() })?,
         )
     }
+}
+
+/// The error of a `caller` for which the member at `address` has no further connection.
+fn too_many_connections(address: &str, caller: Endpoint) -> Reason {
+    let detail = match caller.node {
+        0 => format!(
+            "{address}: the member has reached its limit of connections, which is {CLIENT_CONNECTIONS_MAX} from clients, \
+             or fewer if its process is short of open files (ulimit -n): use another member, or fewer clients"
+        ),
+        _ => {
+            format!("{address}: the member has reached its limit of connections from other members")
+        }
+    };
+    Reason::Unreachable { detail }
 }
 
 /// The error for a handshake without a common format level. This side accepts the levels `own`, and the peer at

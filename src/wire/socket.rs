@@ -13,6 +13,19 @@ mod simulated;
 #[cfg(feature = "sim")]
 pub(super) use simulated::{SimulatedListener as Listener, Stream};
 
+/// The number of the stream's file descriptor, if it has one.
+pub(super) fn descriptor(stream: &Stream) -> Option<u64> {
+    #[cfg(feature = "sim")]
+    let Stream::Tcp(stream) = stream else { return None };
+    #[cfg(unix)]
+    return u64::try_from(std::os::fd::AsRawFd::as_raw_fd(stream)).ok();
+    #[cfg(not(unix))]
+    {
+        let _ = stream;
+        None
+    }
+}
+
 /// An open connection, in plain text or with TLS.
 #[derive(Debug)]
 pub(super) enum Socket {

@@ -8,20 +8,22 @@
 
 use super::limits::{CANDIDATE_HEAD_START, CANDIDATE_TIMEOUT};
 use super::security::Security;
+use super::shortage::{self, Spares};
 use super::socket::{Listener, Socket, Stream};
 #[cfg(feature = "tls")]
 use super::tls;
 use crate::api::address::{self, Host};
 use crate::error::{Error, Reason};
+use futures::FutureExt;
 use futures::future::select_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use socket2::{SockRef, TcpKeepalive};
 use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::net::{TcpSocket, lookup_host};
+use tokio::net::TcpSocket;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// How many connections the kernel queues before they are accepted.
@@ -54,12 +56,17 @@ pub(super) async fn connect(address: &str, security: &Security) -> Result<Socket
 }
 
 async fn connect_stream(address: &str, security: &Security) -> Result<Stream, Error> {
-    let resolved = match resolve(address).await {
-        Ok(resolved) => resolved,
-        Err(error) => return Err(unreachable(address, &error)),
+    let failed = |error| match shortage::is_shortage(&error) {
+        true => shortage::not_sent(address, &error),
+        false => unreachable(address, &error),
     };
+    let resolved = resolve(address).await.map_err(failed)?;
     check_resolved(address, &resolved, security)?;
-    connect_first(resolved).await.map_err(|error| unreachable(address, &error))
+    connect_first(resolved).await.map_err(failed)
+}
+
+async fn connect_one(peer: SocketAddr) -> io::Result<Stream> {
+    Stream::connect(peer).await.map_err(|error| shortage::cause_of_connect(error, peer))
 }
 
 /// Connects to the first of the addresses that answers. If an attempt takes longer than [`CANDIDATE_HEAD_START`], the
@@ -71,7 +78,7 @@ async fn connect_first(candidates: impl IntoIterator<Item = SocketAddr>) -> io::
     let mut attempts = FuturesUnordered::new();
     loop {
         let next = candidates.next();
-        attempts.extend(next.map(|it| timeout(CANDIDATE_TIMEOUT, Stream::connect(it))));
+        attempts.extend(next.map(|it| timeout(CANDIDATE_TIMEOUT, connect_one(it))));
         let ended = match candidates.peek() {
             Some(_) => match timeout(CANDIDATE_HEAD_START, attempts.next()).await {
                 Ok(ended) => ended,
@@ -84,6 +91,8 @@ async fn connect_first(candidates: impl IntoIterator<Item = SocketAddr>) -> io::
                 let _ = socket.set_nodelay(true);
                 return Ok(socket);
             }
+            // The peer may listen at the address that could not be tried, so that failure is the one to report.
+            Some(_) if shortage::is_shortage(&failure) => {}
             Some(Ok(Err(error))) => failure = error,
             Some(Err(_)) => failure = io::ErrorKind::TimedOut.into(),
             None => return Err(failure),
@@ -109,7 +118,7 @@ pub(crate) async fn refuses_connections(address: &str, security: &Security) -> b
     loop {
         let (mut open, mut refused, mut is_reset) = (None, 0, false);
         for candidate in &resolved {
-            match Stream::connect(*candidate).await.map_err(|error| error.kind()) {
+            match connect_one(*candidate).await.map_err(|error| error.kind()) {
                 Ok(stream) => open = open.or(Some(stream)),
                 Err(io::ErrorKind::ConnectionRefused) => refused += 1,
                 // The port has accepted the connection, and was closed before `connect` returned.
@@ -204,6 +213,25 @@ impl BoundPort {
         Ok(socket)
     }
 
+    /// Like [`Self::accept`], but closes one of the `spares` if the process has no free descriptor.
+    ///
+    /// # Cancel safety
+    /// No connection is lost if this is dropped.
+    pub(super) async fn accept_with(&self, spares: &Spares) -> io::Result<Stream> {
+        loop {
+            match self.accept().await {
+                Err(error) if shortage::is_out_of_descriptors(&error) && spares.release() => {}
+                accepted => return accepted,
+            }
+            // The system reports the lack of a descriptor also if no connection waits. Do not wait for one now, or the
+            // application could take the released descriptor.
+            match self.accept().now_or_never() {
+                Some(accepted) => return accepted,
+                None => spares.refill(),
+            };
+        }
+    }
+
     /// The first address on which the port is open.
     pub(super) fn local_address(&self) -> io::Result<SocketAddr> {
         self.0[0].local_addr()
@@ -248,21 +276,27 @@ async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     match host {
         // An IPv4-mapped IPv6 address is used as IPv4, so that it works on machines without IPv6.
         Host::Ip(ip) => Ok(vec![SocketAddr::new(ip.to_canonical(), port)]),
-        Host::Scoped(ip, interface) => {
-            Ok(lookup_host((format!("{ip}%{interface}"), port)).await?.collect())
-        }
+        Host::Scoped(ip, interface) => look_up(&format!("{ip}%{interface}"), port).await,
         Host::Name(name) => {
             // A trailing dot tells the resolver to skip this machine's search domains. DNS understands it, but a name
             // with the dot matches no entry in `/etc/hosts`. So if the lookup fails, try again without the dot.
             let (short, has_dot) = name.strip_suffix('.').map_or((name, false), |it| (it, true));
             let is_local = short.eq_ignore_ascii_case("localhost");
-            match lookup_host((if is_local { short } else { name }, port)).await {
-                Ok(found) => Ok(found.collect()),
-                Err(_) if has_dot => Ok(lookup_host((short, port)).await?.collect()),
-                Err(error) => Err(error),
+            match look_up(if is_local { short } else { name }, port).await {
+                Err(error) if has_dot && !shortage::is_shortage(&error) => {
+                    look_up(short, port).await
+                }
+                found => found,
             }
         }
     }
+}
+
+/// Asks the resolver of the system, on a blocking thread.
+async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let name = (host.to_owned(), port);
+    let look_up = move || name.to_socket_addrs().map_err(shortage::cause_of_lookup);
+    Ok(shortage::spawn_blocking(look_up)?.await??.collect())
 }
 
 /// Fails if plain text would leave this machine without the application's consent.

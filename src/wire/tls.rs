@@ -288,11 +288,15 @@ impl Tls {
     /// If this is dropped, the thread still finishes reading the files.
     async fn configs(&self) -> Result<RustlsConfigs> {
         if let Some(guard) = self.begin_reload() {
-            let reload = tokio::task::spawn_blocking(move || guard.0.reload_or_warn());
+            let reload = super::shortage::spawn_blocking(move || guard.0.reload_or_warn());
             // Before the first files are accepted there are no configurations, so wait as long as it takes.
             let is_first = self.state().loaded.is_none();
             let limit = if is_first { Duration::MAX } else { RELOAD_WAIT };
-            let _ = timeout(limit, reload).await;
+            match reload {
+                Ok(reload) => drop(timeout(limit, reload).await),
+                // tokio may keep the job, and with it the guard, until it has a thread.
+                Err(_) => self.state().is_reloading = false,
+            }
         }
         let state = self.state();
         let configs = state.loaded.as_ref().map(|loaded| loaded.configs.clone());
@@ -324,7 +328,10 @@ impl Tls {
             *warned == error && now.duration_since(*at) < REMIND_EVERY
         };
         if !state.warned.as_ref().is_some_and(is_known) {
-            tracing::warn!(error, "new certificates are invalid; the last valid ones stay in use");
+            tracing::warn!(
+                error,
+                "the certificate files are unreadable or invalid; the last valid ones stay in use"
+            );
             state.warned = Some((error, now));
         }
     }

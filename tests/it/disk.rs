@@ -4,8 +4,12 @@
 //! |---|---|
 //! | `full` | no space is left: the error names the cause, and the folder works again when there is space |
 //! | `shared` | data folders with files that do not belong to quorate |
+//! | `lost` | files are deleted, moved or replaced while the member runs |
+//! | `shortage` | the process runs out of file descriptors or threads |
 //! | `forked` | child processes |
 
 mod forked;
 mod full;
+mod lost;
 mod shared;
+mod shortage;

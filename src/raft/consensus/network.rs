@@ -411,8 +411,8 @@ impl PeerConnection {
         let begin = [transfer.to_bytes(), self.source.state.bytes_of_rows().to_bytes()].concat();
         let begun = self.client.call(method::SNAPSHOT_BEGIN, begin.into(), CHUNK_TIMEOUT).await;
         if let Err(error) = begun {
-            // `TooManyRequests` means that the receiver has too little disk space. Pause before returning the error:
-            // openraft would retry at once, and each new snapshot costs this member a flush.
+            // `TooManyRequests` means that the receiver lacks disk space or file descriptors. Pause before returning
+            // the error: openraft would retry at once, and each new snapshot costs this member a flush.
             if *error.reason() == Reason::TooManyRequests {
                 // Release the view during the pause, so that pages and log entries are not kept for nothing.
                 drop((sending, view));

@@ -17,6 +17,9 @@
 //! - A batch is on the disk before the next one is written, and before it is acknowledged.
 //! - If the newest file ends with a torn batch, a new file is begun, which records how many blocks of the previous file
 //!   are valid. A torn batch is never overwritten.
+//! - A batch is acknowledged only if its file still has its name after the sync, so that a restart finds the batch.
+//! - Only a new file needs a free file descriptor. Without one, the newest file grows beyond its usual size. If it
+//!   cannot take the batch, for its size or its level, the writer thread waits.
 //! - Only complete batches with correct checksums are used. Anything else is reported as damage, with its position.
 
 use super::block::{self, BLOCK_BYTES, CONTENT_BYTES};
@@ -28,13 +31,16 @@ use crate::codec::buffers::emptied;
 use crate::codec::layout::Layout;
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
-use crate::lmdb;
+use crate::lmdb::{self, OpenFolder};
+use crate::logging::LoggedCondition;
 use crate::raft::format::entry_bytes;
+use crate::raft::shortage::wait_for_descriptors;
 use crate::raft::{Entry, EntryPayload, LogId};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// How many blocks a new file grows by at a time, so that most writes need not extend it: 256 KiB.
 const GROWTH_BLOCKS: u32 = 512;
@@ -43,6 +49,10 @@ const AHEAD_MAX: usize = 4096;
 /// The minimum size of a file in blocks. Each file begins with a copy of all stored values, such as the vote, and must
 /// have room for entries after them.
 const SEGMENT_BLOCKS_MIN: u64 = 16;
+/// The number of blocks up to which a full file is used while no new one can be opened. With the empty blocks by which
+/// it grows, the file stays within the size that was checked against the limit of the process.
+const OVERFULL_BLOCKS_MAX: u32 =
+    (lmdb::LOG_FILE_BYTES_MAX / BLOCK_BYTES as u64) as u32 - GROWTH_BLOCKS;
 
 /// The values that are stored beside the entries.
 pub(super) type StoredValues = BTreeMap<Meta, Bytes>;
@@ -50,7 +60,7 @@ pub(super) type StoredValues = BTreeMap<Meta, Bytes>;
 /// The log's files, as the writer thread appends to them.
 #[derive(Debug)]
 pub(super) struct Disk {
-    folder: PathBuf,
+    folder: OpenFolder,
     /// The number of blocks after which a new file is begun.
     segment_blocks: u32,
     newest: Newest,
@@ -63,6 +73,8 @@ pub(super) struct Disk {
     level: Level,
     /// The empty buffer for the content of the next batch.
     buffer: Vec<u8>,
+    /// Limits the warnings that no new file can be opened.
+    overfull: LoggedCondition,
 }
 
 /// The file that batches are appended to.
@@ -164,11 +176,12 @@ impl Disk {
             // the page cache only. A sync alone would not write it, because a failed sync marks the pages as clean.
             newest.segment.rewrite(*last..newest.block)?;
         }
+        let folder = OpenFolder::open(folder)?;
         let newest = match end {
             Some(End { newest, is_torn: false, .. }) => newest,
             end => {
                 let before = end.as_ref().map(|end| &end.newest);
-                let newest = begin(folder, before, next, level, &values)?;
+                let newest = begin(&folder, before, next, level, &values)?;
                 index.take(IndexChange::Segment(Arc::clone(&newest.segment)));
                 newest
             }
@@ -176,10 +189,19 @@ impl Disk {
         index.take(IndexChange::Blocks(newest.block));
         let blocks = (segment_bytes / BLOCK_BYTES as u64).max(SEGMENT_BLOCKS_MIN);
         let segment_blocks = u32::try_from(blocks).unwrap_or(u32::MAX);
-        let folder = folder.to_owned();
+        let overfull = LoggedCondition::new(Duration::ZERO);
         let (has_spare, buffer) = (false, Vec::new());
-        let mut disk =
-            Self { folder, segment_blocks, newest, values, next, has_spare, level, buffer };
+        let mut disk = Self {
+            folder,
+            segment_blocks,
+            newest,
+            values,
+            next,
+            has_spare,
+            level,
+            buffer,
+            overfull,
+        };
         disk.remove(index.release())?;
         let values = disk.values.clone();
         Ok((disk, OpenedLog { index, last, values, level }))
@@ -191,10 +213,14 @@ impl Disk {
     }
 
     /// Writes a batch, and returns when it is on the disk. The caller must then apply the returned changes to the
-    /// `LogIndex`, which holds the position of each entry.
-    pub(super) fn write(&mut self, writing: Writing) -> Result<Vec<IndexChange>, Fault> {
+    /// `LogIndex`, which holds the position of each entry. `is_closing` ends a wait for a file descriptor.
+    pub(super) fn write(
+        &mut self,
+        writing: Writing,
+        is_closing: impl Fn() -> bool,
+    ) -> Result<Vec<IndexChange>, Fault> {
         #[cfg(test)]
-        super::tests::seam::before_write(&self.folder)?;
+        super::tests::seam::before_write(self.folder.path())?;
         let Writing { content, mut steps, values, level } = writing;
         let blocks = block::count(content.len()) as u32;
         let is_full = self.newest.block + blocks > self.segment_blocks && self.newest.batch > 2;
@@ -202,9 +228,19 @@ impl Disk {
         // and so never reads entries of a level that it does not support.
         let rises = level > Some(self.level);
         self.level = self.level.max(level.unwrap_or(self.level));
-        if is_full || rises {
-            let (next, level) = (self.next, self.level);
-            self.newest = begin(&self.folder, Some(&self.newest), next, level, &self.values)?;
+        let is_needed = rises || (is_full && self.newest.block + blocks > OVERFULL_BLOCKS_MAX);
+        let next_file = if is_needed {
+            Some(wait_for_descriptors(is_closing, || self.next_file())?)
+        } else if is_full {
+            self.next_file_if_possible()?
+        } else {
+            None
+        };
+        if let Some(next_file) = next_file {
+            if let Some(lasted) = self.overfull.ends() {
+                tracing::warn!(?lasted, "the log can open new files again");
+            }
+            self.newest = next_file;
             self.has_spare = false;
             steps.insert(0, IndexChange::Segment(Arc::clone(&self.newest.segment)));
         }
@@ -219,6 +255,7 @@ impl Disk {
         segment.write(*batch, *block, &content, zeros)?;
         point(Point::LogBeforeSync);
         segment.sync()?;
+        segment.known_file().check()?;
         let begin = *block * CONTENT_BYTES as u32;
         self.buffer = emptied(content);
         for step in &mut steps {
@@ -241,15 +278,36 @@ impl Disk {
         Ok(steps)
     }
 
+    /// Creates the file after the newest one.
+    fn next_file(&self) -> Result<Newest, Fault> {
+        // If another folder has taken the place of the log's folder, leave its files alone.
+        self.newest.segment.known_file().check()?;
+        begin(&self.folder, Some(&self.newest), self.next, self.level, &self.values)
+    }
+
+    /// Like `next_file`, but returns `None` while the process has no free file descriptor.
+    fn next_file_if_possible(&mut self) -> Result<Option<Newest>, Fault> {
+        match self.next_file() {
+            Err(error) if lmdb::lacks_descriptors(&error) => {
+                if self.overfull.holds().is_some() {
+                    tracing::warn!(%error, "the log cannot open a new file, and continues its last one");
+                }
+                Ok(None)
+            }
+            next_file => next_file.map(Some),
+        }
+    }
+
     /// Removes segments that no longer hold any entries. If no file is waiting for reuse yet, keeps one for that
     /// purpose, provided that no reader has it open.
     pub(super) fn remove(&mut self, released: Vec<Arc<Segment>>) -> Result<(), Fault> {
         for segment in released {
+            segment.known_file().check()?;
             // The `LogIndex` no longer refers to this segment, so its reference count cannot grow after this check.
             if self.has_spare || Arc::strong_count(&segment) > 1 {
                 segment.remove()?;
                 // Sync after each removal, so that a crash never leaves a gap in the numbers of the files.
-                lmdb::sync_folder(&self.folder)?;
+                self.folder.sync()?;
             } else {
                 segment.recycle(&self.folder)?;
                 self.has_spare = true;
@@ -261,7 +319,7 @@ impl Disk {
 
 /// Creates the file after `before`. Its first batch repeats all stored values, such as the vote.
 fn begin(
-    folder: &Path,
+    folder: &OpenFolder,
     before: Option<&Newest>,
     next: u64,
     level: Level,
@@ -272,7 +330,8 @@ fn begin(
     record::write_begin(next, blocks, &mut content);
     values.iter().for_each(|(name, value)| record::write_value(*name, value, &mut content));
     let number = number.checked_add(1).ok_or_else(|| {
-        Fault::corrupt(format!("{}: the numbers of the log files are used up", folder.display()))
+        let folder = folder.path().display();
+        Fault::corrupt(format!("{folder}: the numbers of the log files are used up"))
     })?;
     let segment = Arc::new(Segment::make(folder, number, level, &content)?);
     let size = segment.blocks()?;

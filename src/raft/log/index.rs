@@ -3,6 +3,7 @@
 use super::block::BLOCK_BYTES;
 use super::segment::Segment;
 use crate::error::Fault;
+use crate::lmdb::KnownFile;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -162,6 +163,11 @@ impl LogIndex {
         let oldest = self.segments.front()?.segment.number();
         let held = self.segments.get(number.checked_sub(oldest)? as usize)?;
         Some(Arc::clone(&held.segment))
+    }
+
+    /// The files of all segments, the newest first.
+    pub(super) fn known_files(&self) -> Vec<KnownFile> {
+        self.segments.iter().rev().map(|held| held.segment.known_file().clone()).collect()
     }
 
     /// The size of the used blocks of all segments, in bytes.

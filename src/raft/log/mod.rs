@@ -159,6 +159,8 @@ struct SharedLog {
     /// Callbacks, each with the number of the append that it waits for.
     waiting: Vec<(u64, Waiter)>,
     failed: Option<Fault>,
+    /// Whether the member is being shut down.
+    is_closing: bool,
     /// The positions of the entries that are on the disk.
     index: LogIndex,
     values: StoredValues,

@@ -26,7 +26,7 @@ use crate::api::level::Level;
 use crate::codec::buffers::with_scratch;
 use crate::error::Fault;
 use crate::fault::{Point, point};
-use crate::lmdb;
+use crate::lmdb::{self, KnownFile, OpenFolder};
 use bytes::Bytes;
 use std::fs::{self, File};
 use std::io;
@@ -56,6 +56,7 @@ pub(super) struct Segment {
     number: u32,
     path: PathBuf,
     file: File,
+    known: KnownFile,
 }
 
 impl Segment {
@@ -63,15 +64,19 @@ impl Segment {
         self.number
     }
 
+    pub(super) fn known_file(&self) -> &KnownFile {
+        &self.known
+    }
+
     /// Creates a segment with its first batch, atomically. Reuses the file `draft` if it exists. `level` decides the
-    /// format number in the header (see `FIRST_FORMAT`).
+    /// format number in the header (see `FIRST_FORMAT`). After a lack of file descriptors nothing has changed.
     pub(super) fn make(
-        folder: &Path,
+        folder: &OpenFolder,
         number: u32,
         level: Level,
         content: &[u8],
     ) -> Result<Self, Fault> {
-        let (draft, path) = (folder.join(DRAFT), folder.join(name(number)));
+        let (draft, path) = (folder.path().join(DRAFT), folder.path().join(name(number)));
         let tried = lmdb::cannot("make", &path);
         let mut bytes = head(number, level).to_vec();
         block::write(number, 1, 1, content, &mut bytes);
@@ -83,8 +88,8 @@ impl Segment {
         file.sync_all().map_err(tried)?;
         fs::rename(&draft, &path).map_err(tried)?;
         point(Point::SegmentRenamed);
-        lmdb::sync_folder(folder)?;
-        Ok(Self { number, path, file })
+        folder.sync()?;
+        Ok(Self { number, known: KnownFile::at(&path), path, file })
     }
 
     /// Opens a segment and syncs it. The process that wrote the file may have ended before it could sync, and this
@@ -94,16 +99,16 @@ impl Segment {
         let tried = lmdb::cannot("open", &path);
         let file = File::options().read(true).write(true).open(&path).map_err(tried)?;
         file.sync_all().map_err(tried)?;
-        Ok(Self { number, path, file })
+        Ok(Self { number, known: KnownFile::at(&path), path, file })
     }
 
     /// Renames the file to `draft`, for reuse by a later segment. Returns when the rename is on the disk: otherwise a
     /// crash could leave the later segment's content under this segment's name.
-    pub(super) fn recycle(&self, folder: &Path) -> Result<(), Fault> {
+    pub(super) fn recycle(&self, folder: &OpenFolder) -> Result<(), Fault> {
         let tried = lmdb::cannot("rename", &self.path);
-        fs::rename(&self.path, folder.join(DRAFT)).map_err(tried)?;
+        fs::rename(&self.path, folder.path().join(DRAFT)).map_err(tried)?;
         point(Point::SegmentRecycled);
-        lmdb::sync_folder(folder)
+        folder.sync()
     }
 
     /// Removes the file. Readers that have it open can still read it.

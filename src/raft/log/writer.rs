@@ -10,11 +10,11 @@
 
 use super::disk::{Disk, Writing};
 use super::record::Meta;
-use super::{Flushed, SharedLog};
+use super::{Flushed, LogStore, SharedLog};
 use crate::codec::layout::Layout;
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
-use crate::lmdb;
+use crate::lmdb::{self, KnownFile};
 use crate::logging::{Library, quiet};
 use crate::raft::meters::names::Timed;
 use crate::raft::trace::PortableSpan;
@@ -103,6 +103,18 @@ impl LogJob {
             Self::Committed { .. } => Point::LogWritesCommitted,
             Self::Value { .. } | Self::Barrier { .. } | Self::Hold { .. } => Point::LogWritesRecord,
         });
+    }
+}
+
+impl LogStore {
+    /// Makes a write fail that waits for a file descriptor, now or later, so that it does not delay the shutdown.
+    pub(crate) fn begin_closing(&self) {
+        self.shared().is_closing = true;
+    }
+
+    /// The files that the log uses. The writer thread takes a file off this list before it removes the file.
+    pub(crate) fn known_files(&self) -> Vec<KnownFile> {
+        self.shared().index.known_files()
     }
 }
 
@@ -197,7 +209,9 @@ fn acknowledge_too_early(jobs: &mut [LogJob]) {
 
 /// Writes all jobs, and records the positions of their entries in the shared log. A panic counts as a failed write, so
 /// that all callers get an answer.
-fn write(disk: &mut Disk, shared: &Mutex<SharedLog>, jobs: &[LogJob]) -> Result<(), Fault> {
+fn write(disk: &mut Disk, shared: &Arc<Mutex<SharedLog>>, jobs: &[LogJob]) -> Result<(), Fault> {
+    // After a node was dropped, only this thread has a reference to the log.
+    let is_closing = || lock(shared).is_closing || Arc::strong_count(shared) == 1;
     let write = || {
         let (mut writing, mut begin) = (disk.batch(), 0);
         for (end, job) in (1..).zip(jobs) {
@@ -207,7 +221,7 @@ fn write(disk: &mut Disk, shared: &Mutex<SharedLog>, jobs: &[LogJob]) -> Result<
             }
             let values = writing.values().clone();
             timed(shared, || {
-                let steps = disk.write(mem::take(&mut writing))?;
+                let steps = disk.write(mem::take(&mut writing), is_closing)?;
                 let released =
                     lock(shared).written(steps, values, last_append(&jobs[begin..end]))?;
                 disk.remove(released)

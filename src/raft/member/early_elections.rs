@@ -24,7 +24,7 @@ use crate::logging::{Library, quietly};
 use crate::raft::Vote;
 use crate::raft::consensus::context::MemberContext;
 use crate::raft::consensus::leadership::LeadershipTerm;
-use crate::wire::identify;
+use crate::wire::{identify, is_own_shortage};
 use futures::FutureExt;
 use futures::future::{Either, select};
 use openraft::async_runtime::WatchReceiver;
@@ -127,6 +127,7 @@ async fn is_unreachable(context: &MemberContext, leadership: &LeadershipTerm) ->
     match timeout(context.timing.patience(), handshake).await {
         // A node that starts or shuts down does not answer with its id.
         Ok(Ok((_, callee))) => Some(callee.node) != leadership.leader,
+        Ok(Err(error)) if is_own_shortage(&error) => false,
         Ok(Err(error)) => matches!(error.reason(), Reason::Unreachable { .. }),
         Err(_) => true,
     }

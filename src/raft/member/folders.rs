@@ -34,7 +34,7 @@
 use super::log_files;
 use super::log_link::{LogLink, is_absent};
 use crate::error::{Fault, Reason};
-use crate::lmdb::{self, FolderLock};
+use crate::lmdb::{self, FolderLock, KnownFile};
 use crate::mvcc::{Generations, Store};
 use crate::raft::bootstrap::identity::random_u128;
 use std::fs;
@@ -369,6 +369,12 @@ impl MemberFolders {
             }
         }
     }
+}
+
+/// The files that a running member has only with a log folder: both link files, and the lock of that folder.
+pub(super) fn known_files(data: &Path, log_dir: &Path) -> [KnownFile; 3] {
+    let (link, owner) = (data.join(RAFT), log_dir.join(OWNER));
+    [KnownFile::any_at(&link), KnownFile::any_at(&owner), KnownFile::lock_of(log_dir)]
 }
 
 /// The absolute path of a folder, with the symbolic links resolved as far as it exists.

@@ -21,6 +21,7 @@ mod leader_tasks;
 mod log_files;
 pub(crate) mod log_limits;
 pub(crate) mod log_link;
+mod lost_files;
 pub(crate) mod membership;
 mod monitor;
 mod process_exits;
@@ -227,6 +228,7 @@ impl RaftMember {
         tasks.spawn(membership::reconcile(Arc::clone(&context)));
         tasks.spawn(membership::leave(Arc::clone(&context)));
         tasks.spawn(watch_health(Arc::clone(&context), failed));
+        tasks.spawn(lost_files::watch_files(Arc::clone(&context), log.clone()));
         tasks.spawn(bound_log(Arc::clone(&context), log.clone(), retention));
         tasks.spawn(stop_clock_while_core_waits(Arc::clone(&context)));
         tasks.spawn(Monitor::new(Arc::clone(&context), log.clone(), traffic).run());
@@ -269,6 +271,7 @@ impl RaftMember {
     /// Ends openraft and all tasks. The data files stay open until their last reader is dropped. This function waits at
     /// most `grace` for each of three steps: the shutdown of openraft, the sync of the log, and the flush of the state.
     pub(crate) async fn stop(mut self, grace: Duration) -> (LogStore, Arc<State>) {
+        self.log.begin_closing();
         // The shutdown fails only if openraft has panicked, in which case openraft has ended already.
         let _ = timeout(grace, quietly(Library::Openraft, self.context.raft.shutdown())).await;
         self.tasks.shutdown().await;

@@ -13,8 +13,9 @@
 
 use super::incoming_snapshots::{self, IncomingSnapshot, IncomingSnapshots};
 use crate::codec::layout::{Input, Layout};
-use crate::error::{Error, Reason};
+use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
+use crate::lmdb;
 use crate::logging::{Library, LoggedCondition, quietly};
 use crate::mvcc::{ANOTHER_VERSION, LoadError};
 use crate::raft::consensus::context::MemberContext;
@@ -24,6 +25,7 @@ use crate::raft::member::quota::RESERVE_MIN;
 use crate::raft::meters::names::Count;
 use crate::raft::state::draft::{Draft, Loaded};
 use crate::raft::state::hash_checkpoints::Verdict;
+use crate::raft::state::rate_limit::CountGuard;
 use crate::raft::{EntryPayload, LogId, Types, Vote, drop_in_background, run_blocking};
 use crate::wire::{Hello, PeerKind, PreambleStatus};
 use bytes::Bytes;
@@ -58,14 +60,16 @@ pub(crate) struct PeerServer {
     gate: RwLock<()>,
     /// Logs when a snapshot is refused because the disk has too little free space.
     full: Mutex<LoggedCondition>,
+    /// Limits the warnings that the process has too few file descriptors for a snapshot.
+    short: Mutex<LoggedCondition>,
 }
 
 impl PeerServer {
     pub(crate) fn new(context: Arc<MemberContext>) -> Self {
         let needs_snapshot = context.bootstrap.has_joined() && context.bootstrap.began_restored();
         let (snapshots, gate) = (IncomingSnapshots::default(), RwLock::default());
-        let full = Mutex::new(LoggedCondition::new(Duration::ZERO));
-        Self { context, needs_snapshot, snapshots, gate, full }
+        let [full, short] = [(); 2].map(|()| Mutex::new(LoggedCondition::new(Duration::ZERO)));
+        Self { context, needs_snapshot, snapshots, gate, full, short }
     }
 
     /// Checks the handshake of another member.
@@ -315,11 +319,30 @@ impl PeerServer {
         let server = Arc::clone(self);
         let draft = self.blocking(move || {
             let has_space = server.has_space_for(bytes);
-            Ok(has_space.then(|| server.context.state.draft_in(pause)).transpose()?)
+            Ok(if has_space { server.new_draft(pause)? } else { None })
         });
         let draft = draft.await?.ok_or(Reason::TooManyRequests)?;
         self.snapshots.put(from, IncomingSnapshot::new(transfer, draft));
         Ok(Bytes::new())
+    }
+
+    /// Creates the state into which a snapshot is loaded. `None` while the process has too few file descriptors for it:
+    /// the sender tries again after a pause.
+    fn new_draft(&self, receiving: CountGuard) -> Result<Option<Draft>, Fault> {
+        let draft = self.context.state.draft_in(receiving);
+        let mut short = self.short.lock().unwrap_or_else(PoisonError::into_inner);
+        match draft {
+            Err(error) if lmdb::lacks_descriptors(&error) => {
+                if short.holds().is_some() {
+                    tracing::warn!(%error, "the process has too few file descriptors for a snapshot");
+                }
+                Ok(None)
+            }
+            draft => {
+                short.ends();
+                draft.map(Some)
+            }
+        }
     }
 
     /// Whether the disk has free space for a snapshot of `bytes` bytes beside the current state. If not, this member

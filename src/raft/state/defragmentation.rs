@@ -258,7 +258,7 @@ fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, Defr
     if !is_same && !bug(Bug::ShrinkWithoutTail) {
         return Err(DefragmentError::Differs("their revisions or log positions differ"));
     }
-    let _mine = state.lock_for_publish().map_err(|_| DefragmentError::Ended)?;
+    let _mine = state.lock_for_change().map_err(|fault| ended(state, fault))?;
     let prepared = state.generations.prepare(&folder.path).map_err(DefragmentError::Disk)?;
     point(Point::ShrinkAnnounced);
     // Keep the copy's folder: even if `publish` fails, `CURRENT` may already name the copy.

@@ -10,6 +10,7 @@
 
 use super::rate_limit::CountGuard;
 use crate::error::Fault;
+use crate::lmdb;
 use crate::mvcc::{Generations, LoadError, SnapshotLoader, Store, View};
 use bytes::Bytes;
 use std::path::PathBuf;
@@ -78,7 +79,7 @@ impl Drop for DraftFolder {
     fn drop(&mut self) {
         if !self.path.as_os_str().is_empty() {
             // If this fails, the next start removes the folder.
-            let _ = std::fs::remove_dir_all(&self.path);
+            let _ = lmdb::remove(&self.path);
         }
     }
 }

@@ -31,6 +31,7 @@ mod damage;
 pub(crate) mod defragmentation;
 pub(crate) mod draft;
 pub(crate) mod exports;
+mod files;
 mod flush_recorder;
 pub(crate) mod hash_checkpoints;
 mod lease_clock;
@@ -257,15 +258,6 @@ impl State {
         *self.held.lock().unwrap_or_else(PoisonError::into_inner) = Some(lock);
     }
 
-    /// Returns the folder's lock, which the caller keeps while it replaces the current state. Without the lock, a
-    /// thread of a dropped node could replace the state after another node has opened the folder.
-    fn lock_for_publish(&self) -> Result<Option<Arc<FolderLock>>, Fault> {
-        let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        // Clone the lock first, and check afterwards that the state is open. `take_apart` works in the opposite order:
-        // it closes the state, then empties `self.held`. So if the check passes, the clone was made in time.
-        self.store().map(|_| held)
-    }
-
     /// Sets the log that must have an entry on the disk before the entry is flushed into the tables.
     pub(crate) fn follow(&self, log: Option<LogStore>) {
         *self.log.lock().unwrap_or_else(PoisonError::into_inner) = log;
@@ -360,14 +352,12 @@ impl State {
         // Do not mark a closed state: the node may have ended while this job was queued, and another node may use the
         // folder now. Do mark a state that has failed but is still open.
         let mark = move |state: &Arc<Self>| {
-            let _mine = state.held.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            if state.version.load().is_none() {
-                return Err(Fault::from_reason(Reason::Closed));
-            }
-            if !replaces && state.generations.is_distrusted()? {
-                return Ok(());
-            }
-            state.generations.distrust(&content)
+            state.change_folder(|| {
+                if !replaces && state.generations.is_distrusted()? {
+                    return Ok(());
+                }
+                state.generations.distrust(&content)
+            })
         };
         // Write the mark on the flush thread. That thread releases the folder's lock only after its queued jobs, so the
         // folder is still locked during the write.
@@ -598,7 +588,7 @@ impl State {
     /// which later entries are applied.
     fn publish(&self, loaded: Loaded) -> Result<Core, Fault> {
         self.check()?;
-        let _mine = self.lock_for_publish()?;
+        let _mine = self.lock_for_change()?;
         let core = Core::new(loaded.store, seed()?)?;
         #[cfg(feature = "sim")]
         let _ = self
@@ -607,7 +597,7 @@ impl State {
         // Even if `publish` fails, the folder may have become the current state, so it must not be removed here. The
         // next start removes the folder if it is not current.
         let folder = loaded.folder.keep();
-        self.generations.publish(&folder)?;
+        self.change_folder(|| self.check().and_then(|()| self.generations.publish(&folder)))?;
         let version = core.state_version();
         let revision = version.revision();
         self.hash_checkpoints().clear();

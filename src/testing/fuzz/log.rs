@@ -84,7 +84,7 @@ pub(crate) fn log(folder: &Path, input: &[u8]) {
     let mut writing = Writing::default();
     let id = log_id(LogPosition { term: 1, node: 1, index: next });
     writing.entry(&Entry::new(id, EntryPayload::Blank));
-    disk.write(writing).expect("an entry can be written");
+    disk.write(writing, || true).expect("an entry can be written");
     let (_, found) =
         Disk::open(&folder, SEGMENT_BYTES).expect("a log that was opened once opens again");
     assert_eq!(found.last, Some(id));

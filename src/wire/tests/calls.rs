@@ -213,7 +213,6 @@ async fn a_refusal_is_a_typed_error_and_starts_the_back_off() {
     let expected = [
         (PreambleStatus::WrongGroup, Reason::GroupMismatch),
         (PreambleStatus::TimingDiffers, Reason::TimingDiffers),
-        (PreambleStatus::TooManyConnections, Reason::TooManyRequests),
         (PreambleStatus::Starting, Reason::Starting),
     ];
     for (status, reason) in expected {

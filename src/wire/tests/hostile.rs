@@ -203,7 +203,12 @@ async fn each_kind_of_connection_has_its_own_limit() {
     let first = kit.client();
     send_text(&first, "x").await.unwrap();
     let second = kit.client();
-    assert_eq!(reason_of(send_text(&second, "x").await), Reason::TooManyRequests);
+    let refused = reason_of(send_text(&second, "x").await);
+    let names_the_limit = |detail: &str| detail.contains("limit of connections, which is 1024");
+    assert!(
+        matches!(&refused, Reason::Unreachable { detail } if names_the_limit(detail)),
+        "{refused}"
+    );
     let mut peer = kit.peer(PeerKind::Raft);
     peer.call(1, Bytes::new(), TIMEOUT).await.unwrap();
     // Members have a separate limit of connections, so a member can connect although clients have reached theirs.

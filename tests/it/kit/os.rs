@@ -72,6 +72,33 @@ pub(crate) fn clock() -> u64 {
     u64::try_from(time.tv_sec).unwrap() * 1_000_000_000 + u64::try_from(time.tv_nsec).unwrap()
 }
 
+/// Sets the limit of open files of this process. Files that are open stay open, so with 0 no further one can be opened.
+pub(crate) fn limit_open_files(count: u64) {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: they read and write the variable that they are given.
+    let set = unsafe {
+        libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit);
+        limit.rlim_cur = count as libc::rlim_t;
+        libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit)
+    };
+    assert_eq!(set, 0, "{}", std::io::Error::last_os_error());
+}
+
+/// If this process runs as root, it becomes a user without rights, to whom the limit of threads applies.
+pub(crate) fn give_up_root() {
+    // SAFETY: no memory is handed over.
+    let set = unsafe { if libc::geteuid() == 0 { libc::setuid(65534) } else { 0 } };
+    assert_eq!(set, 0, "{}", std::io::Error::last_os_error());
+}
+
+/// Makes Linux refuse each further thread of this process, unless it runs as root.
+pub(crate) fn forbid_new_threads() {
+    let limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: it reads the variable that it is given.
+    let set = unsafe { libc::setrlimit(libc::RLIMIT_NPROC, &raw const limit) };
+    assert_eq!(set, 0, "{}", std::io::Error::last_os_error());
+}
+
 /// How a child process has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ended {

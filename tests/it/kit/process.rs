@@ -13,6 +13,8 @@
 //!       leases       report the number of leases                    @event REVISION CHANGE,…
 //!       status       report the status                              @leases N, @status APPLIED REVISION HASH LEADS
 //!       shutdown     pause, then shut down                          @ready, @down, @fatal TEXT, @fired POINT HOW
+//!       limit N      allow N open files
+//!       take-descriptors, free-descriptors
 //! ```
 //!
 //! A stopped process keeps its connections open. Data that is sent to it is queued, and its clock keeps running.

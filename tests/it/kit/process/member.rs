@@ -2,7 +2,9 @@
 
 use super::load::Load;
 use crate::kit::HEARTBEAT;
+use crate::kit::os::limit_open_files;
 use quorate::{Client, Event, KeyRange, Node, Revision};
+use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
 use std::thread;
@@ -73,6 +75,7 @@ async fn obey(node: &Node) {
     let mut load = Load::new(node.client(), told(LIFE));
     let mut told = orders();
     let mut watches = JoinSet::new();
+    let mut taken = Vec::new();
     while let Some(line) = told.recv().await {
         let (word, rest) = line.split_once(' ').unwrap_or((&line, ""));
         match word {
@@ -89,6 +92,12 @@ async fn obey(node: &Node) {
             }
             // A member can be killed during the hand-over, so the request may fail.
             "lead" => drop(node.client().move_leader(node.id()).await),
+            "limit" => limit_open_files(rest.parse().unwrap()),
+            "take-descriptors" => {
+                limit_open_files(256);
+                taken.extend(std::iter::from_fn(|| File::open("/dev/null").ok()));
+            }
+            "free-descriptors" => taken.clear(),
             "status" => say_status(node),
             "leases" => {
                 let leases = node.client().lease_list().await;

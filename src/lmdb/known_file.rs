@@ -1,0 +1,77 @@
+//! Notices that a file of a running member was deleted, moved or replaced.
+//!
+//! An open file can still be written and synced after its name is gone, so no write fails. But a restart finds the
+//! files by their names, and would lack everything that was written. A [`KnownFile`] remembers a name and the file that
+//! it led to. The check needs no file descriptor.
+
+use crate::error::{Fault, Reason};
+use std::os::unix::fs::MetadataExt;
+use std::path::{self, Path, PathBuf};
+use std::{fs, io};
+
+/// The name of the lock file of a folder.
+pub(super) const LOCK: &str = "LOCK";
+
+/// A name at which the next start expects a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct KnownFile {
+    /// Absolute, because the process may change its working directory.
+    path: PathBuf,
+    /// The device and the inode of the file. `None` if any file may have the name.
+    identity: Option<(u64, u64)>,
+}
+
+impl KnownFile {
+    /// The file that is at `path` now. The caller keeps it open, so that no other file can get its inode.
+    pub(crate) fn at(path: &Path) -> Self {
+        Self { identity: identity(path).ok(), ..Self::any_at(path) }
+    }
+
+    /// The lock file of a folder that this process has locked.
+    pub(crate) fn lock_of(folder: &Path) -> Self {
+        Self::at(&folder.join(LOCK))
+    }
+
+    /// A file that has to exist, and that may be replaced.
+    pub(crate) fn any_at(path: &Path) -> Self {
+        Self { path: path::absolute(path).unwrap_or_else(|_| path.to_owned()), identity: None }
+    }
+
+    /// Fails if the name leads to no file, or to another one. Blocks while the disk stalls.
+    pub(crate) fn check(&self) -> Result<(), Fault> {
+        use io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
+        // A simulation rewrites the folders of its members.
+        #[cfg(feature = "sim")]
+        if crate::sim::world().is_some() {
+            return Ok(());
+        }
+        match identity(&self.path).map_err(|error| error.kind()) {
+            Ok(found) if self.identity.is_some_and(|known| known != found) => {
+                Err(self.fault(&self.path, "was replaced by another file"))
+            }
+            Err(NotFound | NotADirectory | StaleNetworkFileHandle) => {
+                let missing = self.path.ancestors().take_while(|above| !above.exists()).last();
+                Err(self.fault(missing.unwrap_or(&self.path), "was deleted or moved"))
+            }
+            // Other errors, such as a lack of memory or of permissions, do not prove that the file is gone.
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// `lost` is the file, or the folder with which it has gone.
+    fn fault(&self, lost: &Path, what: &str) -> Fault {
+        let advice = if lost == self.path && lost.ends_with(LOCK) {
+            "this file has no data, so if the other files are unchanged, start the member again"
+        } else {
+            "put the original back, not an older copy, and start the member again. If the original is lost, let a new \
+             member with empty folders join and replace this one, or restore a backup if the group has no majority \
+             without it"
+        };
+        let detail = format!("{} {what} while the member was running: {advice}", lost.display());
+        Fault::from_reason(Reason::DiskFailed { detail })
+    }
+}
+
+fn identity(path: &Path) -> io::Result<(u64, u64)> {
+    fs::metadata(path).map(|found| (found.dev(), found.ino()))
+}

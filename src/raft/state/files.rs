@@ -1,0 +1,58 @@
+//! The files of the state, and the rule for changing those that name it: `CURRENT` and `UNTRUSTED`.
+//!
+//! Invariant: a member changes these two only while its state is open and it has the lock of the folder.
+
+use super::State;
+use crate::error::{Fault, Reason};
+use crate::lmdb::{FolderLock, KnownFile};
+use crate::raft::shortage::wait_for_descriptors;
+use std::path::Path;
+use std::sync::{Arc, PoisonError};
+
+impl State {
+    /// The data folder.
+    pub(crate) fn folder(&self) -> &Path {
+        self.generations.folder()
+    }
+
+    /// The files that the next start needs to find this state, and the lock file. Empty after the shutdown.
+    pub(crate) fn known_files(&self) -> Vec<KnownFile> {
+        let Some(store) = self.version.load_full().map(|version| version.store()) else {
+            return Vec::new();
+        };
+        let lock = self.folder_lock().map(|lock| lock.known_file().clone());
+        [store.known_file().clone(), self.generations.known_file()]
+            .into_iter()
+            .chain(lock)
+            .collect()
+    }
+
+    fn folder_lock(&self) -> Option<Arc<FolderLock>> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the folder's lock, which the caller keeps while it changes `CURRENT` or `UNTRUSTED`. Without the lock, a
+    /// thread of a dropped node could change them after another node has opened the folder.
+    pub(super) fn lock_for_change(&self) -> Result<Option<Arc<FolderLock>>, Fault> {
+        // Clone the lock first, and check afterwards that the state is open. `take_apart` works in the opposite order:
+        // it closes the state, then empties `self.held`. So if the check passes, the clone was made in time.
+        let held = self.folder_lock();
+        if self.version.load().is_none() {
+            return Err(Fault::from_reason(Reason::Closed));
+        }
+        // If another folder has taken the place of the locked one, leave its files alone.
+        if held.as_ref().is_some_and(|lock| lock.known_file().check().is_err()) {
+            self.known_files().iter().try_for_each(KnownFile::check)?;
+        }
+        Ok(held)
+    }
+
+    /// Runs `change` with the folder's lock. While file descriptors are lacking, repeats it until the state is closed.
+    pub(super) fn change_folder(
+        &self,
+        change: impl Fn() -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        let attempt = || self.lock_for_change().and_then(|_lock| change());
+        wait_for_descriptors(|| self.version.load().is_none(), attempt)
+    }
+}

@@ -1,0 +1,143 @@
+//! Connections while this process is short of file descriptors, ports or threads.
+//!
+//! The system gives a new socket the lowest free descriptor, and refuses one whose number would reach the limit of the
+//! process. A server turns away each client whose socket has one of the highest numbers. So clients never hold these,
+//! and they remain for the member's files, for other members, and for the application:
+//!
+//! ```text
+//! 0                                     limit - KEPT_MAX       limit
+//! │ any use, including clients          │ no clients           │
+//! ```
+//!
+//! The application can still take every descriptor. For that case the server holds a few *spares*: unused sockets. It
+//! closes one to accept a connection, and can then admit a member, or tell a client why it is refused.
+//!
+//! Invariant: a shortage of this process is never reported as a refusal of the peer, which could count as its exit.
+
+use crate::error::{Error, Reason};
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::net::TcpSocket;
+use tokio::task::JoinHandle;
+
+/// How many of the highest descriptors are kept from clients, but at most a quarter of all. A full log has 64 files.
+const KEPT_MAX: u64 = 128;
+/// The number of spares: enough for the connections of two members.
+const SPARES: usize = 8;
+/// The part of an error message that marks a shortage of this process.
+const OWN_SHORTAGE: &str = "this process is short of file descriptors, ports or threads";
+
+/// Whether a client must not keep `descriptor` in a process that may have `limit` open files.
+pub(super) fn is_kept_from_clients(descriptor: u64, limit: u64) -> bool {
+    descriptor >= limit - KEPT_MAX.min(limit / 4)
+}
+
+/// The spare descriptors of a server.
+#[derive(Debug, Default)]
+pub(super) struct Spares(Mutex<Vec<TcpSocket>>);
+
+impl Spares {
+    /// Opens the missing spares. Returns false if the process has too few descriptors for that.
+    pub(super) fn refill(&self) -> bool {
+        // Simulated sockets have no descriptors.
+        #[cfg(feature = "sim")]
+        if crate::sim::world().is_some() {
+            return true;
+        }
+        let mut spares = self.lock();
+        while spares.len() < SPARES {
+            match TcpSocket::new_v4() {
+                Ok(spare) => spares.push(spare),
+                Err(error) => return !is_out_of_descriptors(&error),
+            }
+        }
+        true
+    }
+
+    /// Closes a spare. Returns false if none is left.
+    pub(super) fn release(&self) -> bool {
+        self.lock().pop().is_some()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<TcpSocket>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Whether the process or the system has reached its limit of open files.
+pub(super) fn is_out_of_descriptors(error: &io::Error) -> bool {
+    // `ENFILE` and `EMFILE` have these numbers on every Unix, and no `ErrorKind`.
+    cfg!(unix) && matches!(error.raw_os_error(), Some(23 | 24))
+}
+
+/// Whether an attempt to connect has failed because this process lacks a descriptor, a port, a thread or memory.
+pub(super) fn is_shortage(error: &io::Error) -> bool {
+    use io::ErrorKind::{AddrInUse, OutOfMemory, WouldBlock};
+    is_out_of_descriptors(error) || matches!(error.kind(), AddrInUse | OutOfMemory | WouldBlock)
+}
+
+/// The cause of a failed connection to `peer`. The system reports `AddrNotAvailable` both if this host cannot use the
+/// address at all, as without IPv6, and if all local ports are taken. The second case becomes `AddrInUse`.
+pub(super) fn cause_of_connect(error: io::Error, peer: SocketAddr) -> io::Error {
+    if error.kind() != io::ErrorKind::AddrNotAvailable {
+        return error;
+    }
+    // Connecting a UDP socket needs the same local address but no TCP port, and sends nothing.
+    let own: SocketAddr = match peer {
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+    };
+    match UdpSocket::bind(own).and_then(|socket| socket.connect(peer)) {
+        Err(unusable) if !is_shortage(&unusable) => error,
+        _ => io::Error::new(io::ErrorKind::AddrInUse, "no local port is free"),
+    }
+}
+
+/// The cause of a failed lookup. A resolver that cannot open its files or sockets may report an unknown name.
+pub(super) fn cause_of_lookup(error: io::Error) -> io::Error {
+    TcpSocket::new_v4().err().filter(is_out_of_descriptors).unwrap_or(error)
+}
+
+/// The error of a request that was not sent to `address` because of a shortage.
+pub(super) fn not_sent(address: &str, error: &io::Error) -> Error {
+    Reason::Unreachable { detail: format!("{address}: {OWN_SHORTAGE}: {error}") }.into()
+}
+
+/// Whether an attempt of this process to connect has failed for a cause that says nothing about the peer.
+pub(crate) fn is_own_shortage(error: &Error) -> bool {
+    matches!(error.reason(), Reason::Unreachable { detail } if detail.contains(OWN_SHORTAGE))
+}
+
+/// Runs `work` on a blocking thread of the current runtime. tokio panics if it has no such thread and cannot start one.
+/// A node's runtime always has one, but a remote client runs on the runtime of the application.
+pub(super) fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    catch_unwind(AssertUnwindSafe(|| tokio::task::spawn_blocking(work)))
+        .map_err(|_| io::Error::new(io::ErrorKind::WouldBlock, "no thread can be started"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_get_neither_the_highest_128_descriptors_nor_the_highest_quarter() {
+        for (limit, first_kept) in [(1024, 896), (256, 192), (65_536, 65_408)] {
+            assert!(!is_kept_from_clients(first_kept - 1, limit));
+            assert!(is_kept_from_clients(first_kept, limit));
+        }
+    }
+
+    /// Otherwise the address would be skipped, and a refusal at another address of the name would count as an exit.
+    #[test]
+    fn an_unavailable_address_that_this_host_can_use_is_a_shortage_of_ports() {
+        let port = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let cause = |kind: io::ErrorKind| cause_of_connect(kind.into(), port.local_addr().unwrap());
+        let lacking = cause(io::ErrorKind::AddrNotAvailable);
+        assert!(is_shortage(&lacking) && is_own_shortage(&not_sent("a:1", &lacking)), "{lacking}");
+        assert!(!is_shortage(&cause(io::ErrorKind::ConnectionRefused)));
+    }
+}

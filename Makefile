@@ -190,6 +190,6 @@ upgrade-build:
 upgrade-run:
 	set -e; for version in $(RELEASED); do \
 		echo "from $$version:"; \
-		OLD_VERSION=$$version OLD_MEMBER=$(CURDIR)/target/released/member-$$version \
+		OLD_MEMBER=$(CURDIR)/target/released/member-$$version \
 			$(UPGRADE_TEST) -- --nocapture --test-threads 1; \
 	done

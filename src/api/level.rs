@@ -18,13 +18,14 @@
 //! |---|---|---|
 //! | 1 | 0.1.0 | |
 //! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, the second part of the status, `RenewSessions`, `EndSessions`, `LAST_LEADER`, `MoveLeader`, `Events`, `Backup`, `StaleWatch`, `Introduce`, values above 1 MiB |
+//! | 3 | 0.1.2 | `GroupName` |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
 //! - Members and clients receive only formats that they support. A format of a new level appears in the log only after
 //!   the `RaiseLevel` entry for that level. It is sent over a connection only if both sides have agreed on that level
-//!   in the handshake. The exception is the request `GroupName` of version 0.1.2. It changes nothing, and an older member
-//!   refuses it as unknown, so it does not justify a level that would close the way back to 0.1.1.
+//!   in the handshake. The exception is an operator's request such as `Events` or `GroupName`, which an older member
+//!   refuses as unknown.
 
 use crate::codec::layout::{Input, Layout, Malformed};
 use crate::types::limits;
@@ -38,7 +39,7 @@ impl Level {
     /// The level of a new group, and of every group of version 0.1.0.
     pub(crate) const FIRST: Self = Self(1);
     /// The newest level that this version supports.
-    pub(crate) const NEWEST: Self = Self(2);
+    pub(crate) const NEWEST: Self = Self(3);
 
     pub(crate) const fn new(number: u16) -> Self {
         Self(number)

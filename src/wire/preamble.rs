@@ -387,7 +387,8 @@ mod tests {
 
     #[test]
     fn a_preamble_has_the_golden_bytes() {
-        let caller = Endpoint { features: 5, ..CALLER };
+        let levels = Levels { lowest: Level::FIRST, highest: Level::new(2) };
+        let caller = Endpoint { levels, features: 5, ..CALLER };
         let preamble = Preamble::new(ConnectionKind::Peer(PeerKind::Raft), caller);
         let golden: [u8; 41] = [
             b'Q', b'R', b'T', 0, 2, // magic, kind
@@ -455,7 +456,7 @@ mod tests {
         let text = |own, other| no_common_level("a:1", own, other).to_string();
         let newer = Levels::only(Level::new(3));
         assert!(text(newer, Level::new(2)).ends_with("start a newer version of quorate there"));
-        assert!(text(Levels::ALL, Level::new(3)).ends_with("start a newer version here"));
+        assert!(text(Levels::ALL, Level::new(99)).ends_with("start a newer version here"));
     }
 
     #[test]

@@ -91,7 +91,7 @@ async fn run_client(name: &str, seen: &str, addresses: &[&str]) -> Result<(), Bo
 async fn say_level(_node: &Node) -> std::convert::Infallible {
     #[cfg(feature = "levels")]
     {
-        while _node.status().format_level == 1 {
+        while _node.status().format_level < 3 {
             sleep(Duration::from_millis(100)).await;
         }
         say("level");

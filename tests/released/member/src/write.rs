@@ -32,7 +32,7 @@ pub(crate) async fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
 /// Waits until the level has risen: a new group begins with the formats of the first version.
 async fn use_newest_formats(_node: &Node) {
     #[cfg(feature = "levels")]
-    while _node.status().format_level == 1 {
+    while _node.status().format_level < 3 {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

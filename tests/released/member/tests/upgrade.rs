@@ -40,17 +40,10 @@ fn no_write_or_event_is_lost_during_an_upgrade() {
         let mut group = roll("upgrade", stop, &steps);
         if cfg!(feature = "levels") {
             group.wait_for_level();
-            if !has_old_version_newest_level() {
-                check_refusal(&mut group);
-            }
+            check_refusal(&mut group);
         }
         group.finish();
     }
-}
-
-/// Whether the old version can read all formats of the new one.
-fn has_old_version_newest_level() -> bool {
-    std::env::var("OLD_VERSION").expect("`make upgrade` runs this") == "5570fb80"
 }
 
 /// A member of the old version cannot read the new formats. It must not change the folder before it fails.

@@ -35,7 +35,7 @@ verify:
 	$(TIMED) env RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps
 	$(TIMED) env RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
 
-# The same tests, where the expensive ones try more cases. .ci/run does this too.
+# The same tests, where the expensive ones try more cases.
 thorough:
 	THOROUGH=1 cargo test --locked
 

@@ -103,7 +103,7 @@ impl TypedLease {
             None => TypedNumber::parse(text)?,
         };
         Some(match number {
-            // Plain leases count up from 1, so both readings of a short number often exist.
+            // A short number is read as decimal. Ids that the group chooses count up from 1, so both readings often exist.
             TypedNumber::Either { decimal, .. } if text.len() < PADDED_DIGITS => {
                 TypedNumber::Certain(decimal)
             }

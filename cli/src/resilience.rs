@@ -42,7 +42,7 @@ pub(crate) struct Roster {
 }
 
 impl Roster {
-    /// `None` if the leader does not list the members in time.
+    /// `None` if the request for the members fails.
     pub(crate) async fn current(client: &Client, connection: &Connection) -> Option<Self> {
         Some(Self::probe(&client.members().await.ok()?, client, connection).await)
     }

@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use tokio::net::TcpSocket;
 
-/// The system's own range begins at 32768 on Linux, and at 49152 on macOS.
+/// Below the ephemeral ports, which begin at 32768 on Linux, and at 49152 on macOS.
 const PORTS: Range<u16> = 12_000..32_000;
 const BLOCK_PORTS: u16 = 100;
 

@@ -148,7 +148,9 @@ impl<'a> Keeper<'a> {
         if let Some(witness) = self.relay.start_witness(group).await {
             self.descendants.spare(witness);
         }
-        let result = match self.spawn(held, group) {
+        // A signal that has arrived while the witness started would count as having reached the command.
+        let interrupted = timeout(Duration::ZERO, self.interrupted()).await;
+        let result = match interrupted.map_or_else(|_| self.spawn(held, group), Err) {
             Ok(child) => self.run_until_lost(child, held).await,
             Err(failure) => Err(failure),
         };

@@ -122,7 +122,7 @@ fn reading<T>(
 
 fn queue_list(queues: &Queues, roster: Option<&Status>, names: &Names) -> Value {
     let contender = |it: &Contender| {
-        // Beside a name, "remote client" tells nothing.
+        // The value of the key is the name of the contender. If there is one, leave out "remote client".
         let owner = it.lease.and_then(|lease| owner(lease, roster));
         let owner =
             owner.filter(|owner| it.value.is_empty() || *owner != SessionOwner::RemoteClient);

@@ -108,7 +108,7 @@ mod tests {
             (1030, "1@a 2@b 1024@c! 1030@d", "promote 1030"),
             (1024, "1@a! 2@b 3@c 1024@d", "replace 1 --with 1024"),
             (1024, "1@a 2@b 3@c! 4@d 1024@e", "replace 3 --with 1024"),
-            // The voter at the learner's address has answered a moment ago, and another voter is silent.
+            // Voter 3 has answered a moment ago, but is lost, because the learner has its address. It goes first.
             (1024, "1@a! 2@b 3@c 4@d 5@e 1024@c", "replace 3 --with 1024"),
             // An earlier successor is lost too.
             (1030, "1@a! 2@b 3@c 1024@a! 1030@a", "replace 1 --with 1030"),

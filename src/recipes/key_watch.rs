@@ -6,6 +6,7 @@
 //! | what the holder sees | cause | what follows |
 //! |---|---|---|
 //! | the key is deleted | a client has deleted it, or has revoked the lease | the client renews the lease at once, to learn whether the session is lost too |
+//! | the key has no lease | a client has overwritten it | the session goes on |
 //! | the key is attached to another lease | [`Client::force_out`] | the session is lost |
 
 use super::range_watch::{RangeUpdate, RangeWatch, is_final};
@@ -23,6 +24,7 @@ const WATCH_AFTER: Duration = Duration::from_millis(100);
 /// How a key was taken away.
 enum Taken {
     Deleted,
+    Overwritten,
     Moved,
 }
 
@@ -64,6 +66,9 @@ pub(super) fn until_taken(
                 let key = own.key.escape_ascii();
                 lost.worded(format!("the key {key} was deleted, or its lease has ended"))
             }
+            Taken::Overwritten => {
+                lost.worded(format!("the key {} was overwritten", own.key.escape_ascii()))
+            }
             Taken::Moved => {
                 let lost = lost.worded("an operator has forced the session out".to_owned());
                 session.lose_to_operator(lost.clone());
@@ -94,8 +99,9 @@ impl OwnKey {
 
     fn check(&self, stored: Option<&KeyValue>) -> Option<Taken> {
         let is_same = |kv: &&KeyValue| self.created.is_none_or(|it| it == kv.create_revision);
-        match stored.filter(is_same) {
-            Some(kv) => (kv.lease != Some(self.lease)).then_some(Taken::Moved),
+        match stored.filter(is_same).map(|kv| kv.lease) {
+            Some(Some(lease)) => (lease != self.lease).then_some(Taken::Moved),
+            Some(None) => Some(Taken::Overwritten),
             None => Some(Taken::Deleted),
         }
     }

@@ -16,7 +16,7 @@ const REPORTED_FOR: Duration = Duration::from_secs(60);
 const LEADERLESS_FOR: Duration = Duration::from_secs(15);
 /// The group counts as replaced if for this long only another group has answered at its endpoints. A single such answer
 /// proves nothing, because the address of a member that restarts can pass to a member of another group.
-const REPLACED_AFTER: Duration = Duration::from_secs(10);
+const REPLACED_AFTER: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(super) struct Endpoints {
@@ -89,7 +89,14 @@ impl Endpoints {
     fn replacement(&self, configured: &[String]) -> Option<Error> {
         let mut usable = self.usable(configured);
         let other = usable.clone().find(|it| it.is_of_another_group())?;
-        let has_lasted = self.another_group_since.is_some_and(|it| it.elapsed() >= REPLACED_AFTER);
+        // A stale entry among the configured endpoints says nothing about the group, if others are those of its members.
+        let is_member = |address: &String| self.members.iter().any(|member| member.1 == *address);
+        let is_evidence = |it: &KnownEndpoint| {
+            it.is_of_another_group()
+                && (is_member(&it.address) || !configured.iter().any(is_member))
+        };
+        let has_lasted = usable.clone().any(is_evidence)
+            && self.another_group_since.is_some_and(|it| it.elapsed() >= REPLACED_AFTER);
         usable.all(|it| it.is_of_another_group() || (has_lasted && it.is_unreachable())).then(
             || {
                 Error::new(Reason::GroupMismatch).worded(format!(

@@ -62,7 +62,7 @@ async fn the_error_is_final_when_all_endpoints_belong_to_another_group() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_endpoint_of_another_group_is_final_only_after_ten_seconds_without_the_own_group() {
+async fn one_endpoint_of_another_group_is_final_only_after_half_a_minute_without_the_own_group() {
     let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
     let router = router_of(&configured);
     lock(&router.0.task).abort_all();
@@ -73,13 +73,19 @@ async fn one_endpoint_of_another_group_is_final_only_after_ten_seconds_without_t
         *router.0.with_all_failures(&configured[1], refused).reason() == Reason::GroupMismatch
     };
     assert!(!is_final());
-    tokio::time::advance(Duration::from_secs(9)).await;
+    tokio::time::advance(Duration::from_secs(29)).await;
     router.0.update_members(&crate::client::fake::Fake::status_of(1), false);
     assert!(!is_final());
-    tokio::time::advance(Duration::from_secs(9)).await;
+    tokio::time::advance(Duration::from_secs(29)).await;
     assert!(!is_final(), "the own group has answered in between");
     tokio::time::advance(Duration::from_secs(1)).await;
     assert!(is_final());
+
+    let members = vec![(2.into(), configured[1].clone()), (3.into(), configured[2].clone())];
+    router.0.update_members(&Status { members, ..crate::client::fake::Fake::status_of(1) }, true);
+    assert!(!is_final());
+    tokio::time::advance(Duration::from_secs(31)).await;
+    assert!(!is_final(), "the endpoint was not that of a member");
 }
 
 /// If clients always took the next endpoint, a rolling restart would leave all of them at the same member.

@@ -1,7 +1,7 @@
 //! Tests of holders whose key or lease another client takes away.
 
 use crate::client::Session;
-use crate::client::fake::{Fake, Kind};
+use crate::client::fake::{Fake, Fault, Kind};
 use crate::error::{Reason, Result};
 use std::future::pending;
 use std::pin::pin;
@@ -138,6 +138,55 @@ async fn force_out_waits_until_the_holder_drops_its_guard_or_its_time_to_live_ha
             assert!((wanted..wanted + PROMISED).contains(&took), "{took:?}, not {wanted:?}");
         }
     }
+}
+
+/// The holder keeps its guard. One call runs beside the first, and one is given the temporary lease of the first.
+#[tokio::test(start_paused = true)]
+async fn further_calls_of_force_out_do_not_pass_the_lock_on_early() {
+    let fake = Fake::new();
+    let (holder, waiter, operator) = (open(&fake).await, open(&fake).await, fake.client());
+    let _lock = holder.lock("l").await.unwrap();
+    let began = Instant::now();
+    let force = async |lease| operator.force_out(lease).await.map(|()| began.elapsed());
+    // The first call's read is answered late, so that both calls see the key.
+    fake.next(Kind::Leases, Fault::DelayAnswer(Duration::from_millis(10)));
+    let later = async {
+        sleep(PROMISED).await;
+        let temporary = fake.world().keys.values().next().unwrap().lease.unwrap();
+        force(temporary).await
+    };
+    let next = async { waiter.lock("l").await.map(|_| began.elapsed()) };
+    let took = tokio::try_join!(force(holder.lease_id()), force(holder.lease_id()), later, next);
+    let took = <[Duration; 4]>::from(took.unwrap());
+    assert!(took.iter().all(|took| *took >= TTL), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn force_out_waits_for_a_lock_that_is_taken_meanwhile() {
+    let fake = Fake::new();
+    let (holder, operator) = (open(&fake).await, fake.client());
+    let first = holder.lock("first").await.unwrap();
+    fake.next(Kind::Leases, Fault::DelayAnswer(PROMISED));
+    let began = Instant::now();
+    let holding = async {
+        sleep(PROMISED / 2).await;
+        let second = holder.lock("second").await;
+        first.release().await.and(second)
+    };
+    tokio::try_join!(operator.force_out(holder.lease_id()), holding).map(drop).unwrap();
+    assert!(began.elapsed() >= TTL);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_is_overwritten_without_a_lease_does_not_end_the_session() {
+    let fake = Fake::new();
+    let session = open(&fake).await;
+    let lock = session.lock("l").await.unwrap();
+    fake.put(&fake.keys()[0], "edited");
+    timeout(PROMISED, lock.lost()).await.unwrap();
+    drop(lock);
+    sleep(PROMISED).await;
+    assert!(session.is_alive() && fake.keys().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

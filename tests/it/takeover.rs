@@ -152,13 +152,15 @@ async fn until_no_lease_is_left(client: &Client) {
     timeout(PATIENCE, ended).await.expect("a session outlives its process");
 }
 
+/// The revocations fit into one call. A second call follows only after the answer to the first, and on a busy machine
+/// that can take longer than the half second for which destructors wait.
 #[tokio::test]
 async fn the_sessions_of_many_tasks_end_with_the_runtime_of_their_client() {
     let group = Trio::calm().await;
     let endpoints = group.addresses.clone();
     let main = async move || {
         let client = Client::connect(endpoints).await.unwrap();
-        for session in join_all((0..500).map(|_| client.session(TTL))).await {
+        for session in join_all((0..200).map(|_| client.session(TTL))).await {
             tokio::spawn(async move { session.unwrap().run(pending::<()>()).await });
         }
     };

@@ -192,6 +192,8 @@ async fn repeated_joins_of_a_folder_add_one_member() {
     // The first join is cancelled before its reply, in most cases.
     let hurried = newcomer.builder().patience(HEARTBEAT);
     drop(timeout(HEARTBEAT, hurried.join(&trio.addresses)).await);
+    // A start that is dropped closes its port in the background.
+    crate::kit::until("the port is free", || std::net::TcpListener::bind(&newcomer.address).ok());
     let node = newcomer.join(&trio.addresses).await;
     let members = trio.client(0).members().await.unwrap();
     assert_eq!(

@@ -84,7 +84,7 @@ pub(crate) fn limit_open_files(count: u64) {
     assert_eq!(set, 0, "{}", std::io::Error::last_os_error());
 }
 
-/// If this process runs as root, it becomes a user without rights, to whom the limit of threads applies.
+/// If this process runs as root, it changes to an unprivileged user, because root has no limit of threads.
 pub(crate) fn give_up_root() {
     // SAFETY: no memory is handed over.
     let set = unsafe { if libc::geteuid() == 0 { libc::setuid(65534) } else { 0 } };

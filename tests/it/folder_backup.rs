@@ -78,14 +78,16 @@ fn a_member_that_was_shut_down_is_backed_up_without_a_tokio_runtime() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_uncommitted_write_is_in_the_backup_and_not_in_the_old_group() {
     let (mut group, folder) = (Nodes::start_steady(3).await, tempfile::tempdir().unwrap());
+    group.client(0).put("committed", "").await.unwrap();
+    // A second election can follow the first one of a group, so ask for the leader before each step.
+    let first = (group.leader().await + 1) % 3;
+    group.stop(first).await;
     let leader = group.leader().await;
-    let (client, others) = (group.client(leader), [(leader + 1) % 3, (leader + 2) % 3]);
-    client.put("committed", "").await.unwrap();
-    for other in others {
-        group.stop(other).await;
-    }
+    let others = [first, 3 - first - leader];
+    group.stop(others[1]).await;
+    let client = group.client(leader);
     let error = client.put("uncommitted", "").timeout(Duration::from_secs(1)).await.unwrap_err();
-    assert!(error.may_have_applied(), "{error}");
+    assert!(error.may_have_applied(), "{error}: {:?}", client.recent_events().await);
     group.stop(leader).await;
 
     let recovered = recover(&group.data(leader), &folder.path().join("new")).await;

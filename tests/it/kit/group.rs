@@ -2,7 +2,7 @@
 
 use super::{HEARTBEAT, PATIENCE, addresses};
 use futures::future::join_all;
-use quorate::{Client, Node, NodeBuilder};
+use quorate::{Client, Node, NodeBuilder, Status};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -66,19 +66,14 @@ impl Nodes {
         self.node(node).client()
     }
 
-    /// Waits for a node that considers itself the leader, and returns its index.
+    /// Waits for a node that leads in the highest term that a running node knows, and returns its index. A deposed
+    /// leader may not have heard of that term yet.
     pub(crate) async fn leader(&self) -> usize {
         self.until("there is a leader", || {
-            let running = self.nodes.iter().flatten();
-            running
-                .filter_map(|node| {
-                    let status = node.status();
-                    (status.leader == Some(node.id())).then_some(status.id)
-                })
-                .next()
-                .and_then(|id| {
-                    self.nodes.iter().position(|node| node.as_ref().is_some_and(|it| it.id() == id))
-                })
+            let all: Vec<_> = self.nodes.iter().map(|it| it.as_ref().map(Node::status)).collect();
+            let term = all.iter().flatten().map(|status| status.term).max()?;
+            let leads = |it: &Status| it.leader == Some(it.id) && it.term == term;
+            all.iter().position(|status| status.as_ref().is_some_and(leads))
         })
         .await
     }

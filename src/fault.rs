@@ -40,29 +40,30 @@ named! {
         LogWritesPurge, LogWritesCommitted, LogWritesRecord, LogBeforeSync, LogSynced, LogSettled, LogAnswered,
         SegmentDrafted, SegmentRenamed, SegmentRecycled,
         // Applying entries: the state machine, and the apply thread.
-        ApplyCalled, ApplyHandedIn, StateBegins, StateApplied, StateMoment, StateShown, StateAnswered,
-        CoreEntry, CoreMembership, CoreChange, CoreLease, CoreExpire,
+        ApplyCalled, ApplyQueued, StateBegins, StateApplied, StateBeforePublish, StatePublished, StateAnswered,
+        MvccEntry, MvccMembership, MvccChange, MvccLease, MvccExpire,
         // Flushing applied entries.
-        FlushFrozen, FlushBegun, FlushWritten, FlushCommitted, FlushShown,
-        // Snapshots, the repair of a damaged state (`Seed…`), and the atomic creation of files.
+        FlushFrozen, FlushBegun, FlushWritten, FlushCommitted, FlushPublished,
+        // Snapshots, the repair of a damaged state, and the atomic creation of files.
         SnapshotAsked, SnapshotBuild, SnapshotSynced, SnapshotSend, SnapshotSendsChunk, SnapshotSent,
         SnapshotBegin, SnapshotChunk, SnapshotEnd, SnapshotResumes, SnapshotResumed, SnapshotValid, SnapshotInstall,
         SnapshotLogFlushed, SnapshotPublished, SnapshotSwapped, SnapshotInstalled,
-        SeedBegin, SeedChunk, SeedFits, SeedTrusted, FileDrafted, FileSynced, FileRenamed,
+        RepairExportBegins, RepairExportsChunk, RepairLogFits, RepairTrusted, FileDrafted, FileSynced, FileRenamed,
         EnvDrafted, EnvRenamed, FolderSynced,
         // Defragmentation.
-        ShrinkBegins, ShrinkCopies, ShrinkCopied, ShrinkCatchesUp, ShrinkAsks, ShrinkSwitches, ShrinkSynced,
-        ShrinkAnnounced, ShrinkPublished, ShrinkShown, ShrinkRemoved,
+        DefragmentBegins, DefragmentCopies, DefragmentCopied, DefragmentCatchesUp, DefragmentAsks,
+        DefragmentSwitches, DefragmentSynced,
+        DefragmentAnnounced, DefragmentPublished, DefragmentVisible, DefragmentRemoved,
         // Compaction.
         CompactApplied, CompactStep, CompactStepWritten, CompactStepDone,
         // Leases.
-        LeaseDue, LeaseExpired, LeaseRenew, LeaseConfirmed, LeaseRenewed, ReignBegins, ReignBegun,
+        LeaseDue, LeaseExpired, LeaseRenew, LeaseConfirmed, LeaseRenewed, LeadingBegins, LeadingBegun,
         // Watches.
         WatchWake, WatchWoken, WatchFollow, WatchHistory, WatchAnswer,
         // Reads.
         ReadRound, ReadConfirmed, ReadApplied, ReadAnswer, ViewBegins,
         // The network, and forwarded requests.
-        PeerCall, PeerAnswered, PeerAsked, PeerAnswers, ForwardCall, ForwardAnswered, ConvoyLeaves, Proposed,
+        PeerCall, PeerAnswered, PeerAsked, PeerAnswers, ForwardCall, ForwardAnswered, ForwardProposals, Proposed,
         ProposalApplied,
         // The start of a node.
         StartLocked, StartLogOpen, StartStateOpen, StartFounded, StartServes,
@@ -82,13 +83,13 @@ named! {
         LeaderRestore, AcknowledgeBeforeSync, StateAheadOfLog, PurgePastDurableState, VoteNotSynced,
         WipedFounderVotes, TailNotRewritten, FoundNamesNotSynced,
         // Entries that are applied but not flushed.
-        OverlayDroppedEarly, ViewAfterTransaction, ShownBeforeVisible, RecentShowsOlder,
+        MemtableDroppedEarly, ViewAfterTransaction, AnsweredBeforeVisible, CacheReturnsOlderValue,
         // Defragmentation.
-        ShrinkWithoutTail, ShrinkNotSynced,
+        DefragmentLosesFlush, DefragmentNotSynced,
         // Reads.
         ReadWithoutIndex, LeaseReadWithoutConditions,
         // Leases and locks.
-        ExpireOutlivesTerm, NoGraceForNewReign, LockWithoutRecheck,
+        ExpireOutlivesTerm, NewLeaderShortensLeases, LockWithoutRecheck,
         // History and watches.
         WatchSkipsWhenItResumes, LateFollowIsAnswered, CompactionOneTooFar,
         // Snapshots.
@@ -96,7 +97,7 @@ named! {
         // Hash comparison and repair.
         ReportsAnotherHash, UntrustedIsOpened, TrustedTooEarly,
         // Duplicate requests, and unknown outcomes.
-        RefusedMayHaveHappened, DuplicateCarriedOut, SeenIsForgotten,
+        RefusedMayHaveHappened, DuplicateApplied, SeenRevisionNotSent,
         // Members that run different versions of quorate.
         LevelRaisedTooEarly,
         // Detecting that the process of a member has ended.

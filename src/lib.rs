@@ -76,6 +76,7 @@ mod logging;
 mod mvcc;
 #[cfg(all(feature = "node", unix))]
 mod node;
+mod poison;
 #[cfg(all(feature = "node", unix))]
 mod raft;
 pub mod recipes;

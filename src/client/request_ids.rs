@@ -26,13 +26,14 @@ use super::backoff::Backoff;
 use super::runtime::{RuntimeHandle, yield_now};
 use crate::api::{Applied, RequestOrigin};
 use crate::error::{Error, Reason, Result};
+use crate::poison::IgnorePoison;
 use crate::types::limits;
 use futures::future::select;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -397,5 +398,5 @@ fn malformed(what: &str) -> Error {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().ignore_poison()
 }

@@ -39,6 +39,7 @@ use super::outage::{Diagnosis, unreached};
 use super::sender::Service;
 use crate::api::{Call, Query, Request, Response};
 use crate::error::{Error, Reason};
+use crate::poison::IgnorePoison;
 use crate::types::{Consistency, Status, TxnOp};
 use crate::wire::{
     Endpoint as WireEndpoint, RenewalConnections, RpcClient, Security, propose_blocking,
@@ -47,7 +48,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Either, ready, select, select_ok};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -604,7 +605,7 @@ async fn check_quorum(stub: &RpcClient) -> Result<(), Error> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().ignore_poison()
 }
 
 #[cfg(test)]

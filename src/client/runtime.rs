@@ -37,6 +37,7 @@
 use super::backoff::random;
 use crate::api::member_leases::{MemberLeases, ProcessLeases};
 use crate::error::{Error, Reason};
+use crate::poison::IgnorePoison;
 use crate::types::LeaseId;
 use crate::wire::RenewalConnections;
 use std::fmt;
@@ -45,7 +46,7 @@ use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, RwLock, RwLockReadGuard};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -160,7 +161,7 @@ impl EndFlag {
 
     fn set(&self) {
         self.0.0.store(true, Ordering::SeqCst);
-        drop(self.0.1.write().unwrap_or_else(PoisonError::into_inner));
+        drop(self.0.1.write().ignore_poison());
     }
 }
 

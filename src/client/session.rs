@@ -32,6 +32,7 @@ use super::backoff::Backoff;
 use super::runtime::ForkSafe;
 use crate::api::{self, Applied, Command};
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
+use crate::poison::IgnorePoison;
 use crate::types::{LeaseId, Revision};
 use bytes::Bytes;
 use futures::future::{join, join_all, select};
@@ -40,7 +41,7 @@ use std::fmt;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -501,13 +502,13 @@ impl Session {
 
     /// Returns a number for a key that no other key of this session has.
     pub(crate) fn nonce(&self) -> u64 {
-        let free = self.inner.free_nonce.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let free = self.inner.free_nonce.lock().ignore_poison().take();
         free.unwrap_or_else(|| self.inner.nonces.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Lets [`Self::nonce`] return a number again. Its key must be deleted, and no write of that key may be in flight.
     pub(crate) fn free_nonce(&self, nonce: u64) {
-        *self.inner.free_nonce.lock().unwrap_or_else(PoisonError::into_inner) = Some(nonce);
+        *self.inner.free_nonce.lock().ignore_poison() = Some(nonce);
     }
 
     /// Deletes a key in the background. If `created` is set, the key is deleted only if it was created at that
@@ -540,7 +541,7 @@ fn process_name() -> String {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().ignore_poison()
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use super::answers::is_transient;
 use super::runtime::RuntimeHandle;
 use crate::api::{Applied, EncodedProposal};
 use crate::error::Result;
+use crate::poison::IgnorePoison;
 use crate::types::limits::BATCH_MAX;
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::FuturesUnordered;
@@ -30,7 +31,7 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -278,7 +279,7 @@ async fn finish_call(
 }
 
 fn lock(queue: &Mutex<WriteQueue>) -> MutexGuard<'_, WriteQueue> {
-    queue.lock().unwrap_or_else(PoisonError::into_inner)
+    queue.lock().ignore_poison()
 }
 
 #[cfg(test)]

@@ -5,8 +5,9 @@
 //! - A vector does not keep its pool alive. If the pool is gone, the vector is freed like any other.
 //! - Dropping a vector never waits for a lock, so an application can drop a value anywhere, also after a fork.
 
+use crate::poison::IgnorePoison;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 /// The most spare vectors of a pool. It bounds the time to insert one.
 const SPARES_MAX: usize = 1024;
@@ -61,7 +62,7 @@ impl<T> Pool<T> {
     }
 
     fn spares(&self) -> MutexGuard<'_, Spares<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 }
 

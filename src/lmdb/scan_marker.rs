@@ -16,9 +16,10 @@
 use super::audit;
 use super::errors::cannot;
 use crate::error::Fault;
+use crate::poison::IgnorePoison;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The name of the marker file.
 pub(super) const WALK: &str = "WALK";
@@ -71,7 +72,7 @@ pub(crate) type ScanCount = Arc<Mutex<usize>>;
 /// Sets the marker for a full scan that is about to begin.
 pub(crate) fn mark_full_scan<T>(env: &heed::Env<T>, running: &ScanCount) -> ScanMarker {
     let file = env.path().join(WALK);
-    let mut count = running.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut count = running.lock().ignore_poison();
     if *count == 0 {
         // If this fails, the scan runs without a marker. If the process then dies, the next start does not check all
         // pages.
@@ -85,7 +86,7 @@ impl Drop for ScanMarker {
     fn drop(&mut self) {
         // Hold the lock until the marker is removed. Otherwise this thread could remove the marker that a new scan has
         // just set.
-        let mut count = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut count = self.running.lock().ignore_poison();
         *count -= 1;
         if *count == 0 {
             let _ = fs::remove_file(&self.file);

@@ -1,7 +1,8 @@
 //! What a start is waiting for. Each step of the start describes its wait here, and `node/waiting.rs` logs the latest
 //! description if the start takes long. So the steps need no timers, and a step that hangs is reported too.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use crate::poison::IgnorePoison;
+use std::sync::{Arc, Mutex};
 
 /// The next step for an operator whose group has no majority.
 pub(crate) const IF_NO_MAJORITY: &str = "Start the members that are down. If a majority of the voters has lost its data, \
@@ -13,10 +14,10 @@ pub(crate) struct Awaited(Arc<Mutex<String>>);
 
 impl Awaited {
     pub(crate) fn set(&self, what: String) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = what;
+        *self.0.lock().ignore_poison() = what;
     }
 
     pub(crate) fn get(&self) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().ignore_poison().clone()
     }
 }

@@ -287,7 +287,7 @@ pub(super) struct Writer<'core> {
 
 impl<'core> Writer<'core> {
     fn entry(&mut self, entry: &CommittedEntry) -> Result<Option<Outcome>, Fault> {
-        point(Point::CoreEntry);
+        point(Point::MvccEntry);
         let position = entry.position;
         check_order(self.head.applied, position)?;
         self.head.applied = Some(position);
@@ -323,7 +323,7 @@ impl<'core> Writer<'core> {
     }
 
     fn membership(&mut self, new: MembershipRow) {
-        point(Point::CoreMembership);
+        point(Point::MvccMembership);
         let head = &mut *self.head;
         if let Some(old) = self.membership {
             head.rows_hash = head.rows_hash.wrapping_sub(old.hash());
@@ -517,7 +517,7 @@ impl<'core> Writer<'core> {
         let lease = |image: &Option<Image>| image.as_ref().and_then(|image| image.lease);
         self.attach(&key, lease(&change.prev), lease(&change.new));
         self.active.put_change(key, change);
-        point(Point::CoreChange);
+        point(Point::MvccChange);
         self.changes += 1;
     }
 

@@ -229,7 +229,7 @@ impl Clients {
         if !origin.is_possible() {
             return refused(Reason::Malformed { what: "number of a write".to_owned() });
         }
-        if sequence < client.lowest_outstanding && !bug(Bug::DuplicateCarriedOut) {
+        if sequence < client.lowest_outstanding && !bug(Bug::DuplicateApplied) {
             return refused(Reason::AlreadyAnswered);
         }
         let lowest = client.lowest_outstanding.max(lowest_outstanding);
@@ -243,7 +243,7 @@ impl Clients {
             self.bytes -= cost(&answer.bytes);
             client.answers.pop_front();
         }
-        if let Some(at) = client.find(sequence).ok().filter(|_| !bug(Bug::DuplicateCarriedOut)) {
+        if let Some(at) = client.find(sequence).ok().filter(|_| !bug(Bug::DuplicateApplied)) {
             let kept = Outcome::from_bytes(Bytes::copy_from_slice(&client.answers[at].bytes));
             // The answer was encoded by `keep`, so it can be decoded unless its row was damaged.
             return Ok(Some(kept.map_err(|_| Table::Dedup.corrupt(&id.to_be_bytes()))?));

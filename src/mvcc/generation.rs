@@ -28,12 +28,13 @@
 use crate::error::{Fault, Reason};
 use crate::fault::{Point, point};
 use crate::lmdb;
+use crate::poison::IgnorePoison;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 const CURRENT: &str = "CURRENT";
 const PREFIX: &str = "state-";
@@ -61,7 +62,7 @@ static GIVEN: Mutex<BTreeMap<PathBuf, Arc<AtomicU64>>> = Mutex::new(BTreeMap::ne
 fn numbers_above(folder: &Path, found: u64) -> Result<Arc<AtomicU64>, Fault> {
     let cannot = lmdb::cannot("open", folder);
     let real = folder.canonicalize().map_err(cannot)?;
-    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut given = GIVEN.lock().ignore_poison();
     let highest = given.entry(real).or_default();
     highest.fetch_max(found, Ordering::SeqCst);
     Ok(Arc::clone(highest))

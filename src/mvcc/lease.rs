@@ -33,7 +33,7 @@ const ENDED_KEYS_MAX: u64 = if cfg!(test) { 1000 } else { limits::DELETED_KEYS_M
 
 impl Writer<'_> {
     pub(super) fn grant(&mut self, id: Option<LeaseId>, ttl: Duration) -> Result<Applied, OpError> {
-        point(Point::CoreLease);
+        point(Point::MvccLease);
         if ttl > limits::TTL_MAX {
             return Err(Reason::TtlTooLarge.into());
         }
@@ -79,7 +79,7 @@ impl Writer<'_> {
         term: u64,
         leases: &[LeaseId],
     ) -> Result<Applied, OpError> {
-        point(Point::CoreExpire);
+        point(Point::MvccExpire);
         if term != deciding_term && !bug(Bug::ExpireOutlivesTerm) {
             return Err(Reason::LeaderChanged.into());
         }

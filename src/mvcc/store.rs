@@ -27,11 +27,12 @@ use crate::api::Position;
 use crate::error::{Fault, Reason};
 use crate::fault::{Point, point};
 use crate::lmdb::{self, OwnedReadTxn};
+use crate::poison::IgnorePoison;
 use bytes::Bytes;
 use heed::RwTxn;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 /// The maximum number of simultaneous views. Each `View` holds a read transaction of LMDB.
@@ -234,12 +235,12 @@ impl NewestHead {
         if env.info().last_txn_id != number {
             return tables.meta(txn);
         }
-        let known = *self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let known = *self.0.read().ignore_poison();
         if let Some((_, head)) = known.filter(|(known, _)| *known == number) {
             return Ok(head);
         }
         let head = tables.meta(txn)?;
-        let mut newest = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.0.write().ignore_poison();
         if newest.is_none_or(|(known, _)| known < number) {
             *newest = Some((number, head));
         }

@@ -1,12 +1,13 @@
 //! The health and the events of a node, for the application that runs it.
 
 use super::Node;
+use crate::poison::IgnorePoison;
 use crate::types::{GroupEvent, Health, Problem};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::task::{Context, Poll};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
@@ -113,7 +114,7 @@ impl Stream for GroupEvents {
     type Item = GroupEvent;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<GroupEvent>> {
-        self.0.get_mut().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
+        self.0.get_mut().ignore_poison().poll_next_unpin(context)
     }
 }
 

@@ -9,6 +9,7 @@
 
 use crate::api::{Call, Request, Response};
 use crate::error::{Error, Reason};
+use crate::poison::IgnorePoison;
 use crate::raft::bootstrap::BootstrapState;
 use crate::raft::consensus::context::MemberContext;
 use crate::raft::consensus::process_exits::ProcessExits;
@@ -21,7 +22,7 @@ use crate::wire::{
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 use std::task::{Context, Poll};
 use tower::Service;
 use tower::util::BoxCloneSyncService;
@@ -73,11 +74,11 @@ impl NodeHandler {
     }
 
     fn set(&self, phase: Phase) {
-        *self.phase.write().unwrap_or_else(PoisonError::into_inner) = phase;
+        *self.phase.write().ignore_poison() = phase;
     }
 
     fn phase(&self) -> Phase {
-        self.phase.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.phase.read().ignore_poison().clone()
     }
 }
 

@@ -34,13 +34,14 @@ use crate::client::backoff::Backoff;
 use crate::client::runtime::ForkSafe;
 use crate::client::{Client, Codec, Session, may_open_later};
 use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::poison::IgnorePoison;
 use crate::types::{Compare, Op, OpResult, Revision};
 use bytes::Bytes;
 use futures::future::{Either, select};
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::task::JoinSet;
 
 /// The registration of a service instance. Made by [`Session::register`].
@@ -336,7 +337,7 @@ impl Drop for RevokeOnDrop {
 
 impl Entry {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 
     /// Stops the task from registering the instance again. Returns the latest session, to whose lease the key may still

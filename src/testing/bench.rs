@@ -20,6 +20,7 @@ use crate::codec::layout::Layout;
 use crate::error::{Error, Reason, Result};
 use crate::lmdb::Sync;
 use crate::mvcc::{self, Core, EntryBody, LogPosition, StateVersion, Store, View};
+use crate::poison::IgnorePoison;
 use crate::raft::state::FLUSH_BYTES;
 use crate::raft::{self, format};
 use crate::types::{KeyRange, Op, OpResult, Revision, TxnOp, TxnOutcome};
@@ -28,7 +29,7 @@ use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// The size of LMDB's memory map for a state. No benchmark needs more.
 const MAP_BYTES: usize = 16 << 30;
@@ -67,7 +68,7 @@ impl State {
     /// Applies a batch in memory, makes the result visible to reads, and returns the newest revision. Like a member,
     /// writes the changes to LMDB once they take too much memory.
     pub fn apply(&self, batch: &Batch) -> Result<u64> {
-        let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut core = self.core.lock().ignore_poison();
         let applied = core.apply(&batch.0)?;
         self.version.store(Arc::new(core.state_version()));
         let is_full = core.bytes() >= FLUSH_BYTES;
@@ -81,7 +82,7 @@ impl State {
 
     /// Writes the applied changes from memory to LMDB.
     pub fn flush(&self) -> Result<()> {
-        let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut core = self.core.lock().ignore_poison();
         if let Some(mut flush) = core.freeze() {
             flush.write()?;
             drop(core.flushed(flush.take_recent()));

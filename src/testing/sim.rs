@@ -25,12 +25,13 @@
 //!   needs.
 
 pub use crate::fault::{Bug, Point};
+use crate::poison::IgnorePoison;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -173,7 +174,7 @@ impl Baton {
     }
 
     fn lock_state(&self) -> MutexGuard<'_, BatonState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 
     /// On the worker's thread: suspends the worker until it is resumed.
@@ -182,7 +183,7 @@ impl Baton {
         *state = why;
         self.changed.notify_all();
         while *state != BatonState::Worker {
-            state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.changed.wait(state).ignore_poison();
         }
     }
 
@@ -195,7 +196,7 @@ impl Baton {
         *state = BatonState::Worker;
         self.changed.notify_all();
         while *state == BatonState::Worker {
-            state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.changed.wait(state).ignore_poison();
         }
         *state
     }
@@ -280,7 +281,7 @@ impl Drained {
     fn new(baton: Arc<Baton>) -> Self {
         let mut state = baton.lock_state();
         while *state == BatonState::Worker {
-            state = baton.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = baton.changed.wait(state).ignore_poison();
         }
         drop(state);
         WORKERS.with_borrow_mut(|workers| workers.push(Arc::downgrade(&baton)));

@@ -39,11 +39,12 @@ use super::tcp::{self, BoundPort};
 use crate::api::level::{Level, Levels};
 use crate::error::{Error, Reason};
 use crate::logging::LoggedCondition;
+use crate::poison::IgnorePoison;
 use futures::future::{Either, select};
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -336,7 +337,7 @@ impl ServerContext {
 
     fn client_slot(&self, is_scarce: bool) -> Option<OwnedSemaphorePermit> {
         let slot = if is_scarce { None } else { self.rpc.clone().try_acquire_owned().ok() };
-        let mut refusing = self.refusing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refusing = self.refusing.lock().ignore_poison();
         if slot.is_some() {
             if let Some(lasted) = refusing.ends() {
                 tracing::warn!(?lasted, "clients are admitted again");

@@ -40,6 +40,7 @@ use super::socket::Socket;
 use crate::api::level::Level;
 use crate::codec::layout::{Input, Layout, Malformed};
 use crate::error::{Error, Reason};
+use crate::poison::IgnorePoison;
 use crate::types::limits::CALL_TIMEOUT_MAX;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -48,7 +49,7 @@ use std::fmt;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
@@ -257,7 +258,7 @@ impl PeerClient {
     /// Continues the attempt to connect, or begins one.
     async fn connect(&mut self) -> Result<Connection<Socket>, Error> {
         let is_late = |(began, _): &mut (Instant, Connecting)| began.elapsed() > CONNECT_TIMEOUT;
-        let connecting = self.connecting.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let connecting = self.connecting.get_mut().ignore_poison();
         drop(connecting.take_if(is_late));
         let begin = || {
             let attempt = connect_and_greet(self.kind, self.dialer.clone(), (self.introduce)());

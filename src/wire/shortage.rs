@@ -15,10 +15,11 @@
 //! Invariant: a shortage of this process is never reported as a refusal of the peer, which could count as its exit.
 
 use crate::error::{Error, Reason};
+use crate::poison::IgnorePoison;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
 
@@ -62,7 +63,7 @@ impl Spares {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<TcpSocket>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 }
 

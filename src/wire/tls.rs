@@ -51,8 +51,9 @@ use self::files::bad_option;
 use self::refusals::RefusalLog;
 use super::socket::{Socket, Stream};
 use crate::error::{Error, Reason, Result};
+use crate::poison::IgnorePoison;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use std::{fs, io};
 use tokio::time::{Instant, timeout};
@@ -304,7 +305,7 @@ impl Tls {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 
     /// Starts a reload, unless the files were read a moment ago or another clone is reading them.

@@ -8,7 +8,8 @@
 //! The caller and the sending task race for the message, and exactly one of them gets it. So a caller that gives up
 //! always knows whether its request was sent, however long the queue is.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use crate::poison::IgnorePoison;
+use std::sync::{Arc, Mutex};
 
 /// The sender's handle of the message.
 #[derive(Debug)]
@@ -26,7 +27,7 @@ impl<T> Unsent<T> {
 
     /// Takes the message to send it; `None` if it was cancelled.
     pub(crate) fn take(&self) -> Option<T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().ignore_poison().take()
     }
 }
 

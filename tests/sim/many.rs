@@ -188,7 +188,7 @@ fn scenario_for(bug: Bug) -> &'static str {
             "takeover"
         }
         Bug::LevelRaisedTooEarly => "versions",
-        Bug::ShrinkWithoutTail | Bug::ShrinkNotSynced => "defragmentation",
+        Bug::DefragmentLosesFlush | Bug::DefragmentNotSynced => "defragmentation",
         _ => "",
     }
 }
@@ -206,7 +206,7 @@ fn mix_for(bug: Bug) -> Option<&'static str> {
         }
         Bug::ClientOutlivesConnection | Bug::BoundWithoutPromise => Some("ClientsOut"),
         Bug::LateRenewalBinds => Some("LateRenewal"),
-        Bug::ShrinkNotSynced => Some("PowerLoss,PowerLossOfAll"),
+        Bug::DefragmentNotSynced => Some("PowerLoss,PowerLossOfAll"),
         Bug::ReportsAnotherHash => Some("Kill"),
         Bug::UntrustedIsOpened | Bug::TrustedTooEarly => Some("Distrust,PowerLoss,Point"),
         _ => None,

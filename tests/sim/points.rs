@@ -156,7 +156,7 @@ impl Hook for Points {
             return;
         }
         let (is_preempted, for_millis) = (state.dice.roll(PREEMPTED) == 0, state.dice.within(1, 3));
-        let is_between = matches!(point, Point::ViewBegins | Point::StateMoment);
+        let is_between = matches!(point, Point::ViewBegins | Point::StateBeforePublish);
         if is_preempted || (is_between && state.dice.roll(BETWEEN_PREEMPTED) == 0) {
             drop(state);
             return preempt(point, Duration::from_millis(for_millis));

@@ -23,10 +23,11 @@ use crate::api::{Call, EncodedProposal, Request, Response};
 use crate::client::backoff::Backoff;
 use crate::client::sender::{ATTEMPT_MIN, Service, TIMEOUT_DEFAULT};
 use crate::error::{Error, Reason};
+use crate::poison::IgnorePoison;
 use crate::types::{NodeId, Status};
 use futures::future::{Either, select};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -120,7 +121,7 @@ impl DirectWrites {
     }
 
     fn state(&self) -> MutexGuard<'_, RouteState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 
     /// Sends a call over a route, and returns the address of the leader with the answer. Closes the route if

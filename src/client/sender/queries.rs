@@ -74,7 +74,7 @@ impl RequestSender {
         if consistency == Consistency::Serializable {
             // Members apply the log at different speeds. So the read demands the newest revision that the client has
             // seen. Otherwise a lagging member could return an older state than an earlier read did.
-            let seen = match bug(Bug::SeenIsForgotten) {
+            let seen = match bug(Bug::SeenRevisionNotSent) {
                 true => 0,
                 false => self.revision_seen.load(Ordering::Relaxed),
             };

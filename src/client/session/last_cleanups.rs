@@ -11,7 +11,8 @@
 use super::cleanup::{CLEANUPS_PER_CALL, Cleanup};
 use crate::api::Request;
 use crate::client::router::Router;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use crate::poison::IgnorePoison;
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// How long all destructors of one client together wait for the group.
@@ -41,7 +42,7 @@ impl LastCleanups {
     }
 
     fn state(&self) -> MutexGuard<'_, Pending> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().ignore_poison()
     }
 
     pub(super) fn note_opened(&self) {

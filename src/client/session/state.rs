@@ -26,12 +26,13 @@
 use crate::client::runtime::ProcessId;
 use crate::client::sender::RequestSender;
 use crate::error::{Error, Reason, Result};
+use crate::poison::IgnorePoison;
 use crate::types::{LeaseId, limits};
 use futures::future::{poll_fn, select};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -188,7 +189,7 @@ impl SessionState {
     }
 
     fn last_error(&self) -> MutexGuard<'_, Option<Error>> {
-        self.last_error.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_error.lock().ignore_poison()
     }
 
     /// Records why a renewal failed, or `None` after a successful one.

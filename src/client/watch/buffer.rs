@@ -20,9 +20,10 @@
 
 use crate::api::Position;
 use crate::error::{Error, Result};
+use crate::poison::IgnorePoison;
 use crate::types::{Changes, Event, KeyValue, Revision};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 /// A buffer with this many bytes is paused until it is empty.
@@ -252,5 +253,5 @@ pub(super) fn memory_of(changes: &Changes) -> usize {
 
 /// Locks a mutex, and ignores poisoning: no code that runs under these locks can panic in the middle of an update.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().ignore_poison()
 }

@@ -1,7 +1,8 @@
 //! A subscriber for tests, which stores the log as lines of text.
 
+use crate::poison::IgnorePoison;
 use std::fmt::{Debug, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
@@ -22,12 +23,12 @@ impl Records {
 
     /// Removes and returns the records so far.
     pub(crate) fn take(&self) -> Vec<String> {
-        std::mem::take(&mut *self.lines.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.lines.lock().ignore_poison())
     }
 
     /// The records that contain all of `words`.
     pub(crate) fn containing(&self, words: &[&str]) -> Vec<String> {
-        let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let lines = self.lines.lock().ignore_poison();
         let has_all = |line: &&String| words.iter().all(|word| line.contains(word));
         lines.iter().filter(has_all).cloned().collect()
     }
@@ -35,7 +36,7 @@ impl Records {
     fn note(&self, metadata: &Metadata<'_>, what: impl FnOnce(&mut Line)) {
         let mut line = Line(format!("{} {}:", metadata.level(), metadata.target()));
         what(&mut line);
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner).push(line.0);
+        self.lines.lock().ignore_poison().push(line.0);
     }
 }
 

@@ -33,6 +33,7 @@ use crate::api::{Call, Request, Response, address};
 use crate::codec;
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::logging::Awaited;
+use crate::poison::IgnorePoison;
 use crate::wire::RpcClient;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -40,7 +41,7 @@ use identity::{Base, BootstrapRecord, FOUNDERS_MAX, Founder, Identity, Records};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -218,7 +219,7 @@ impl BootstrapState {
     }
 
     fn records(&self) -> Records {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.records.lock().ignore_poison().clone()
     }
 
     pub(crate) fn others(&self) -> impl Iterator<Item = &String> {
@@ -441,13 +442,13 @@ impl BootstrapState {
                 let identity = founding.identity(&self.founders.own, records.incarnation)?;
                 self.founders.check_base("the group", founding.base)?;
                 records.found(log, founding.clone()).await?;
-                *self.records.lock().unwrap_or_else(PoisonError::into_inner) = records;
+                *self.records.lock().ignore_poison() = records;
                 Ok(Some(identity))
             }
             (None, None) if self.founders.is_first() => {
                 if let Some(founding) = self.create_record(&records, answers) {
                     records.found(log, founding).await?;
-                    *self.records.lock().unwrap_or_else(PoisonError::into_inner) = records;
+                    *self.records.lock().ignore_poison() = records;
                 }
                 Ok(None)
             }

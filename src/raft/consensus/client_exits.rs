@@ -10,10 +10,11 @@
 //!        ╌╌╌╌╌ closed ╌╌╌╌╌╌▶        ╌╌ a grace later: EndSessions ╌╌╌╌▶         ends those that are still bound to it
 //! ```
 
+use crate::poison::IgnorePoison;
 use crate::wire::SilentEnd;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
@@ -55,7 +56,7 @@ impl ClientExits {
     }
 
     fn closed(&self) -> MutexGuard<'_, VecDeque<(Instant, u64)>> {
-        self.0.closed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.closed.lock().ignore_poison()
     }
 
     /// Registers a new connection. After the connection has closed, `end` tells whether this member closed it because

@@ -7,11 +7,12 @@
 use super::config::Timing;
 use crate::error::{Error, Reason};
 use crate::logging::{Due, LoggedCondition};
+use crate::poison::IgnorePoison;
 use crate::raft::Peer;
 use crate::raft::meters::Meters;
 use crate::raft::meters::names::Labelled;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The state of this member's connections to all others.
@@ -39,7 +40,7 @@ impl ConnectionLog {
     /// The members that count as unreachable: two calls have failed that were an election timeout apart, and no call has
     /// succeeded since the first of them.
     pub(crate) fn unreachable(&self) -> Vec<u64> {
-        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let members = self.members.lock().ignore_poison();
         members.iter().filter(|(_, link)| link.down.has_lasted()).map(|(id, _)| *id).collect()
     }
 
@@ -92,7 +93,7 @@ impl ConnectionLog {
         is_ok: bool,
         of: impl Fn(&mut Link) -> &mut LoggedCondition,
     ) -> Noted {
-        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut members = self.members.lock().ignore_poison();
         let link = members.entry(member).or_insert_with(|| Link {
             down: LoggedCondition::new(self.tolerance),
             without_snapshot: LoggedCondition::new(Duration::ZERO),

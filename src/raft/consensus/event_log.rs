@@ -5,9 +5,10 @@
 //! - Writing never waits for a reader. A subscriber that is too slow loses the oldest events, and learns how many.
 //! - A new subscriber gets the present leader and alarms first, and then every later event.
 
+use crate::poison::IgnorePoison;
 use crate::types::{Alarm, GroupEvent, RecentEvent};
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
@@ -40,7 +41,7 @@ impl EventLog {
     }
 
     fn events(&self) -> MutexGuard<'_, Events> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 
     pub(crate) fn push(&self, event: GroupEvent) {

@@ -45,7 +45,7 @@ pub(crate) async fn forward(
     let started = Instant::now();
     let timeout = deadline.saturating_duration_since(started);
     let request = Request::Propose { proposals, forwarded: true };
-    point(Point::ConvoyLeaves);
+    point(Point::ForwardProposals);
     let call = Call { request, timeout };
     let answer = leader.call_until(call, tracker.wait_until_replaced(leadership)).await;
     point(Point::ForwardAnswered);

@@ -20,13 +20,14 @@
 
 use super::state_machine::Raft;
 use crate::logging::{Library, quietly};
+use crate::poison::IgnorePoison;
 use crate::raft::{Payload, Types};
 use futures::future::{Either, select};
 use futures::stream::BoxStream;
 use openraft::errors::Fatal;
 use openraft::raft::WriteResult;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::coop::unconstrained;
@@ -144,7 +145,7 @@ impl Rounds {
 
 impl GroupCommit {
     fn rounds(&self) -> MutexGuard<'_, Rounds> {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.0.lock().ignore_poison()
     }
 
     /// Passes writes to openraft. Keep the second result until they are answered. `None` means that openraft has

@@ -7,11 +7,12 @@
 
 use crate::api::level::{Level, Levels};
 use crate::error::Fault;
+use crate::poison::IgnorePoison;
 use crate::raft::bootstrap::identity::Identity;
 use crate::raft::state::State;
 use crate::wire::{Endpoint, HOLDS_LEVEL};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -83,7 +84,7 @@ impl GroupLevel {
     /// Records the level of the connection to a member. After a failed call, pass `None` to forget the level, because
     /// the member may be restarting with another version.
     pub(super) fn note(&self, member: u64, level: Option<Level>) {
-        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut members = self.members.lock().ignore_poison();
         match level {
             Some(level) => drop(members.insert(member, (level, Instant::now()))),
             None => drop(members.remove(&member)),
@@ -97,7 +98,7 @@ impl GroupLevel {
         if self.own.is_held {
             return None;
         }
-        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let members = self.members.lock().ignore_poison();
         let Levels { lowest: current, highest } = self.accepted();
         let mut levels = others.map(|member| {
             members.get(&member).filter(|(_, at)| at.elapsed() < fresh).map(|(level, _)| *level)

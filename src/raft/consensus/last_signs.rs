@@ -5,8 +5,9 @@
 //! confirmed its leadership. Any two quorums share a member. So no earlier leader has renewed a lease after the latest
 //! sign that the members of any quorum report.
 
+use crate::poison::IgnorePoison;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -29,7 +30,7 @@ impl LastSigns {
     /// Records that this member may confirm the leader of `term` now.
     pub(super) fn note(&self, term: u64) {
         let now = Instant::now();
-        let mut terms = self.terms.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut terms = self.terms.lock().ignore_poison();
         terms.insert(term, now);
         if terms.len() > TERMS_MAX
             && let (Some((lowest, one)), Some((_, other))) = (terms.pop_first(), terms.pop_first())
@@ -42,7 +43,7 @@ impl LastSigns {
 
     /// The time since the last sign of a leader of a term before `term`.
     pub(super) fn silence_before(&self, term: u64) -> Duration {
-        let terms = self.terms.lock().unwrap_or_else(PoisonError::into_inner);
+        let terms = self.terms.lock().ignore_poison();
         let last = terms.range(..term).map(|(_, at)| *at).max();
         last.unwrap_or(self.started).elapsed()
     }

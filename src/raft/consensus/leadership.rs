@@ -20,6 +20,7 @@ use super::last_signs::LastSigns;
 use super::state_machine::Raft;
 use crate::error::{Error, ErrorKind, Reason};
 use crate::logging::{Due, LoggedCondition};
+use crate::poison::IgnorePoison;
 use crate::raft::Types;
 use crate::raft::bootstrap::identity::Identity;
 use crate::wire::{Endpoint, RpcClient, Security};
@@ -29,7 +30,7 @@ use openraft::errors::ForwardToLeader;
 use openraft::{Instant as _, ServerState};
 use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -112,7 +113,7 @@ impl LeaderTracker {
 
     /// When the leader or the term has last changed.
     pub(crate) fn changed_at(&self) -> Instant {
-        *self.changed.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.changed.lock().ignore_poison()
     }
 
     #[cfg(test)]
@@ -128,7 +129,7 @@ impl LeaderTracker {
 
     /// An RPC client for calls to the member at `address`.
     pub(crate) fn client_of(&self, address: &str) -> RpcClient {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock().ignore_poison();
         if let Some(client) = clients.get(address) {
             return client.clone();
         }
@@ -146,13 +147,13 @@ impl LeaderTracker {
 
     /// Records that the leader has answered a renewal, either directly or through another member.
     pub(crate) fn note_renewal(&self, is_relayed: bool) {
-        let mut since = self.relayed_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.relayed_since.lock().ignore_poison();
         *since = is_relayed.then(|| since.unwrap_or_else(Instant::now));
     }
 
     /// For how long the leader has answered this member's renewals only through other members.
     pub(crate) fn relayed_for(&self) -> Duration {
-        let since = self.relayed_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = self.relayed_since.lock().ignore_poison();
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
@@ -181,7 +182,7 @@ impl LeaderTracker {
     }
 
     fn heard(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        self.heard.lock().ignore_poison()
     }
 
     /// The time since the last message of any leader.
@@ -307,7 +308,7 @@ pub(crate) async fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) {
             leader.signs.note(before.term);
         }
         if before != now {
-            *leader.changed.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+            *leader.changed.lock().ignore_poison() = Instant::now();
             leader.published.send_replace(now);
         }
         let (changed, again) = (pin!(changes.changed()), pin!(leader.heard_from_leader.notified()));

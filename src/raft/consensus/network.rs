@@ -31,6 +31,7 @@ use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::fault::{Point, point};
 use crate::logging::audible;
 use crate::mvcc::SnapshotReader;
+use crate::poison::IgnorePoison;
 use crate::raft::bootstrap::identity::Identity;
 use crate::raft::format::position;
 use crate::raft::meters::names::{Count, Timed};
@@ -52,7 +53,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -128,7 +129,7 @@ pub(crate) struct Refusals {
 
 impl Refusals {
     pub(crate) fn note<T>(&self, member: u64, answer: &Result<T, Error>) {
-        let mut refusals = self.by.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refusals = self.by.lock().ignore_poison();
         match answer {
             Ok(_) => drop(refusals.remove(&member)),
             // The called member reports that it was removed itself. That is not a refusal of the caller.
@@ -153,7 +154,7 @@ impl Refusals {
     /// If so many `voters` refuse this member that the remaining voters are not a majority, returns the error of the
     /// first refusing voter.
     pub(crate) fn by_too_many(&self, voters: &BTreeSet<u64>) -> Option<Error> {
-        let refusals = self.by.lock().unwrap_or_else(PoisonError::into_inner);
+        let refusals = self.by.lock().ignore_poison();
         let mut refusing = refusals.iter().filter(|(member, _)| voters.contains(member));
         let others = voters.len() - refusing.clone().count();
         refusing.next().filter(|_| 2 * others <= voters.len()).map(|(_, error)| error.clone())

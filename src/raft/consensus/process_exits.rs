@@ -12,9 +12,10 @@
 use crate::api::member_leases::MemberLeases;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
+use crate::poison::IgnorePoison;
 use crate::types::LeaseId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -41,7 +42,7 @@ struct Links {
 
 impl ProcessExits {
     fn links(&self) -> MutexGuard<'_, Links> {
-        self.0.links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.links.lock().ignore_poison()
     }
 
     /// A member has connected to this one.

@@ -1,10 +1,11 @@
 //! The [profiles](MemberProfile) of the members, as far as this member knows them. They are kept in memory only: each
 //! member has its own profile from its options, and [introduces](crate::raft::member::introductions) itself to the others.
 
+use crate::poison::IgnorePoison;
 use crate::raft::Membership;
 use crate::types::{MemberProfile, NodeId};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 #[derive(Debug)]
 pub(crate) struct Profiles {
@@ -19,7 +20,7 @@ impl Profiles {
     }
 
     fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, MemberProfile>> {
-        self.others.lock().unwrap_or_else(PoisonError::into_inner)
+        self.others.lock().ignore_poison()
     }
 
     /// Records a profile that member `from` has sent, and forgets those of nodes that are not in `members`.

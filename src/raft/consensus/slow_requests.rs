@@ -1,6 +1,7 @@
 //! Decides which requests are slow, and limits how many of them are logged.
 
-use std::sync::{Mutex, PoisonError};
+use crate::poison::IgnorePoison;
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -32,7 +33,7 @@ impl SlowRequests {
 
     /// Call this for each slow request. If it may be logged, returns how many were skipped before it.
     pub(crate) fn may_log(&self) -> Option<u64> {
-        let mut period = self.period.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut period = self.period.lock().ignore_poison();
         if period.began.is_none_or(|began| began.elapsed() >= PERIOD) {
             (period.began, period.logged) = (Some(Instant::now()), 0);
         }

@@ -4,9 +4,10 @@
 //! handshake takes three round trips, and more with TLS. Without reuse, an election between distant members would take
 //! longer than a session can wait for its renewal.
 
+use crate::poison::IgnorePoison;
 use crate::raft::Peer;
 use crate::wire::PeerClient;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -36,7 +37,7 @@ impl SpareConnections {
 
     /// Closes the connections that are too old, and returns the others.
     fn fresh(&self) -> MutexGuard<'_, Vec<Spare>> {
-        let mut spares = self.spares.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut spares = self.spares.lock().ignore_poison();
         spares.retain(|spare| spare.answered.elapsed() < self.age_max);
         spares
     }

@@ -25,6 +25,7 @@ use crate::codec::pool::{Pool, Pooled};
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{self, EntryBody, SnapshotReader, View};
+use crate::poison::IgnorePoison;
 use crate::raft::format::{entry_bytes, log_id, position};
 use crate::raft::log::{LogStore, io_error};
 use crate::raft::state::draft::Loaded;
@@ -38,7 +39,7 @@ use openraft::storage::{
 };
 use std::io;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 pub(crate) type SnapshotOf = openraft::alias::SnapshotOf<Types, SnapshotData>;
@@ -118,7 +119,7 @@ impl StateMachine {
         self.state.note_committed(last);
         self.state.submit(entries, responders, bytes).await?;
         self.state.end_when_applied(spans);
-        point(Point::ApplyHandedIn);
+        point(Point::ApplyQueued);
         self.submitted = Some(last);
         Ok(())
     }
@@ -277,7 +278,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf> {
-        let view = self.view.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let view = self.view.get_mut().ignore_poison().take();
         let stop = |fault| stop(&self.state, fault);
         point(Point::SnapshotBuild);
         let view = match view {

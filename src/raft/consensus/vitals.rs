@@ -2,8 +2,9 @@
 //! the member's tasks, its disk or other members, which may all hang.
 
 use super::config::Timing;
+use crate::poison::IgnorePoison;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -39,7 +40,7 @@ struct CatchUp {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().ignore_poison()
 }
 
 impl Vitals {

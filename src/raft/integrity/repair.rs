@@ -405,12 +405,12 @@ impl StateRepair {
         if bug(Bug::TrustedTooEarly) {
             self.generations.trust()?;
         }
-        point(Point::SeedFits);
+        point(Point::RepairLogFits);
         loaded.become_current(&self.generations)?;
         if !bug(Bug::TrustedTooEarly) {
             self.generations.trust()?;
         }
-        point(Point::SeedTrusted);
+        point(Point::RepairTrusted);
         Ok(at)
     }
 }

@@ -42,6 +42,7 @@ use crate::api::level::Level;
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::Worker;
+use crate::poison::IgnorePoison;
 use bytes::Bytes;
 use disk::{Disk, OpenedLog, StoredValues};
 use index::{IndexChange, LogIndex};
@@ -55,7 +56,7 @@ use std::io;
 use std::mem;
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, Weak, mpsc};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -128,7 +129,7 @@ impl LogHealth {
 
     fn read<T>(&self, read: impl FnOnce(&SharedLog) -> Option<T>) -> Option<T> {
         let shared = self.shared.upgrade()?;
-        let shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let shared = shared.lock().ignore_poison();
         read(&shared)
     }
 }
@@ -209,7 +210,7 @@ impl LogStore {
     pub(crate) fn close(self, limit: Duration) -> bool {
         let ended = Arc::clone(&self.inner.ended);
         drop(self);
-        let ended = ended.lock().unwrap_or_else(PoisonError::into_inner);
+        let ended = ended.lock().ignore_poison();
         ended.recv_timeout(limit) == Err(mpsc::RecvTimeoutError::Disconnected)
     }
 
@@ -358,7 +359,7 @@ impl LogStore {
     fn shared(&self) -> MutexGuard<'_, SharedLog> {
         // No code panics while it holds this lock, and a panic would leave the data consistent. So poisoning is
         // ignored.
-        self.inner.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.shared.lock().ignore_poison()
     }
 
     /// Gives a job the next number and queues it. Both happen under the lock of `shared`, so jobs are queued in the

@@ -16,6 +16,7 @@ use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, KnownFile};
 use crate::logging::{Library, quiet};
+use crate::poison::IgnorePoison;
 use crate::raft::meters::names::Timed;
 use crate::raft::trace::PortableSpan;
 use crate::raft::{Entry, LogId, Types, Vote};
@@ -24,7 +25,7 @@ use openraft::storage::IOFlushed;
 use std::convert::Infallible;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -187,7 +188,7 @@ pub(super) fn writer(
 }
 
 fn lock(shared: &Mutex<SharedLog>) -> MutexGuard<'_, SharedLog> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+    shared.lock().ignore_poison()
 }
 
 fn last_append(jobs: &[LogJob]) -> Option<u64> {

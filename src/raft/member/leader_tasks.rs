@@ -63,7 +63,7 @@ pub(crate) async fn manage_leases(context: Arc<MemberContext>) {
 /// Confirms the leadership, waits until all earlier entries are applied, and passes all leases to `state.lessor`, which
 /// tracks their deadlines. Returns whether all steps succeeded.
 async fn begin_lease_term(context: &Arc<MemberContext>, term: u64) -> bool {
-    point(Point::ReignBegins);
+    point(Point::LeadingBegins);
     let Ok(confirmed) = context.read_index.confirm().await else { return false };
     let is_own = confirmed.term == term && confirmed.node == context.identity.node;
     if !is_own || context.applied(confirmed.index).await.is_err() {
@@ -76,7 +76,7 @@ async fn begin_lease_term(context: &Arc<MemberContext>, term: u64) -> bool {
         state.lessor.begin(term, leases);
         Ok(())
     });
-    point(Point::ReignBegun);
+    point(Point::LeadingBegun);
     match begun.await {
         Ok(()) => true,
         Err(fault) => {

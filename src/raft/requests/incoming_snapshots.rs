@@ -18,11 +18,12 @@
 //! - A draft that has been idle for [`REST_MAX`] is dropped: its sender is no longer the leader, or has ended.
 
 use crate::mvcc::LoadError;
+use crate::poison::IgnorePoison;
 use crate::raft::consensus::state_machine::SnapshotMetaOf;
 use crate::raft::state::draft::{Draft, Loaded};
 use bytes::Bytes;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::time::Instant;
@@ -74,7 +75,7 @@ pub(super) struct IncomingSnapshots(Mutex<HashMap<u64, SenderSlot>>);
 
 impl IncomingSnapshots {
     fn with<T>(&self, work: impl FnOnce(&mut HashMap<u64, SenderSlot>) -> T) -> T {
-        work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.0.lock().ignore_poison())
     }
 
     /// Makes room for a new draft of `from`: removes that sender's old draft and, if there are still too many, the

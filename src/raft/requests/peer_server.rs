@@ -18,6 +18,7 @@ use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb;
 use crate::logging::{Library, LoggedCondition, quietly};
 use crate::mvcc::{ANOTHER_VERSION, LoadError};
+use crate::poison::IgnorePoison;
 use crate::raft::consensus::context::MemberContext;
 use crate::raft::consensus::network::{CHUNK_TIMEOUT, DAMAGED, method};
 use crate::raft::consensus::state_machine::{SnapshotData, SnapshotMetaOf, SnapshotOf, meta};
@@ -37,7 +38,7 @@ use openraft::raft::{
 };
 use openraft::storage::Snapshot;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep, timeout};
@@ -260,7 +261,7 @@ impl PeerServer {
 
     async fn begin_repair_source(&self, from: u64, body: Bytes) -> Result<Bytes, Error> {
         let transfer: u64 = read(body)?;
-        point(Point::SeedBegin);
+        point(Point::RepairExportBegins);
         // The member `from` wants to repair its state by copying this member's. Refuse if the members' state hashes
         // differ and no hash has a majority: this member's state may be wrong, and a second copy could give it a
         // majority.
@@ -276,7 +277,7 @@ impl PeerServer {
     }
 
     async fn next_repair_chunk(self: &Arc<Self>, from: u64, body: Bytes) -> Result<Bytes, Error> {
-        point(Point::SeedChunk);
+        point(Point::RepairExportsChunk);
         let (transfer, offset): (u64, u64) = read(body)?;
         self.context.state.check()?;
         let (state, rate_limiter) =
@@ -330,7 +331,7 @@ impl PeerServer {
     /// the sender tries again after a pause.
     fn new_draft(&self, receiving: CountGuard) -> Result<Option<Draft>, Fault> {
         let draft = self.context.state.draft_in(receiving);
-        let mut short = self.short.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut short = self.short.lock().ignore_poison();
         match draft {
             Err(error) if lmdb::lacks_descriptors(&error) => {
                 if short.holds().is_some() {
@@ -351,7 +352,7 @@ impl PeerServer {
     fn has_space_for(&self, bytes: u64) -> bool {
         let Some((disk, _)) = self.context.state.disk() else { return true };
         let needed = bytes.saturating_add(RESERVE_MIN.min(disk.all / 4));
-        let mut full = self.full.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut full = self.full.lock().ignore_poison();
         if disk.left >= needed {
             full.ends();
             return true;

@@ -8,8 +8,9 @@
 
 use super::exports::Reading;
 use crate::error::{Error, Reason};
+use crate::poison::IgnorePoison;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -30,7 +31,7 @@ struct Transfer {
 
 impl ClientBackups {
     fn transfers(&self) -> MutexGuard<'_, BTreeMap<u64, Transfer>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 
     /// Fails if too many backups are in progress for a new one to begin.

@@ -222,7 +222,7 @@ impl Copying {
                 true => DAMAGED,
                 false => ended(state, fault),
             })?;
-        point(Point::ShrinkCopies);
+        point(Point::DefragmentCopies);
         let Some(chunk) = chunk else { return Ok((self, 0)) };
         match self.draft.push(&chunk) {
             Ok(()) => Ok((self, chunk.len())),
@@ -243,34 +243,34 @@ fn ended(state: &State, fault: Fault) -> DefragmentError {
 fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, DefragmentError> {
     let Loaded { store, folder } = copy;
     state.check().map_err(|_| DefragmentError::Ended)?;
-    point(Point::ShrinkSwitches);
+    point(Point::DefragmentSwitches);
     while let Some((flush, _)) = state.flush_recorder.next()? {
         write_next(&flush, &store)?;
     }
-    if !bug(Bug::ShrinkNotSynced) {
+    if !bug(Bug::DefragmentNotSynced) {
         store.force_sync().map_err(DefragmentError::Disk)?;
     }
-    point(Point::ShrinkSynced);
+    point(Point::DefragmentSynced);
     // The comparison reads both files, so damage that it finds may be in the copy. `elsewhere` marks the fault as not
     // coming from the current tables, so that the member does not repair tables that may be intact.
     let is_same = store.has_state_of(source);
     let is_same = is_same.map_err(|fault| ended(state, fault.elsewhere()))?;
-    if !is_same && !bug(Bug::ShrinkWithoutTail) {
+    if !is_same && !bug(Bug::DefragmentLosesFlush) {
         return Err(DefragmentError::Differs("their revisions or log positions differ"));
     }
     let _mine = state.lock_for_change().map_err(|fault| ended(state, fault))?;
     let prepared = state.generations.prepare(&folder.path).map_err(DefragmentError::Disk)?;
-    point(Point::ShrinkAnnounced);
+    point(Point::DefragmentAnnounced);
     // Keep the copy's folder: even if `publish` fails, `CURRENT` may already name the copy.
     folder.keep();
     prepared.publish().map_err(|fault| ended(state, fault))?;
-    point(Point::ShrinkPublished);
+    point(Point::DefragmentPublished);
     Ok(store)
 }
 
 /// Writes a flush to the copy, after a check that no earlier one is missing.
 fn write_next(flush: &Flush, copy: &Store) -> Result<(), DefragmentError> {
-    if !flush.is_next_for(copy).map_err(DefragmentError::Disk)? && !bug(Bug::ShrinkWithoutTail) {
+    if !flush.is_next_for(copy).map_err(DefragmentError::Disk)? && !bug(Bug::DefragmentLosesFlush) {
         return Err(DefragmentError::Differs("a flush is missing"));
     }
     flush.write_to(copy).map_err(DefragmentError::Disk)
@@ -378,12 +378,12 @@ impl State {
         self: &Arc<Self>,
         limits: &DefragmentLimits,
     ) -> Result<Defragmented, DefragmentError> {
-        point(Point::ShrinkBegins);
+        point(Point::DefragmentBegins);
         let (view, _recording) = self.begin_recording(limits.tail_bytes).await?;
         let source = view.store();
         let before = source.bytes().map_err(DefragmentError::Disk)?;
         let mut copy = Some(self.copy(view, &source, limits).await?);
-        point(Point::ShrinkCopied);
+        point(Point::DefragmentCopied);
         let defragmented = self.switch(&mut copy, source).await;
         drop_on_blocking_thread(copy).await;
         Ok(Defragmented { before, after: defragmented? })
@@ -404,7 +404,7 @@ impl State {
             if copy.store.map_bytes() < source.map_bytes() {
                 return Err(DefragmentError::NoAddressSpace);
             }
-            point(Point::ShrinkAsks);
+            point(Point::DefragmentAsks);
             let store = copy.store.clone();
             self.put_in_place(source, copy).await?;
             return store.bytes().map_err(DefragmentError::Disk);
@@ -528,7 +528,7 @@ impl State {
             // Flushes that are recorded during this round are left for the next one.
             left = left.min(behind + 1) - 1;
             flushes += 1;
-            point(Point::ShrinkCatchesUp);
+            point(Point::DefragmentCatchesUp);
             let write = move || write_next(&flush, &loaded.store).map(|()| loaded);
             *copy = Some(on_blocking_thread(write).await?);
             self.check_copy(source)?;
@@ -557,7 +557,7 @@ impl State {
         // If this fails, the files take up space until the next start removes them.
         let removed = run_blocking(move || state.generations.remove_older()).await;
         match removed {
-            Ok(Ok(true)) => point(Point::ShrinkRemoved),
+            Ok(Ok(true)) => point(Point::DefragmentRemoved),
             Ok(Err(fault)) => {
                 let error = Error::from(fault);
                 tracing::warn!(%error, "the old file of the state was not removed");

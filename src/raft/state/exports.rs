@@ -25,10 +25,11 @@
 use super::rate_limit::{CHUNK_BYTES, CountGuard, RateLimiter, TransferLimit};
 use crate::error::{Fault, Reason};
 use crate::mvcc::{BackupReader, LoadError, SnapshotReader};
+use crate::poison::IgnorePoison;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -62,7 +63,7 @@ impl Default for RepairSources {
 
 impl RepairSources {
     fn sources(&self) -> MutexGuard<'_, Option<HashMap<u64, RepairSource>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 
     /// Begins to send what `reader` reads to member `to`.
@@ -179,7 +180,7 @@ pub(crate) struct Reading {
 
 impl Reading {
     pub(crate) fn reader(&self) -> MutexGuard<'_, Option<BackupReader>> {
-        self.reader.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reader.lock().ignore_poison()
     }
 
     pub(crate) fn is_too_large(&self, reader: &BackupReader) -> bool {
@@ -195,14 +196,14 @@ impl Backups {
             file_max,
             is_over: AtomicBool::new(false),
         });
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock().ignore_poison();
         all.retain(|it| it.strong_count() > 0);
         all.push(Arc::downgrade(&reading));
         reading
     }
 
     fn all(&self) -> Vec<Arc<Reading>> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock().ignore_poison();
         all.iter().filter_map(Weak::upgrade).collect()
     }
 

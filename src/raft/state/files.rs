@@ -5,9 +5,10 @@
 use super::State;
 use crate::error::{Fault, Reason};
 use crate::lmdb::{FolderLock, KnownFile};
+use crate::poison::IgnorePoison;
 use crate::raft::shortage::wait_for_descriptors;
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 impl State {
     /// The data folder.
@@ -28,7 +29,7 @@ impl State {
     }
 
     fn folder_lock(&self) -> Option<Arc<FolderLock>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.held.lock().ignore_poison().clone()
     }
 
     /// Returns the folder's lock, which the caller keeps while it changes `CURRENT` or `UNTRUSTED`. Without the lock, a

@@ -6,9 +6,10 @@ use super::rate_limit::{CountGuard, Counter};
 use crate::error::{Error, Fault};
 use crate::fault::{Bug, bug};
 use crate::mvcc::{Flush, LoadError, Store};
+use crate::poison::IgnorePoison;
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 /// Why a defragmentation has failed. The old file stays in use.
 #[derive(Clone, Debug)]
@@ -93,7 +94,7 @@ impl FlushRecorder {
     }
 
     pub(super) fn with_tail<T>(&self, look: impl FnOnce(&mut Option<RecordedFlushes>) -> T) -> T {
-        look(&mut self.tail.lock().unwrap_or_else(PoisonError::into_inner))
+        look(&mut self.tail.lock().ignore_poison())
     }
 
     /// Records a flush if its tables are being copied. The flush thread calls this after each flush.
@@ -119,7 +120,7 @@ impl FlushRecorder {
             if tail.is_too_long() {
                 return Err(DefragmentError::Overtaken);
             }
-            if bug(Bug::ShrinkWithoutTail) && tail.flushes.len() > 1 {
+            if bug(Bug::DefragmentLosesFlush) && tail.flushes.len() > 1 {
                 tail.flushes.pop_front();
             }
             let Some(flush) = tail.flushes.pop_front() else { return Ok(None) };

@@ -28,9 +28,10 @@ use super::lease_clock::LeaseClock;
 use crate::error::Reason;
 use crate::fault::{Bug, bug};
 use crate::mvcc::LeaseChange;
+use crate::poison::IgnorePoison;
 use crate::types::{LeaseId, limits};
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -93,7 +94,7 @@ struct Deadline {
 
 impl Lessor {
     fn term_leases(&self) -> MutexGuard<'_, Option<TermLeases>> {
-        self.term_leases.lock().unwrap_or_else(PoisonError::into_inner)
+        self.term_leases.lock().ignore_poison()
     }
 
     /// Calls `change` with the leases of `term`, and wakes the task that waits for due leases. Returns `None` if this
@@ -111,7 +112,7 @@ impl Lessor {
         let mut begun = TermLeases { term, clock, leases: HashMap::new(), due: BTreeSet::new() };
         for (id, ttl) in leases {
             // The injected bug shortens the time to live.
-            let left = if bug(Bug::NoGraceForNewReign) { ttl / 8 } else { ttl };
+            let left = if bug(Bug::NewLeaderShortensLeases) { ttl / 8 } else { ttl };
             begun.put(id, Deadline::new(ttl, later(Duration::ZERO, left)));
         }
         *self.term_leases() = Some(begun);
@@ -150,7 +151,7 @@ impl Lessor {
     }
 
     fn granted(&self) -> MutexGuard<'_, VecDeque<(Instant, LeaseId)>> {
-        self.granted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.granted.lock().ignore_poison()
     }
 
     /// Adds granted leases and removes ended ones. Called by the apply thread after each batch.

@@ -55,6 +55,7 @@ use crate::mvcc::{
     self, Core, Generations, HashCheckpoint, SnapshotReader, StateVersion, Store, VERIFIED_BYTES,
     View,
 };
+use crate::poison::IgnorePoison;
 use crate::types::{Revision, TxnOp, TxnOutcome};
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
@@ -66,7 +67,7 @@ use leases::Lessor;
 use rate_limit::{CountGuard, Counter, TransferLimit};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 #[cfg(feature = "bench")]
 pub(crate) use threads::FLUSH_BYTES;
@@ -255,17 +256,17 @@ impl State {
 
     /// Keeps the lock of the data folder for as long as this state can write to it.
     pub(crate) fn hold(&self, lock: Arc<FolderLock>) {
-        *self.held.lock().unwrap_or_else(PoisonError::into_inner) = Some(lock);
+        *self.held.lock().ignore_poison() = Some(lock);
     }
 
     /// Sets the log that must have an entry on the disk before the entry is flushed into the tables.
     pub(crate) fn follow(&self, log: Option<LogStore>) {
-        *self.log.lock().unwrap_or_else(PoisonError::into_inner) = log;
+        *self.log.lock().ignore_poison() = log;
     }
 
     /// Calls `then` when the log is on the disk up to `index`.
     fn when_durable(&self, index: u64, then: impl FnOnce(Result<(), Fault>) + Send + 'static) {
-        let log = self.log.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let log = self.log.lock().ignore_poison().clone();
         match log.filter(|_| !bug(Bug::StateAheadOfLog)) {
             Some(log) => log.when_flushed(index, then),
             None => then(Ok(())),
@@ -304,7 +305,7 @@ impl State {
     /// Waits until the entries up to `last`, the end of the log at startup, are applied and flushed. Then removes the
     /// marker file (see the field `starting`): a restart will not apply these entries again, so they cannot crash it.
     pub(super) async fn started(self: &Arc<Self>, last: Option<u64>) {
-        if self.starting.lock().unwrap_or_else(PoisonError::into_inner).is_none() {
+        if self.starting.lock().ignore_poison().is_none() {
             // There is no marker to remove, so no flush is needed.
             return;
         }
@@ -316,7 +317,7 @@ impl State {
     }
 
     fn end_start(&self) {
-        drop(self.starting.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.starting.lock().ignore_poison().take());
     }
 
     /// The revision, the log index and the hash of the newest version, read together. The hash is 0 after the shutdown.
@@ -335,7 +336,7 @@ impl State {
     }
 
     fn hash_checkpoints(&self) -> MutexGuard<'_, HashCheckpoints> {
-        self.hash_checkpoints.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hash_checkpoints.lock().ignore_poison()
     }
 
     /// Writes a file that marks the state as untrusted, and returns when the file is on the disk. At its next start the
@@ -424,7 +425,7 @@ impl State {
         if let Some(first) = self.first.get() {
             return first.clone();
         }
-        let applier = self.applier.lock().unwrap_or_else(PoisonError::into_inner);
+        let applier = self.applier.lock().ignore_poison();
         applier.as_ref().map_or_else(|| Fault::from_reason(Reason::Closed), Worker::cause)
     }
 
@@ -436,10 +437,10 @@ impl State {
     fn show(&self, version: StateVersion) {
         let progress = StateProgress::of(&version);
         let version = Arc::new(version);
-        if bug(Bug::ShownBeforeVisible) {
+        if bug(Bug::AnsweredBeforeVisible) {
             self.tell(progress);
         }
-        point(Point::StateMoment);
+        point(Point::StateBeforePublish);
         // After the shutdown the version stays `None`.
         self.version.rcu(|now| now.as_ref().map(|_| Arc::clone(&version)));
         self.tell(progress);
@@ -466,7 +467,7 @@ impl State {
     pub(crate) fn disk(&self) -> Option<(lmdb::DiskSpace, u64)> {
         let free = self.free.load(Ordering::Relaxed);
         #[cfg(test)]
-        if let Some(disk) = *self.pretended.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(disk) = *self.pretended.lock().ignore_poison() {
             return Some((disk, free));
         }
         // The simulation's files are not on the host's disk.
@@ -558,18 +559,18 @@ impl State {
 
     /// For how long the flush thread has been writing its current flush. `None` if it is idle.
     pub(crate) fn flushing_for(&self) -> Option<Duration> {
-        let since = *self.flushing_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = *self.flushing_since.lock().ignore_poison();
         since.map(|since| since.elapsed())
     }
 
     /// Records that the entries up to `last` are committed now.
     pub(crate) fn note_committed(&self, last: u64) {
-        self.committed.lock().unwrap_or_else(PoisonError::into_inner).note(last);
+        self.committed.lock().ignore_poison().note(last);
     }
 
     /// When the entry at `index` was committed, if that was recently.
     pub(crate) fn committed_at(&self, index: u64) -> Option<Instant> {
-        self.committed.lock().unwrap_or_else(PoisonError::into_inner).time_of(index)
+        self.committed.lock().ignore_poison().time_of(index)
     }
 
     /// Whether the tables may still contain compacted history.
@@ -626,8 +627,8 @@ impl State {
     }
 
     fn take_apart(&self) -> (Option<Worker<ApplyJob>>, Option<Worker<FlushJob>>, Option<Store>) {
-        let applier = self.applier.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let flusher = self.flusher.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let applier = self.applier.lock().ignore_poison().take();
+        let flusher = self.flusher.lock().ignore_poison().take();
         // Clear `self.log` only after the two lines above, when no job can be sent to either thread any more. With
         // `self.log` cleared, a new flush would not wait until the log has its entries on the disk.
         self.follow(None);
@@ -635,7 +636,7 @@ impl State {
         self.backups.close();
         self.end_start();
         let version = self.version.swap(None);
-        let held = self.held.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let held = self.held.lock().ignore_poison().take();
         if let Some((flusher, lock)) = flusher.as_ref().zip(held) {
             // Let the flush thread release the folder's lock after its queued jobs, which may still write. If the lock
             // were released here, another node could open the folder before those jobs are done.

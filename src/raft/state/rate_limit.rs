@@ -14,9 +14,10 @@
 //! has freed, and only then grows the file.
 
 use crate::error::Reason;
+use crate::poison::IgnorePoison;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -69,7 +70,7 @@ impl RateLimiter {
 
     fn next(&self, bytes: usize) -> Instant {
         let takes = self.time_of(bytes as u64);
-        let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut due = self.due.lock().ignore_poison();
         *due = (*due + takes.min(LONGEST)).max(Instant::now());
         *due
     }

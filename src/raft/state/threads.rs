@@ -29,6 +29,7 @@ use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock, Inbox};
 use crate::logging::{Library, quiet};
 use crate::mvcc::{self, Core, RecentFlushes, Store, View};
+use crate::poison::IgnorePoison;
 use crate::raft::meters::Meters;
 use crate::raft::meters::names::{Count, Timed};
 use crate::raft::trace::PortableSpan;
@@ -36,7 +37,7 @@ use crate::raft::{ApplyResult, Types};
 use openraft::storage::ApplyResponder;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
@@ -247,14 +248,14 @@ impl State {
     }
 
     pub(super) fn send(&self, work: ApplyJob) -> Result<(), Fault> {
-        match self.applier.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
+        match self.applier.lock().ignore_poison().as_ref() {
             Some(applier) => applier.send(work),
             None => Err(Fault::from_reason(Reason::Closed)),
         }
     }
 
     pub(super) fn send_to_disk(&self, job: FlushJob) -> Result<(), Fault> {
-        match self.flusher.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
+        match self.flusher.lock().ignore_poison().as_ref() {
             Some(flusher) => flusher.send(job),
             None => Err(Fault::from_reason(Reason::Closed)),
         }
@@ -413,7 +414,7 @@ impl Applier {
         count_leases(&state.meters, &batch.leases, &batch.outcomes);
         state.hash_checkpoints().note(&batch.checkpoints);
         state.show(self.core.state_version());
-        point(Point::StateShown);
+        point(Point::StatePublished);
         point(Point::WatchWake);
         state.watches.wake(batch.touched(), batch.revision);
         // Answer the last entry first. A caller that waits for several answers in order is then woken only once.
@@ -440,7 +441,7 @@ impl Applier {
             return;
         }
         let flush = if is_well { self.core.freeze() } else { None };
-        if bug(Bug::OverlayDroppedEarly) {
+        if bug(Bug::MemtableDroppedEarly) {
             drop(self.core.flushed(RecentFlushes::default()));
             state.show(self.core.state_version());
         }
@@ -475,7 +476,7 @@ impl Applier {
         }
         let old = self.core.flushed(recent);
         state.show(self.core.state_version());
-        point(Point::FlushShown);
+        point(Point::FlushPublished);
         // Freeing a large memtable takes time, so the flush thread does it.
         let _ = state.send_to_disk(FlushJob::Run(Arc::clone(state), Box::new(|_| drop(old))));
         self.begin_switch(state);
@@ -548,7 +549,7 @@ impl Applier {
         let moved = result.and_then(|store| {
             let moved = self.core.move_to(store).and_then(|()| {
                 state.show(self.core.state_version());
-                point(Point::ShrinkShown);
+                point(Point::DefragmentVisible);
                 // Wake the compaction task: the copy can contain history that was already removed from the old tables.
                 state.compaction.note();
                 state.measure()
@@ -604,7 +605,7 @@ pub(super) fn flush(jobs: Vec<FlushJob>) {
 
 /// Runs one flush, and publishes its start time while it runs, so that other threads can notice a stalled disk.
 fn timed<T>(state: &State, flush: impl FnOnce() -> T) -> T {
-    let set = |since| *state.flushing_since.lock().unwrap_or_else(PoisonError::into_inner) = since;
+    let set = |since| *state.flushing_since.lock().ignore_poison() = since;
     let began = Instant::now();
     set(Some(began));
     let flushed = flush();

@@ -28,6 +28,7 @@
 use super::sender::{CallSender, unless};
 use crate::api::{Call, QUERIES_MAX, Request, Response};
 use crate::error::{Error, Reason};
+use crate::poison::IgnorePoison;
 use crate::types::limits::{BATCH_MAX, CALL_TIMEOUT_MAX};
 use crate::types::{Consistency, KeyValue, OpResult, Revision, TxnOutcome};
 use crate::wire::unsent::Unsent;
@@ -38,7 +39,7 @@ use futures::stream::FuturesUnordered;
 use std::future::{Future, pending};
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -574,7 +575,7 @@ fn key_values(outcomes: &mut [Result<TxnOutcome, Error>]) -> impl Iterator<Item 
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().ignore_poison()
 }
 
 /// Whether the error says that an answer was too large for the response to the batch.

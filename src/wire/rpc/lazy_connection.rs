@@ -24,6 +24,7 @@ use super::renewals::{Channel, OpenConnection, RenewalConnections};
 use crate::api::level::Level;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quietly};
+use crate::poison::IgnorePoison;
 use crate::wire::connection::{Connection, ConnectionTimeouts, ReceiveCounter};
 use crate::wire::dial::Dialer;
 use crate::wire::frame::FrameLimits;
@@ -36,7 +37,7 @@ use crate::wire::transport::ClientTransport;
 use futures::future::{Either, select};
 use std::future::{Future, pending};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -158,7 +159,7 @@ impl LazyConnection {
 
     /// Runs a task in the background. Dropping the [`LazyConnection`] ends it.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static, runtime: &Handle) {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock().ignore_poison();
         while tasks.try_join_next().is_some() {}
         tasks.spawn_on(task, runtime);
     }

@@ -21,6 +21,7 @@ use crate::codec::layout::Layout;
 use crate::error::Error;
 use crate::fault::{Bug, bug};
 use crate::logging::{Library, quietly};
+use crate::poison::IgnorePoison;
 use crate::types::LeaseId;
 use crate::wire::dial::identify;
 use crate::wire::security::Security;
@@ -34,7 +35,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::{Future, pending};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -113,7 +114,7 @@ impl RenewalConnections {
     }
 
     fn state(&self) -> MutexGuard<'_, RenewalState> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock().ignore_poison()
     }
 
     pub(crate) fn set_sessions(&self, count: usize) {

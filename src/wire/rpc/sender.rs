@@ -7,6 +7,7 @@ use crate::codec::buffers::{KEPT_BYTES_MAX, reclaimed};
 use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quietly};
+use crate::poison::IgnorePoison;
 use crate::types::limits::CALL_TIMEOUT_MAX;
 use crate::wire::dial::Dialer;
 use crate::wire::limits::RPC_REQUEST_BYTES_MAX;
@@ -20,7 +21,7 @@ use futures::future::{Either, select};
 use std::future::{Future, pending};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tarpc::client::RpcError;
 use tokio::runtime::Handle;
@@ -176,7 +177,7 @@ impl CallSender {
     }
 
     fn buffers(&self) -> std::sync::MutexGuard<'_, Vec<Vec<u8>>> {
-        self.buffers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffers.lock().ignore_poison()
     }
 
     fn keep(&self, buffer: Vec<u8>) {

@@ -27,7 +27,7 @@ const SNAPSHOT_EVERY: u64 = 200;
 const DEALT: usize = 12;
 /// These are only reached when a group is founded, so each member is first started with one of them.
 const BOOTSTRAP_POINTS: [Point; 3] =
-    [Point::LogWritesRecord, Point::CoreMembership, Point::StartFounded];
+    [Point::LogWritesRecord, Point::MvccMembership, Point::StartFounded];
 /// Only the first leader of a group reaches this one, once. So it has a group of its own, in which no other point fires
 /// first.
 const LEADER_POINT: Point = Point::LevelRaised;

@@ -32,13 +32,14 @@ use crate::api::{
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{Events, View};
+use crate::poison::IgnorePoison;
 use crate::types::{KeyRange, Revision, limits};
 use bytes::Bytes;
 use index::WatchIndex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout_at};
@@ -118,7 +119,7 @@ impl WatchRegistry {
     }
 
     fn ranges(&self) -> MutexGuard<'_, Ranges> {
-        self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ranges.lock().ignore_poison()
     }
 
     fn woken(&self) -> Revision {
@@ -238,7 +239,7 @@ struct Cursors {
 
 impl Stream {
     fn cursors(&self) -> MutexGuard<'_, Cursors> {
-        self.cursors.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cursors.lock().ignore_poison()
     }
 
     fn wake(&self, cursor: CursorId, revision: Revision) {
@@ -339,7 +340,7 @@ impl WatchStreams {
     /// A caller that restarts a stream keeps the stream's number, and goes on counting its calls. So a delayed call
     /// from before the restart has a lower number, and does not create the stream again.
     fn stream(&self, follow: &WatchRequest) -> Option<(u64, Arc<Stream>)> {
-        let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut streams = self.streams.lock().ignore_poison();
         if follow.after == 0 {
             let is_late = |stream: &Stream| follow.call <= stream.cursors().last_call;
             if streams.get(&follow.stream).is_some_and(|(_, stream)| is_late(stream)) {
@@ -466,7 +467,7 @@ impl WatchStreams {
 
 impl Drop for WatchStreams {
     fn drop(&mut self) {
-        let streams = self.streams.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let streams = self.streams.get_mut().ignore_poison();
         for (number, stream) in streams.values() {
             forget(&self.watches, *number, stream);
         }

@@ -1,22 +1,22 @@
-# One door to everything. `make verify` writes nothing but target/; `make fix` may change the sources.
+# The commands for work on quorate. `make` runs `make verify`, which writes only into target/.
+# Each target has a line that begins with `##` above it, which `make help` prints.
 
 SHELL := bash
 # The commits of the released versions: 0.1.0 and 0.1.1.
 RELEASED ?= 5fdf7b6 5570fb80
-# .ci/run sets it to `time`.
+# A prefix for the commands of `verify`. .ci/run sets it to `time`.
 TIMED ?=
 
-# How long `make fuzz` stays with each target.
-SECONDS ?= 60
+.PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-clients etcd-clients-install etcd-clients-try \
+	semver sim sim-build sim-long network network-worst takeover power crash fix audit bugs fuzz upgrade upgrade-build upgrade-run
 
-.PHONY: verify etcd-messages etcd-clients etcd-clients-install etcd-clients-try thorough package platforms deploy-files semver upgrade upgrade-build upgrade-run sim sim-build sim-long takeover network network-worst power bugs crash fix audit fuzz
-
-# Selected together, they share one build of their dependencies.
+# The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
 OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
 	-p quorate-network-faults
 
-# Clippy checks all code once with all test features, and then the library as applications build it: as a member and as a
-# remote client, without the features that tests enable in dependencies.
+# Clippy first checks all code with the features for tests. Tests also enable features of dependencies, so clippy then checks the
+# library alone, as applications build it: with and without the feature `node`.
+## Check formatting, lints, all tests, the examples and the documentation (the default)
 verify:
 	$(TIMED) cargo fmt --all --check
 	$(TIMED) cargo clippy --locked --workspace --features quorate/sim,quorate/fuzz --all-targets -- -D warnings
@@ -35,82 +35,92 @@ verify:
 	$(TIMED) env RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps
 	$(TIMED) env RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --document-private-items
 
-# The same tests, where the expensive ones try more cases.
+## List the targets
+help:
+	@awk '/^## / { text = substr($$0, 4) } /^[a-z-]+:/ { sub(/:.*/, ""); printf "%-21s %s\n", $$0, text; text = "" }' Makefile
+
+## Run the library's tests, with more cases for the expensive ones
 thorough:
 	THOROUGH=1 cargo test --locked
 
-# Installs the crate in a small service, from a package and from a git address, and runs the service.
+## Build and run a small service that depends on the packaged crate, and on its git repository
 package:
 	.ci/package
 
-# Compiles with the oldest supported Rust, and for Windows and macOS. It needs rustup or micromamba.
+## Compile with the oldest supported Rust, and for Windows and macOS (needs rustup or micromamba)
 platforms:
 	.ci/platforms
 
-# Validates the manifests, the compose file and the alert rules of examples/kubernetes.
+## Validate the manifests, the compose file and the alert rules in examples/kubernetes
 deploy-files:
 	.ci/deploy-files
 
-# Generates the messages of etcd's protocol from etcd/proto.
+## Generate the Rust types of etcd's messages from etcd/proto
 etcd-messages:
 	cargo run --locked --quiet --manifest-path etcd/generate/Cargo.toml --target-dir target/outside/build
 
-# Tries clients of etcd for Python, Node and Rust against a group of three.
+## Run etcd's clients for Python, Node and Rust against a group of three (needs npm and protoc)
 etcd-clients: etcd-clients-install
 	$(MAKE) etcd-clients-try
 
+## First step of etcd-clients: install the clients
 etcd-clients-install:
 	etcd/clients/run install
 
+## Second step of etcd-clients: run the clients
 etcd-clients-try:
 	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
 	etcd/clients/run try $(abspath $(or $(CARGO_TARGET_DIR),target))/debug/quorate-etcd
 
-# Programs that were written against a released version have to compile with this one, whatever its number says. The
-# features that are not named here are exempt from all promises.
+# A program that compiles with a released version must compile with this one. `--release-type minor` demands that whatever the
+# version number is. The features `bench`, `fuzz` and `sim` are not part of the API, so they are not compared.
+## Compare the public API with that of each released version (needs cargo-semver-checks)
 semver:
 	@cargo semver-checks --version || { echo 'install it with `cargo install cargo-semver-checks --locked`'; exit 1; }
 	cargo semver-checks -p quorate --baseline-rev 5fdf7b6 --release-type minor --default-features --features tls,discover
 	cargo semver-checks -p quorate --baseline-rev 5570fb80 --release-type minor --default-features --features tls,discover,metrics
 
-# Whole groups in one thread, under faults: SEEDS of them, or again the one that is SEED, saying what happens.
-# tests/sim/scenario.rs has the values of SCENARIO.
+# The simulation runs a whole group in one thread. It runs SEEDS seeds, beginning with seed FROM.
+# tests/sim/scenario.rs lists the values of SCENARIO.
 SEEDS ?= 200
 FROM ?= 0
+## Simulate SEEDS groups under faults, or repeat one SEED and print its events
 sim:
 	$(if $(SEED),TRACE=1 SEED=$(SEED),SEEDS=$(SEEDS) FROM=$(FROM)) \
 		cargo test --locked --profile sim --features sim --test sim -- --nocapture $(if $(SEED)$(SCENARIO),seeds)
 
+## Build the simulation without running it
 sim-build:
 	cargo test --locked --profile sim --features sim --test sim --no-run
 
-# The seeds that are due before a release. They run without openraft's check of its own state at each access, which takes an
-# eighth of the time.
+# These runs turn off openraft's validation of its state at each access, which would take an eighth of their time.
 LONG = cargo test --locked --profile sim --config profile.sim.incremental=false \
 	--config profile.sim.package.validit.debug-assertions=false --features sim --test sim -- --nocapture --exact seeds
+## Simulate thousands of seeds of each scenario, as required before a release
 sim-long:
 	SEEDS=1000 $(LONG)
 	SEEDS=10000 SCENARIO=takeover $(LONG)
 	SEEDS=2000 SCENARIO=exits $(LONG)
 	SEEDS=5000 SCENARIO=versions $(LONG)
 
-# Real processes under the faults of a real network, with sessions of TTL seconds. It needs root, iproute2 and nftables.
-# `tests/network/run --help` explains the values of FAULTS, and the further OPTIONS.
+# TTL is the time to live of the sessions, in seconds. `tests/network/run --help` explains FAULTS and OPTIONS.
 TTL ?= 5
 FAULTS ?= all
 JOBS ?= 8
 NETWORK = tests/network/run $(or $(CARGO_TARGET_DIR),target)/release/quorate-network-faults --jobs $(JOBS) $(OPTIONS)
+## Run real processes behind firewalls and proxies that fail (needs root, iproute2 and nftables)
 network:
 	cargo build --locked --release -p quorate-network-faults
 	$(NETWORK) --ttl $(TTL) $(FAULTS)
 
-# The three scenarios in which a network imitates the end of a process best. The program is the one of `make verify`.
+# This uses the debug build, which `make verify` has already made.
+## Run the three network faults that look most like the exit of a process
 network-worst:
 	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
 	$(subst /release/,/debug/,$(NETWORK)) --ttl $(TTL) --rounds 2 --roles l,hl proxy:1@mesh c-proxy:7@mesh c-reset-in:7
 
-# How soon another process leads, and how soon the group accepts writes again after the end of its leader.
 ROUNDS ?= 20
+## Measure how soon an election has a new leader, and how soon writes succeed after Raft's leader ends
 takeover:
 	cargo build --locked --release -p quorate-network-faults
 	for role in hf hl; do \
@@ -124,36 +134,43 @@ takeover:
 	cargo run --locked --release -p quorate-bench -- \
 		compare --quick --workloads failover --peers none --heartbeat-ms 200 --rounds $(ROUNDS)
 
-# The power goes on all members of a group at once, at so many moments of so many recordings of real members.
+# The test records the disk writes of real members. An image is the content of their disks at one moment of a recording.
 IMAGES ?= 5000
+## Restart groups from IMAGES moments at which all members could have lost power
 power:
 	IMAGES=$(IMAGES) \
 		cargo test --locked --profile sim --features sim --test sim -- --nocapture --exact power
 
-# Real processes that are killed and stopped under load, so often, then for so many seconds under clients from outside, and
-# at every named point of the code.
+# KILLS and PAUSES are the numbers of kills and pauses under load. OUTSIDE is the length, in seconds, of a further run with remote
+# clients. The tests also interrupt a member at each `Point` of src/fault.rs.
 KILLS ?= 300
 PAUSES ?= 50
 OUTSIDE ?= 600
+## Kill and pause real members under load, for longer than the ordinary tests do
 crash:
 	KILLS=$(KILLS) PAUSES=$(PAUSES) OUTSIDE=$(OUTSIDE) \
 		cargo test --locked --features sim --test it crash -- --nocapture --test-threads 1
 
+## Format the sources, and apply clippy's suggestions
 fix:
 	cargo fmt --all
 	cargo clippy --fix --allow-dirty --allow-staged --all-targets
 
-# Needs cargo-deny. `cargo deny check advisories` is apart, because it needs a database from the network.
+# This leaves out `cargo deny check advisories`, which downloads a database.
+## Check the licences, sources and bans of the dependencies (needs cargo-deny)
 audit:
 	cargo deny check bans licenses sources
 
-# Puts known bugs back, one at a time, and has them found within so many seeds.
+# The number of seeds within which the simulation must find each bug. BUG selects one bug by its name.
 BUG_SEEDS ?= 400
+## Enable each known bug in turn, and check that the simulation finds it
 bugs:
 	BUG_SEEDS=$(BUG_SEEDS) $(if $(BUG),BUG=$(BUG)) \
 		cargo test --locked --profile sim --features sim --test sim -- --nocapture bugs_are_found
 
-# Needs a nightly compiler and cargo-fuzz; see fuzz/README.md. Goes on after a finding, and fails in the end.
+# After a finding, the remaining fuzzers still run, and make fails at the end. See fuzz/README.md.
+SECONDS ?= 60
+## Run each fuzzer for SECONDS seconds (needs a nightly compiler and cargo-fuzz)
 fuzz:
 	cd fuzz && cargo +nightly fuzz build
 	cd fuzz && failed=; for target in $$(cargo +nightly fuzz list); do \
@@ -162,13 +179,15 @@ fuzz:
 			-max_total_time=$(SECONDS) -timeout=30 -print_final_stats=1 || failed="$$failed $$target"; \
 	done; test -z "$$failed" || { echo "findings in:$$failed"; exit 1; }
 
-# Members of each released version are upgraded to this one, one by one under writes, and back. The same program is built
-# against each version, with that version's lock file. In each version its manifest finds the library three folders above.
+# The program in tests/released/member is built against each version, with the lock file of that version. Its manifest expects the
+# library three folders up, so it is copied to this path in the tree of each version.
 MEMBER = target/released/member
 UPGRADE_TEST = cargo test --manifest-path $(MEMBER)/Cargo.toml --features levels --target-dir target/outside/build
+## Upgrade a group of each released version to this one under writes, and downgrade it again
 upgrade: upgrade-build
 	$(MAKE) upgrade-run
 
+## First step of upgrade: build a member of each version
 upgrade-build:
 	set -e; for version in $(RELEASED); do \
 		git cat-file -e $$version^{commit} 2> /dev/null || \
@@ -187,6 +206,7 @@ upgrade-build:
 	cp Cargo.lock $(MEMBER)
 	$(UPGRADE_TEST) --no-run
 
+## Second step of upgrade: run the test
 upgrade-run:
 	set -e; for version in $(RELEASED); do \
 		echo "from $$version:"; \

@@ -1,4 +1,4 @@
-# Scrapes three members on this machine: see docs/kubernetes.md.
+# Scrapes three members on this machine: see docs/getting-started.md.
 global: { scrape_interval: 1s, evaluation_interval: 1s }
 rule_files: [alerts.yml]
 scrape_configs:

@@ -95,7 +95,7 @@ pub enum LeaderLoss {
     HandedOver,
     /// The leader's process seems to have ended: a new connection to its address has failed.
     ProcessEnded,
-    /// The leader has sent no message for an election timeout.
+    /// The leader has sent no message for four heartbeats or more.
     Silent,
     /// The leader still runs, but no majority of the voters answers it.
     NoMajority,

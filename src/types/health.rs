@@ -104,7 +104,7 @@ pub enum Alarm {
     QuotasDiffer,
     /// This member's disk is nearly full.
     DiskNearlyFull,
-    /// Within the last ten seconds, a sync of this member's log has taken more than half an election timeout.
+    /// Within the last ten seconds, a sync of this member's log has taken more than 2.5 heartbeats.
     SlowDisk,
     /// The members have different states, and no majority has the same one: see
     /// [`Status::states_differ_at`](super::Status::states_differ_at).
@@ -114,7 +114,7 @@ pub enum Alarm {
         /// The member with the wrong state.
         member: NodeId,
     },
-    /// This member's calls to another member have failed for more than an election timeout. The leader calls each
+    /// This member's calls to another member have failed for more than five heartbeats. The leader calls each
     /// member with every heartbeat, and a follower about every twenty heartbeats.
     Unreachable {
         /// The member that does not answer.

@@ -52,8 +52,7 @@ pub struct Status {
     /// The id of the group. It is the same on all members.
     pub group: u128,
     /// The leader of the Raft group, as far as this node knows. It is `None` if a follower has not heard from the
-    /// leader for two election timeouts (ten heartbeats), or if this node is the leader and has not heard from a
-    /// majority for that long.
+    /// leader for ten heartbeats, or if this node is the leader and has not heard from a majority for that long.
     ///
     /// To choose a leader among the processes of your application, use an [election](crate::recipes::Election) instead
     /// of this field. An election gives its leader a fencing token.

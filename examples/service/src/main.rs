@@ -1,5 +1,5 @@
 //! A small service to copy: it starts from its environment, answers probes, exports metrics, and stops cleanly.
-//! `docs/kubernetes.md` shows how to run it.
+//! `docs/getting-started.md` runs it on one machine, and `docs/kubernetes.md` in containers.
 //!
 //! | variable | meaning |
 //! |---|---|

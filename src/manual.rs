@@ -1,0 +1,50 @@
+//! The manual: one module for each document of the repository. The [README](crate::_docs::readme) lists them by topic.
+
+// Only rustdoc compiles this file. It also runs the programs in the documents as doctests.
+//
+// A document links to another one with the path of that file as the label, and defines the label at its end. Markdown
+// uses the first definition of a label. So the definitions that `links!` puts in front redirect the links to these modules.
+macro_rules! documents {
+    ($($module:ident: $path:literal,)*) => {
+        macro_rules! links {
+            () => { concat!($("[", $path, "]: crate::_docs::", stringify!($module), "\n",)* "\n") };
+        }
+        $(
+            #[doc = links!()]
+            #[doc = include_str!(concat!("../", $path))]
+            pub mod $module {}
+        )*
+    };
+}
+
+documents! {
+    readme: "README.md",
+    architecture: "ARCHITECTURE.md",
+    changelog: "CHANGELOG.md",
+    contributing: "CONTRIBUTING.md",
+    design: "DESIGN.md",
+    security: "SECURITY.md",
+    api: "docs/api.md",
+    backup: "docs/backup.md",
+    building: "docs/building.md",
+    cli: "docs/cli.md",
+    etcd: "docs/etcd.md",
+    etcd_model: "docs/etcd-model.md",
+    getting_started: "docs/getting-started.md",
+    guarantees: "docs/guarantees.md",
+    health: "docs/health.md",
+    kubernetes: "docs/kubernetes.md",
+    limits: "docs/limits.md",
+    logging: "docs/logging.md",
+    metrics: "docs/metrics.md",
+    operations: "docs/operations.md",
+    options: "docs/options.md",
+    recipes: "docs/recipes.md",
+    recovery: "docs/recovery.md",
+    speed: "docs/speed.md",
+    storage: "docs/storage.md",
+    testing: "docs/testing.md",
+    tls: "docs/tls.md",
+    ui: "docs/ui.md",
+    upgrading: "docs/upgrading.md",
+}

@@ -278,22 +278,15 @@ impl Request {
     }
 
     /// Whether the request and its answer are small enough to be batched with other requests in one call. That is true
-    /// for a read of one key, a write that returns no values and few keys, or a renewal of a few leases.
+    /// for a read of one key, a forwarded write that returns no values and few keys, or a renewal of a few leases.
     pub(crate) fn is_small(&self) -> bool {
         match self {
             Self::Query(query) => query.txn.as_get().is_some(),
             Self::KeepAlive { leases, .. } => leases.len() <= FEW_LEASES,
-            // Forwarded proposals are exempt from the limits on number and size in the next arm: the follower that
-            // forwards them has already validated them.
+            // A client batches its own writes before they become a request.
             Self::Propose { proposals, forwarded: true } => {
                 proposals.iter().all(EncodedProposal::has_small_answer)
             }
-            Self::Propose { proposals, forwarded: false } => match &proposals[..] {
-                // A grant may fail the leader's validation (its time to live can be too short), and that would fail
-                // the whole batch.
-                [only] => only.is_small() && only.summary.kind != CommandKind::Grant,
-                _ => false,
-            },
             _ => false,
         }
     }
@@ -429,18 +422,16 @@ mod tests {
     #[test]
     fn requests_with_large_answers_are_not_small() {
         let propose = |command: Command, forwarded| {
-            let proposals = vec![command.clone().into(); if forwarded { 3 } else { 1 }];
-            Request::Propose { proposals, forwarded }.is_small()
+            Request::Propose { proposals: vec![command.into(); 3], forwarded }.is_small()
         };
-        for forwarded in [false, true] {
-            let small = |op: Op| propose(Command::Txn(TxnOp::single(op.0)), forwarded);
-            assert!(small(Op::put("k", "v")) && small(Op::delete("k")));
-            assert_eq!(small(Op::put("k", vec![0; 16 << 10])), forwarded);
-            assert!(!small(Op::put("k", "v").prev()) && !small(Op::delete("k").prev()));
-            assert!(!small(Op::get("k")) && !small(Op::range("a".."b")));
-            assert!(small(Op::put("k", "v").lease(LeaseId::from(7))));
-            assert!(!small(Op::txn([], [Op::get("k")], [])) && small(Op::txn([], [], [])));
-            assert!(!propose(Command::Compact(Revision::from(1)), forwarded));
-        }
+        let txn = |op: Op| Command::Txn(TxnOp::single(op.0));
+        let small = |op: Op| propose(txn(op), true);
+        assert!(small(Op::put("k", vec![0; 16 << 10])) && small(Op::delete("k")));
+        assert!(!small(Op::put("k", "v").prev()) && !small(Op::delete("k").prev()));
+        assert!(!small(Op::get("k")) && !small(Op::range("a".."b")));
+        assert!(small(Op::put("k", "v").lease(LeaseId::from(7))));
+        assert!(!small(Op::txn([], [Op::get("k")], [])) && small(Op::txn([], [], [])));
+        assert!(!propose(Command::Compact(Revision::from(1)), true));
+        assert!(!propose(txn(Op::put("k", "v")), false), "the client has batched it");
     }
 }

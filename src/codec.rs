@@ -15,7 +15,6 @@
 
 pub(crate) mod buffers;
 pub(crate) mod layout;
-pub(crate) mod pool;
 
 use bincode::config::Config;
 use bincode::de::read::{BorrowReader, Reader};

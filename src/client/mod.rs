@@ -60,7 +60,6 @@ pub(crate) mod sender;
 mod session;
 mod value;
 mod watch;
-mod write_batcher;
 mod writes;
 
 pub use lease::{
@@ -80,16 +79,15 @@ pub(crate) use watch::staleness::Staleness;
 pub use watch::{Watch, WatchBuilder};
 pub use writes::{Compact, Delete, DeleteIf, DeletePrev, Put, PutIf, PutPrev, Txn};
 
-use crate::error::{Error, Reason, Result};
+use crate::error::Result;
 use crate::types::{KeyRange, KeyValue, Revision};
-use futures::future::{Either, select};
+use futures::{FutureExt, select_biased};
 use outage::Diagnosis;
 use router::Router;
 use runtime::{ForkSafe, RuntimeHandle};
 use sender::{RequestSender, Service};
 use session::keep_alive::KeepAliveTask;
 use std::fmt;
-use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use watch::handle::WatchMultiplexer;
@@ -157,7 +155,7 @@ impl Client {
         runtime: RuntimeHandle,
         timeout: Duration,
     ) -> Self {
-        let writes = SharedWrites::batching(service.clone(), runtime.clone(), true);
+        let writes = SharedWrites::batching(service.clone(), &runtime, true);
         let sender = RequestSender::new(service, runtime, timeout, writes).remote();
         Self::on(sender.explaining(router.as_ref().map(Router::diagnosis)), router)
     }
@@ -269,13 +267,13 @@ impl Client {
     /// ```
     pub async fn clear_up(&self) -> Result<()> {
         let (sender, waited) = (self.sender(), self.sender().timeout());
-        match select(pin!(sender.runtime().cleanups_done()), pin!(sender.sleep(waited))).await {
-            // Nothing is pending, but that need not mean success: if the node was shut down, the background task has
-            // discarded its revocations and deletions. So request the status, which fails with `Closed` in that case.
-            Either::Left(_) => self.status().await.map(drop),
-            Either::Right(_) if sender.has_ended() => Err(sender.closed()),
-            Either::Right(_) => Err(Error::new(Reason::DeadlinePassed { waited })),
+        select_biased! {
+            () = sender.runtime().cleanups_done().fuse() => {}
+            () = sender.sleep(waited).fuse() => return Err(sender.late(waited)),
         }
+        // Nothing is pending, but that need not mean success: if the node was shut down, the background task has
+        // discarded its revocations and deletions. So request the status, which fails with `Closed` in that case.
+        self.status().await.map(drop)
     }
 
     /// Returns a client of the same group without a namespace.

@@ -8,8 +8,7 @@
 //! ```
 //!
 //! It does not matter which member leads, because every member forwards writes. So all requests go to the same
-//! endpoint. At first that is the one that answered first during `connect`, which is probably the nearest. The one
-//! exception are the small writes of a client that writes often ([`direct_writes`]).
+//! endpoint. At first that is the one that answered first during `connect`, which is probably the nearest.
 //!
 //! A member that is cut off from the others still answers, but it can neither carry out writes nor learn of changes. So
 //! a background task regularly checks whether the current endpoint *has a quorum*: whether it can serve a linearizable
@@ -25,18 +24,15 @@
 //! - Endpoints that the application has configured are never removed, even if the list of members does not contain
 //!   their addresses: a configured host name may still resolve to a member.
 
-mod direct_writes;
 mod endpoints;
 mod failures;
 
 pub(super) use self::failures::describe_failures;
 
-use self::direct_writes::{DirectWrites, Route};
 use self::endpoints::{Endpoints, KnownEndpoint, Leaderless};
 use self::failures::{is_endpoint_failure, may_need_more_time};
 use super::backoff::{jitter, random};
 use super::outage::{Diagnosis, unreached};
-use super::sender::Service;
 use crate::api::{Call, Query, Request, Response};
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
@@ -44,9 +40,9 @@ use crate::types::{Consistency, Status, TxnOp};
 use crate::wire::{
     Endpoint as WireEndpoint, RenewalConnections, RpcClient, Security, propose_blocking,
 };
-use futures::FutureExt;
-use futures::future::{BoxFuture, Either, ready, select, select_ok};
+use futures::future::{BoxFuture, ready, select_ok};
 use futures::stream::{FuturesUnordered, StreamExt};
+use futures::{FutureExt, select_biased};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll};
@@ -90,8 +86,7 @@ struct Inner {
     /// at the old endpoint.
     watch_endpoint: watch::Sender<String>,
     failed: Arc<Notify>,
-    direct_writes: Arc<DirectWrites>,
-    /// The tasks that run [`refresh`], [`find_routes`] and [`notice_proxy`].
+    /// The tasks that run [`refresh`] and [`notice_proxy`].
     task: Mutex<JoinSet<()>>,
 }
 
@@ -124,7 +119,6 @@ impl Router {
             }),
             watch_endpoint,
             failed: Arc::default(),
-            direct_writes: Arc::default(),
             task: Mutex::default(),
         }));
         router.0.update_members(status, true);
@@ -134,11 +128,6 @@ impl Router {
         }
         let refresh = refresh(Arc::downgrade(&router.0), Arc::clone(&router.0.failed));
         lock(&router.0.task).spawn_on(refresh, runtime);
-        if uses_members {
-            let routes =
-                find_routes(Arc::downgrade(&router.0), Arc::clone(&router.0.direct_writes));
-            lock(&router.0.task).spawn_on(routes, runtime);
-        }
         if uses_members
             && !router.0.configured.iter().any(|address| router.0.is_advertised(address))
         {
@@ -170,18 +159,9 @@ impl Router {
             matches!(call.request, Request::KeepAlive { .. } | Request::RenewSessions(_));
         let is_long = call.timeout >= FAIR_TIMEOUT || is_renewal;
         let is_watch = matches!(call.request, Request::Watch(_));
-        let (address, answer) = match self.0.route_for(&call) {
-            Some(route) => {
-                let sent = self.0.direct_writes.send(route, call, is_endpoint_failure).await;
-                // Later serializable reads name the revision of these writes, and should still share their calls.
-                sent.1.iter().for_each(|response| self.0.current().1.observe(response));
-                sent
-            }
-            None if is_watch => match self.watch_changes(call).await {
-                Some(answer) => answer,
-                None => return Err(Reason::ConnectionLost.into()),
-            },
-            None => {
+        let (address, answer) = match is_watch {
+            true => self.watch_changes(call).await.ok_or(Reason::ConnectionLost)?,
+            false => {
                 let (address, stub) = self.0.current();
                 let mut dropped = DroppedCall(Some(Arc::clone(&self.0.failed)));
                 let answer = match is_renewal {
@@ -257,9 +237,9 @@ impl Router {
                 && *watch_endpoint.borrow_and_update() == address
             {}
         };
-        match select(pin!(stub.call(call)), pin!(elsewhere)).await {
-            Either::Left((answer, _)) => Some((address.clone(), answer)),
-            Either::Right(_) => {
+        select_biased! {
+            answer = stub.call(call).fuse() => Some((address.clone(), answer)),
+            () = elsewhere.fuse() => {
                 stub.close_follows();
                 None
             }
@@ -305,17 +285,6 @@ impl Inner {
         let endpoints = self.endpoints();
         let current = &endpoints.all[endpoints.current];
         (current.address.clone(), current.stub.clone())
-    }
-
-    /// Returns a route if the call should go directly to the leader. A client whose endpoint is not an advertised
-    /// address gets none: the endpoint may be a proxy or an encrypting tunnel, which writes must not bypass.
-    fn route_for(&self, call: &Call) -> Option<Arc<Route>> {
-        let is_at_member = || {
-            let Endpoints { all, current, members, .. } = &*self.endpoints();
-            members.iter().any(|(_, address)| *address == all[*current].address)
-        };
-        let may_be_direct = self.uses_members && call.request.is_write() && is_at_member();
-        may_be_direct.then(|| self.direct_writes.choose(call))?
     }
 
     /// Records the failure of an endpoint. If it is the current one, the router switches to another endpoint.
@@ -551,13 +520,6 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
             inner.switch(&address, &other, &error);
         }
     }
-}
-
-/// Runs the background task of [`DirectWrites`], without keeping the router alive.
-async fn find_routes(router: Weak<Inner>, writes: Arc<DirectWrites>) {
-    let endpoint = || Some(Service::new(router.upgrade()?.current().1));
-    let connect = |address: &str| Some(Service::new(router.upgrade()?.endpoint(address).stub));
-    writes.run(endpoint, connect).await;
 }
 
 /// Detects whether the client can reach the group only through a proxy. Tries the advertised addresses of the members

@@ -8,10 +8,10 @@
 //!                                      └ request breaks a rule ──────────────────→ the `Reason`; nothing was sent
 //! ```
 //!
-//! Every request reaches the service through [`RequestSender::call_in`], which checks the request and enforces its
+//! Every request reaches the service through [`RequestSender::call`], which checks the request and enforces its
 //! deadline. If the application has limited the [concurrency](crate::Client::concurrency), a read or write waits for a
 //! permit first, and fails with `TooManyRequests` if it gets none in time. Concurrent small writes share a call for
-//! their first attempt ([`write_batcher`]).
+//! their first attempt ([`batches`]).
 //!
 //! Invariants
 //! - No call takes longer than its timeout. The stub of a remote member ends the call itself. A call to a member in
@@ -23,6 +23,7 @@
 //!   the client.
 //! - A write is applied once, no matter how often it is sent ([`request_ids`](super::request_ids)).
 
+mod batches;
 mod builders;
 mod queries;
 
@@ -36,14 +37,12 @@ use super::namespace::Namespace;
 use super::outage::{Diagnosis, explained};
 use super::request_ids::{RequestId, RequestIds};
 use super::runtime::RuntimeHandle;
-use super::write_batcher::{self, WriteBatcher};
 use crate::api::{self, Applied, Call, Command, EncodedProposal, Request, RequestOrigin, Response};
 use crate::error::{Error, Reason, Result};
 use crate::types::{Consistency, OpKind, PutOp, Revision, TxnOp, TxnOutcome, limits};
-use futures::FutureExt;
-use futures::future::{Either, select};
+use crate::wire::Batcher;
+use futures::{FutureExt, select_biased};
 use std::fmt;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -100,19 +99,17 @@ pub(crate) struct RequestSender {
 #[derive(Default)]
 pub(crate) struct SharedWrites {
     request_ids: RequestIds,
-    batcher: Option<WriteBatcher>,
+    batcher: Option<Batcher<RequestSender>>,
 }
 
 impl SharedWrites {
     /// Small writes are sent to `service` in batches.
-    pub(crate) fn batching(service: Service, runtime: RuntimeHandle, is_remote: bool) -> Arc<Self> {
-        let sender = RequestSender::new(service, runtime.clone(), TIMEOUT_DEFAULT, Arc::default());
-        let sender = Arc::new(RequestSender { is_remote, ..sender });
-        let send = move |proposals, timeout| {
-            let sender = Arc::clone(&sender);
-            async move { sender.propose_all(proposals, Some(timeout)).await }.boxed()
-        };
-        let batcher = Some(WriteBatcher::new(runtime, Arc::new(send)));
+    pub(crate) fn batching(
+        service: Service,
+        runtime: &RuntimeHandle,
+        is_remote: bool,
+    ) -> Arc<Self> {
+        let batcher = Some(batches::batcher(service, runtime, is_remote));
         Arc::new(Self { request_ids: RequestIds::default(), batcher })
     }
 
@@ -131,13 +128,6 @@ struct PendingWrite {
     /// The timeout of the write, and when it ends.
     total: Duration,
     deadline: Instant,
-}
-
-/// How the first attempt of a write is made, or how it has ended.
-enum FirstAttempt {
-    /// In a call of its own, within this span if there is one already.
-    Alone(Option<Span>),
-    FailedInBatch(Error),
 }
 
 /// How fresh the answer of a read must be.
@@ -206,11 +196,6 @@ impl RequestSender {
         Self { permits, ..self.clone() }
     }
 
-    #[cfg(test)]
-    pub(super) fn batcher_for_test(&self) -> &WriteBatcher {
-        self.writes.batcher.as_ref().expect("the client batches its writes")
-    }
-
     pub(super) fn namespace(&self) -> &Namespace {
         &self.namespace
     }
@@ -237,6 +222,11 @@ impl RequestSender {
     /// The error of requests after the runtime has ended, or in a forked process.
     pub(crate) fn closed(&self) -> Error {
         self.runtime.closed()
+    }
+
+    /// The error after [`Self::sleep`] has ended a wait: a timeout, unless the runtime has ended.
+    pub(super) fn late(&self, waited: Duration) -> Error {
+        if self.has_ended() { self.closed() } else { Reason::DeadlinePassed { waited }.into() }
     }
 
     pub(crate) fn timeout(&self) -> Duration {
@@ -329,12 +319,15 @@ impl RequestSender {
         // A batch can fail for the sake of another write, so only a write that can be retried is batched.
         let batcher = self.writes.batcher.as_ref();
         let batcher = batcher.filter(|_| origin.is_some() && write.proposal.is_small());
-        let in_flight = batcher.map(WriteBatcher::begin);
-        let batcher = batcher.filter(|_| matches!(in_flight, Some((_, true))));
-        let first = match batcher.map(|batcher| submit(batcher, &write)) {
-            None => FirstAttempt::Alone(None),
-            Some(Err(span)) => FirstAttempt::Alone(span),
-            Some(Ok(answer)) => match answer.await {
+        let in_flight = batcher.map(Batcher::begin);
+        let now = Instant::now();
+        let wait = write.deadline.saturating_duration_since(now).min(attempt_max(total));
+        let mut failed = None;
+        if let (Some(batcher), Some((_, true))) = (batcher, &in_flight)
+            && wait >= batches::TIME_MIN
+        {
+            let answer = batcher.submit(write.proposal.clone(), now + wait);
+            match answer.instrument(request_span("propose", wait, origin)).await {
                 Some(Ok(applied)) => {
                     self.observe_revision(applied.revision());
                     return Ok(applied);
@@ -342,19 +335,23 @@ impl RequestSender {
                 Some(Err(error)) if is_result_of_apply(&error) => {
                     return Err(mark_lost_answer(error));
                 }
-                Some(Err(error)) => FirstAttempt::FailedInBatch(error),
+                Some(Err(error)) => failed = Some(error),
                 None if time_left(write.deadline).is_zero() => {
                     let late = Reason::DeadlinePassed { waited: total };
                     return Err(self.final_error(late.into(), total));
                 }
-                None => FirstAttempt::Alone(None),
-            },
-        };
-        Box::pin(self.propose_alone(write, first)).await
+                None => {}
+            }
+        }
+        Box::pin(self.propose_alone(write, failed)).await
     }
 
-    /// Sends a write in calls of its own until it is answered.
-    async fn propose_alone(&self, write: PendingWrite, mut first: FirstAttempt) -> Result<Applied> {
+    /// Sends a write in calls of its own until it is answered. `failed` is the error of its attempt in a batch.
+    async fn propose_alone(
+        &self,
+        write: PendingWrite,
+        mut failed: Option<Error>,
+    ) -> Result<Applied> {
         let PendingWrite { mut proposal, mut id, total, deadline } = write;
         let mut backoff = Backoff::retry();
         // Becomes true once a failed attempt may have been applied.
@@ -367,20 +364,17 @@ impl RequestSender {
             // Without a request id the group cannot detect duplicates, so the client must not resend the write after a
             // timeout. Such an attempt therefore gets all the remaining time.
             let wait = origin.map_or(time_left(deadline), |_| attempt_timeout(deadline, total));
-            let (error, was_batched) =
-                match std::mem::replace(&mut first, FirstAttempt::Alone(None)) {
-                    FirstAttempt::FailedInBatch(error) => (error, true),
-                    FirstAttempt::Alone(span) => {
-                        match self.propose_one(proposal.clone(), wait, span).await {
-                            Ok(Ok(applied)) => return Ok(applied),
-                            // The group stores this result under the request id, so a retry would get the same error.
-                            Ok(Err(error)) if is_result_of_apply(&error) => {
-                                return Err(mark_lost_answer(error));
-                            }
-                            Ok(Err(error)) | Err(error) => (error, false),
-                        }
+            let (error, was_batched) = match failed.take() {
+                Some(error) => (error, true),
+                None => match self.propose_one(proposal.clone(), wait).await {
+                    Ok(Ok(applied)) => return Ok(applied),
+                    // The group stores this result under the request id, so a retry would get the same error.
+                    Ok(Err(error)) if is_result_of_apply(&error) => {
+                        return Err(mark_lost_answer(error));
                     }
-                };
+                    Ok(Err(error)) | Err(error) => (error, false),
+                },
+            };
             is_unknown |= error.may_have_applied();
             let failure =
                 |error| Err(self.final_error(error, total).unknown_outcome_if(is_unknown));
@@ -430,12 +424,12 @@ impl RequestSender {
     async fn request_id(&self, deadline: Instant, total: Duration) -> Result<Option<RequestId>> {
         let (ids, late) = (&self.writes.request_ids, Reason::DeadlinePassed { waited: total });
         let next = ids.next(&self.runtime, deadline, || self.without_request_ids().register());
-        match select(pin!(next), pin!(self.sleep_until(deadline))).await {
-            Either::Left((id, _)) => id,
-            Either::Right(_) if self.has_ended() => Err(self.closed()),
-            Either::Right(_) => {
-                Err(self.final_error(ids.last_error().unwrap_or(late.into()), total))
-            }
+        select_biased! {
+            id = next.fuse() => id,
+            () = self.sleep_until(deadline).fuse() => Err(match self.has_ended() {
+                true => self.closed(),
+                false => self.final_error(ids.last_error().unwrap_or(late.into()), total),
+            }),
         }
     }
 
@@ -473,7 +467,7 @@ impl RequestSender {
         loop {
             let sent = Instant::now();
             let wait = attempt_timeout(deadline, total).min(longest);
-            let answer = self.propose_one(proposal.clone(), wait, None).await;
+            let answer = self.propose_one(proposal.clone(), wait).await;
             let pause = backoff.next();
             match answer.and_then(|outcome| outcome) {
                 Err(error) if is_transient(&error) && self.has_time_after(pause, deadline) => {
@@ -490,10 +484,9 @@ impl RequestSender {
         &self,
         proposal: EncodedProposal,
         timeout: Duration,
-        span: Option<Span>,
     ) -> Result<Result<Applied>> {
         let request = Request::Propose { proposals: vec![proposal], forwarded: false };
-        let mut outcomes = self.outcomes(1, self.call_in(span, request, Some(timeout)).await?)?;
+        let mut outcomes = self.outcomes(1, self.call(request, Some(timeout)).await?)?;
         outcomes.pop().ok_or_else(|| malformed("number of outcomes").unknown_outcome())
     }
 
@@ -520,18 +513,8 @@ impl RequestSender {
     }
 
     /// Sends a request once, and waits for its answer until the timeout.
-    pub(crate) fn call(
+    pub(crate) async fn call(
         &self,
-        request: Request,
-        timeout: Option<Duration>,
-    ) -> impl Future<Output = Result<Response>> + Send {
-        self.call_in(None, request, timeout)
-    }
-
-    /// Like [`Self::call`]. `span` is the span of the request, if it was created already.
-    async fn call_in(
-        &self,
-        span: Option<Span>,
         request: Request,
         timeout: Option<Duration>,
     ) -> Result<Response> {
@@ -542,7 +525,7 @@ impl RequestSender {
         if self.has_ended() {
             return Err(self.closed());
         }
-        let span = span.unwrap_or_else(|| request_span(request.name(), timeout, request.origin()));
+        let span = request_span(request.name(), timeout, request.origin());
         let answer = self.service.clone().oneshot(Call { request, timeout });
         // The service is polled inside the runtime as well: a member in this process has timers of its own.
         let answer = self.runtime.poll_inside(async {
@@ -554,10 +537,10 @@ impl RequestSender {
             // The `async` block creates the timer only when it is polled. A member in this process answers most reads
             // at the first poll, so they need no timer.
             let timer = async { tokio::time::sleep(timeout).await };
-            match select(pin!(answer), pin!(timer)).await {
-                Either::Left((answer, _)) => answer,
+            select_biased! {
+                answer = answer.fuse() => answer,
                 // What has become of the request is unknown here, so a write may have been applied.
-                Either::Right(_) => {
+                () = timer.fuse() => {
                     let late = Error::new(Reason::DeadlinePassed { waited: timeout });
                     Err(if is_write { late.unknown_outcome() } else { late })
                 }
@@ -633,21 +616,6 @@ impl RequestSender {
 fn encode(command: Command) -> Result<EncodedProposal> {
     api::check_command(&command)?;
     Ok(EncodedProposal::of_client(command))
-}
-
-/// Queues a write for a batch. Fails if the write has to go alone: it has little time, or it is traced, and the
-/// member's spans have to become children of the span that the error then carries.
-fn submit<'a>(
-    batcher: &'a WriteBatcher,
-    write: &PendingWrite,
-) -> Result<impl Future<Output = Option<Result<Applied>>> + use<'a>, Option<Span>> {
-    let now = Instant::now();
-    let wait = write.deadline.saturating_duration_since(now).min(attempt_max(write.total));
-    let span = request_span("propose", wait, write.proposal.origin());
-    if !span.is_disabled() || wait < write_batcher::TIME_MIN {
-        return Err(Some(span));
-    }
-    Ok(batcher.submit(write.proposal.clone(), now + wait))
 }
 
 fn request_span(of: &str, timeout: Duration, write: Option<RequestOrigin>) -> Span {

@@ -27,15 +27,15 @@ pub(super) mod staleness;
 
 use super::Client;
 use crate::api;
-use crate::error::{Error, Reason, Result};
+use crate::error::{Error, Result};
 use crate::types::{Changes, Event, KeyRange, KeyValue, Revision};
 use buffer::WatchBuffer;
-use futures::Stream;
-use futures::future::{BoxFuture, Either, poll_fn, select};
+use futures::future::{BoxFuture, poll_fn};
+use futures::{FutureExt, Stream, select_biased};
 use messages::{WatchId, WatchPlan};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::IntoFuture;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -317,12 +317,9 @@ impl Watch {
             if sender.has_ended() {
                 return Err(sender.closed());
             }
-            match select(pin!(client.multiplexer().prompt(&buffer)), pin!(sender.sleep(waited)))
-                .await
-            {
-                Either::Left((arrived, _)) => arrived,
-                Either::Right(_) if sender.has_ended() => Err(sender.closed()),
-                Either::Right(_) => Err(Reason::DeadlinePassed { waited }.into()),
+            select_biased! {
+                arrived = client.multiplexer().prompt(&buffer).fuse() => arrived,
+                () = sender.sleep(waited).fuse() => Err(sender.late(waited)),
             }
         }
     }

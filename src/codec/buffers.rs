@@ -1,10 +1,9 @@
-//! Buffers that are used again, so that encoding a message, a row or the input of a hash allocates nothing.
+//! Buffers that are used again, so that encoding a row, a batch of the log or the input of a hash allocates nothing.
 
-use bytes::Bytes;
 use std::cell::Cell;
 
 /// A buffer with a larger capacity is freed after use, so that one large value does not keep its memory.
-pub(crate) const KEPT_BYTES_MAX: usize = 512 << 10;
+const KEPT_BYTES_MAX: usize = 512 << 10;
 
 thread_local! {
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
@@ -26,11 +25,6 @@ pub(crate) fn emptied(mut buffer: Vec<u8>) -> Vec<u8> {
     if buffer.capacity() <= KEPT_BYTES_MAX { buffer } else { Vec::new() }
 }
 
-/// The emptied buffer of a message that was sent. A new buffer if a clone of `message` still exists.
-pub(crate) fn reclaimed(message: Bytes) -> Vec<u8> {
-    if message.is_unique() { emptied(message.into()) } else { Vec::new() }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -42,13 +36,5 @@ mod tests {
             let (length, capacity) = with_scratch(|buffer| (buffer.len(), buffer.capacity()));
             assert_eq!((length, capacity >= bytes), (0, is_kept));
         }
-    }
-
-    #[test]
-    fn a_message_is_reclaimed_only_after_its_last_clone() {
-        let message = Bytes::from(vec![1; 1000]);
-        assert_eq!(reclaimed(message.clone()).capacity(), 0);
-        let buffer = reclaimed(message);
-        assert_eq!((buffer.len(), buffer.capacity()), (0, 1000));
     }
 }

@@ -37,7 +37,6 @@ use super::tables::{self, Tables};
 use crate::api::level::Level;
 use crate::api::{Applied, Command, EncodedProposal, Position, check_txn};
 use crate::codec::layout::layout;
-use crate::codec::pool::{Pool, Pooled};
 use crate::error::{Fault, Reason};
 use crate::fault::{Point, point};
 use crate::lmdb::ReadTxn;
@@ -76,7 +75,7 @@ pub(crate) enum EntryBody {
 #[derive(Debug)]
 pub(crate) struct Batch {
     /// One outcome for each entry. `None` if the entry has no command.
-    pub(crate) outcomes: Pooled<Option<Outcome>>,
+    pub(crate) outcomes: Vec<Option<Outcome>>,
     /// The newest revision.
     pub(crate) revision: Revision,
     /// The memtable with the changes of keys, and the numbers of these changes in it.
@@ -131,7 +130,6 @@ pub(crate) struct Core {
     lease_keys: LeaseKeyCounts,
     /// The head at the last call of [`Core::freeze`].
     frozen_at: Head,
-    outcomes: Pool<Option<Outcome>>,
 }
 
 impl std::fmt::Debug for Core {
@@ -158,7 +156,6 @@ impl Core {
             clients,
             lease_keys: LeaseKeyCounts::default(),
             frozen_at: head,
-            outcomes: Pool::new(256 << 10),
         })
     }
 
@@ -183,7 +180,7 @@ impl Core {
             leases: Vec::new(),
             compacted: None,
         };
-        let mut outcomes = self.outcomes.take(entries.clone().count().next_power_of_two());
+        let mut outcomes = Vec::with_capacity(entries.clone().count());
         let mut checkpoints = Vec::new();
         for entry in entries {
             outcomes.push(writer.entry(entry)?);
@@ -261,7 +258,7 @@ impl Core {
     /// slow, so the caller can do that on another thread.
     pub(crate) fn flushed(&mut self, recent: RecentFlushes) -> impl Send + use<> {
         if self.active.is_empty() {
-            // The writes have paused. The successor of an empty memtable keeps no spare memory.
+            // The writes have paused. The successor of an empty memtable has a small hash table.
             self.active = Arc::new(self.active.successor());
         }
         (self.frozen.take(), std::mem::replace(&mut self.recent, recent))

@@ -21,7 +21,6 @@
 //! - An entry is stored before the index refers to it.
 
 use super::hash;
-use crate::codec::pool::{Pool, Pooled};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use std::num::NonZeroU32;
@@ -33,8 +32,6 @@ use std::sync::{Arc, OnceLock};
 const CHUNK: usize = 64;
 /// How often a size can double: enough for all entry numbers.
 const DOUBLINGS: usize = 27;
-/// The most memory in chunks that dropped maps leave to their successors.
-const SPARE_BYTES_MAX: usize = 4 << 20;
 
 /// The map. A newer entry of a key hides the older ones.
 #[derive(Debug)]
@@ -69,15 +66,13 @@ impl<V> VersionedMap<V> {
     /// Creates an empty map, whose hash table has room for `keys` keys. The seed randomizes the hash table, so that
     /// clients cannot choose keys that collide.
     pub(super) fn new(seed: u64, keys: usize) -> Self {
-        let entries = ChunkedList::new(Pool::new(SPARE_BYTES_MAX));
+        let entries = ChunkedList::new();
         Self { entries, index: HashIndex::with_capacity(seed, keys), order: ArcSwap::default() }
     }
 
-    /// Creates the next map, with room for as many keys. Unless this map is empty, it reuses the chunks of earlier maps.
+    /// Creates the next map, with room for as many keys.
     pub(super) fn successor(&self) -> Self {
-        self.entries.pool.keep_spares(self.len() > 0);
-        let entries = ChunkedList::new(self.entries.pool.clone());
-        Self { entries, ..Self::new(self.seed(), self.keys()) }
+        Self::new(self.seed(), self.keys())
     }
 
     /// The seed that the map was created with.
@@ -303,9 +298,8 @@ impl KeyOrder {
 /// A list that grows in chunks of [`CHUNK`] entries. Entries never move.
 #[derive(Debug)]
 struct ChunkedList<T> {
-    pool: Pool<OnceLock<T>>,
     /// Group n has 2^n chunks.
-    groups: [Slots<OnceLock<Pooled<OnceLock<T>>>>; DOUBLINGS],
+    groups: [Slots<Slots<OnceLock<T>>>; DOUBLINGS],
     length: AtomicU32,
 }
 
@@ -317,8 +311,8 @@ fn allocated<T: Default>(slots: &Slots<T>, length: usize) -> &[T] {
 }
 
 impl<T> ChunkedList<T> {
-    fn new(pool: Pool<OnceLock<T>>) -> Self {
-        Self { pool, groups: [const { OnceLock::new() }; DOUBLINGS], length: AtomicU32::new(0) }
+    fn new() -> Self {
+        Self { groups: [const { OnceLock::new() }; DOUBLINGS], length: AtomicU32::new(0) }
     }
 
     /// The group of an entry, its chunk in the group, and its index in the chunk.
@@ -337,11 +331,7 @@ impl<T> ChunkedList<T> {
     fn push(&self, item: T) {
         let number = self.length.load(Memory::Relaxed);
         let (group, chunk, at) = Self::locate(number);
-        let chunk = allocated(&self.groups[group], 1 << group)[chunk].get_or_init(|| {
-            let mut chunk = self.pool.take(CHUNK);
-            chunk.resize_with(CHUNK, OnceLock::new);
-            chunk
-        });
+        let chunk = allocated(&allocated(&self.groups[group], 1 << group)[chunk], CHUNK);
         assert!(chunk[at].set(item).is_ok(), "the map has one writer");
         self.length.store(number + 1, Memory::Release);
     }

@@ -17,10 +17,10 @@ use crate::raft::member::backup::{self, Piece};
 use crate::raft::member::folder_backup::StoppedMember;
 use crate::raft::run_blocking;
 use crate::types::{BackupInfo, Restored};
-use futures::future::{Either, join, select};
+use futures::future::join;
+use futures::{FutureExt, select_biased};
 use std::io;
 use std::path::Path;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -115,9 +115,9 @@ impl Node {
             sleep(patience).await;
             Ok(())
         });
-        let written = match select(pin!(writing), pin!(late)).await {
-            Either::Left((written, _)) => written,
-            Either::Right((ended, _)) => {
+        let written = select_biased! {
+            written = writing.fuse() => written,
+            ended = late.fuse() => {
                 ended?;
                 Err(io::Error::new(io::ErrorKind::TimedOut, "its writer takes nothing"))
             }

@@ -43,7 +43,8 @@ use crate::raft::run_blocking;
 use crate::raft::state::State;
 use crate::types::{NodeId, Status};
 use crate::wire::Server;
-use futures::future::{BoxFuture, Either, select};
+use futures::future::BoxFuture;
+use futures::{FutureExt, select_biased};
 use handler::NodeHandler;
 use std::fmt;
 use std::mem::ManuallyDrop;
@@ -527,9 +528,9 @@ async fn unless_failed<T>(
     failed: watch::Receiver<Option<Error>>,
     future: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    match select(pin!(future), pin!(cause(failed))).await {
-        Either::Left((done, _)) => done,
-        Either::Right((cause, _)) => Err(cause),
+    select_biased! {
+        done = future.fuse() => done,
+        cause = cause(failed).fuse() => Err(cause),
     }
 }
 

@@ -23,8 +23,8 @@ use crate::raft::consensus::context::MemberContext;
 use crate::raft::requests::client_exits::end_client_sessions;
 use crate::raft::run_blocking;
 use crate::wire::{Endpoint, show_life};
-use futures::future::{Either, join_all, select};
-use std::pin::pin;
+use futures::future::join_all;
+use futures::{FutureExt, select_biased};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -97,14 +97,11 @@ async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle)
             connect_to_all(&context, &mut connections);
         }
         last = now;
-        let changed = async {
-            match select(pin!(left.changed()), pin!(leadership.changed())).await {
-                Either::Left(_) => true,
-                Either::Right(_) => false,
-            }
+        one_has_left = select_biased! {
+            _ = left.changed().fuse() => true,
+            _ = leadership.changed().fuse() => false,
+            () = sleep(left_to_wait.unwrap_or(heartbeat)).fuse() => false,
         };
-        one_has_left =
-            matches!(timeout(left_to_wait.unwrap_or(heartbeat), changed).await, Ok(true));
     }
 }
 

@@ -63,8 +63,7 @@ impl NodeBuilder {
                 let client_runtime =
                     RuntimeHandle::of_member(runtime.handle(), leases, self.detects_exits);
                 let batches = Gateway::for_batches(Arc::clone(&running.member.context));
-                let writes =
-                    SharedWrites::batching(Service::new(batches), client_runtime.clone(), false);
+                let writes = SharedWrites::batching(Service::new(batches), &client_runtime, false);
                 let mut node = Node { running: Some(running), client_runtime, writes, runtime };
                 node.start_session_tasks();
                 Ok(node)

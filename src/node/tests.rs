@@ -1,6 +1,5 @@
 //! Tests of a whole node: failing disks, shutdowns, compaction, and changes of the members.
 
-mod direct_writes;
 mod free_space;
 mod integrity;
 mod large_values;

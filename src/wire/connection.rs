@@ -18,7 +18,6 @@
 //! - The buffers shrink again after a large frame.
 
 use super::frame::{Frame, FrameLimits, FrameType, InvalidFrame};
-use super::request_buffers::{RequestBuffers, SPARE_TIME};
 use bytes::{Buf, BytesMut};
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -101,7 +100,6 @@ pub(super) struct Connection<S> {
     timeouts: ConnectionTimeouts,
     incoming: BytesMut,
     outgoing: BytesMut,
-    requests: RequestBuffers,
     received: ReceiveCounter,
     reading: Watchdog,
     writing: Watchdog,
@@ -116,7 +114,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             timeouts,
             incoming: BytesMut::new(),
             outgoing: BytesMut::new(),
-            requests: RequestBuffers::default(),
             received: ReceiveCounter::default(),
             reading: Watchdog::new(),
             writing: Watchdog::new(),
@@ -142,8 +139,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         cx: &mut Context<'_>,
     ) -> Poll<Result<Frame, ConnectionError>> {
         loop {
-            let copy = |payload: &[u8]| self.requests.copy(payload);
-            if let Some(frame) = Frame::decode_with(&mut self.incoming, self.limits, copy)
+            if let Some(frame) = Frame::decode(&mut self.incoming, self.limits)
                 .map_err(ConnectionError::InvalidFrame)?
             {
                 return Poll::Ready(Ok(frame));
@@ -156,14 +152,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Poll::Ready(_) => {
                     self.received.0.fetch_add(1, Ordering::Relaxed);
                     self.reading.reset();
-                    self.requests.free_spares_if_due(self.reading.last_reset);
                 }
                 Poll::Pending => {
-                    if self.requests.has_pool()
-                        && self.reading.poll_expired(cx, SPARE_TIME).is_ready()
-                    {
-                        self.requests = RequestBuffers::default();
-                    }
                     let idle = self.incoming.is_empty();
                     let limit = if idle { self.timeouts.idle } else { self.timeouts.stall };
                     ready!(self.reading.poll_expired(cx, limit));
@@ -365,31 +355,6 @@ mod tests {
         let start = Instant::now();
         assert!(matches!(connection.send(&frame(4096)).await, Err(ConnectionError::Stalled)));
         assert_eq!(start.elapsed().as_secs(), 10);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn spare_buffers_are_used_again_and_freed_after_a_while() {
-        let (mut connection, mut far) = pair(1 << 20);
-        let mut receive = async |connection: &mut Connection<_>, len| {
-            far.write_all(&encoded(len)).await.unwrap();
-            let received = connection.next().await.unwrap();
-            assert_eq!(received, frame(len));
-            received.payload
-        };
-        let slice = receive(&mut connection, 5000).await.slice(..1);
-        assert_eq!(connection.requests.spare_bytes(), 0, "a slice keeps its buffer");
-        drop(slice);
-        drop(receive(&mut connection, 4500).await);
-        assert_eq!(connection.requests.spare_bytes(), 5000);
-
-        tokio::time::sleep(SPARE_TIME).await;
-        receive(&mut connection, 1).await;
-        assert_eq!(connection.requests.spare_bytes(), 0, "small requests need none");
-
-        let kept = receive(&mut connection, 5000).await;
-        assert!(tokio::time::timeout(2 * SPARE_TIME, connection.next()).await.is_err());
-        drop(kept);
-        assert!(!connection.requests.has_pool(), "a silent connection needs none");
     }
 
     #[tokio::test]

@@ -115,21 +115,10 @@ impl Frame {
         out.put_slice(&self.payload);
     }
 
-    /// Like [`Self::decode_with`], with a new buffer for each payload.
-    #[cfg(any(test, feature = "fuzz", feature = "bench"))]
+    /// Takes one frame from the front of `buffer`, if it is complete.
     pub(super) fn decode(
         buffer: &mut BytesMut,
         limits: FrameLimits,
-    ) -> Result<Option<Self>, InvalidFrame> {
-        Self::decode_with(buffer, limits, Bytes::copy_from_slice)
-    }
-
-    /// Takes one frame from the front of `buffer`, if it is complete. `copy_request` copies the payload of a request
-    /// out of `buffer`.
-    pub(super) fn decode_with(
-        buffer: &mut BytesMut,
-        limits: FrameLimits,
-        copy_request: impl FnOnce(&[u8]) -> Bytes,
     ) -> Result<Option<Self>, InvalidFrame> {
         let Some(&head) = buffer.first_chunk::<HEAD_BYTES>() else {
             // Check the length as soon as it is there, without waiting for the rest of the head.
@@ -161,10 +150,7 @@ impl Frame {
         buffer.advance(head_len);
         let mut rest = &head[6..];
         let (method, id) = (rest.get_u16(), rest.get_u64());
-        let payload = match frame_type {
-            FrameType::Request => take_payload(buffer, payload_len, copy_request),
-            _ => take_payload(buffer, payload_len, Bytes::copy_from_slice),
-        };
+        let payload = take_payload(buffer, payload_len);
         Ok(Some(Self { frame_type, method, id, payload }))
     }
 }
@@ -184,11 +170,11 @@ fn check_length(mut head: &[u8], limits: FrameLimits) -> Result<Option<usize>, I
     }
 }
 
-fn take_payload(buffer: &mut BytesMut, len: usize, copy: impl FnOnce(&[u8]) -> Bytes) -> Bytes {
+fn take_payload(buffer: &mut BytesMut, len: usize) -> Bytes {
     if len >= OWN_BUFFER_BYTES {
         return buffer.split_to(len).freeze();
     }
-    let payload = copy(&buffer[..len]);
+    let payload = Bytes::copy_from_slice(&buffer[..len]);
     buffer.advance(len);
     payload
 }

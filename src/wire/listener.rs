@@ -40,7 +40,7 @@ use crate::api::level::{Level, Levels};
 use crate::error::{Error, Reason};
 use crate::logging::LoggedCondition;
 use crate::poison::IgnorePoison;
-use futures::future::{Either, select};
+use futures::{FutureExt, select_biased};
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -236,14 +236,15 @@ struct Admitted {
 
 /// The task of a connection: the handshake, and then its calls.
 async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &ServerContext) {
-    let admitted = {
-        let handshake = handshake(socket, slots.scarce.is_some(), context);
-        let admitted = pin!(timeout(context.limits.handshake, handshake));
-        match select(admitted, pin!(context.shutdown.clone().stopping())).await {
-            Either::Left((Ok(Ok(Some(admitted))), _)) => admitted,
-            Either::Left((Ok(Ok(None)) | Err(_), _)) | Either::Right(_) => return,
-            Either::Left((Ok(Err(error)), _)) => return log_end(&error),
-        }
+    let is_scarce = slots.scarce.is_some();
+    let answered = select_biased! {
+        answered = timeout(context.limits.handshake, handshake(socket, is_scarce, context)).fuse() => answered,
+        () = context.shutdown.clone().stopping().fuse() => return,
+    };
+    let admitted = match answered {
+        Ok(Ok(Some(admitted))) => admitted,
+        Ok(Ok(None)) | Err(_) => return,
+        Ok(Err(error)) => return log_end(&error),
     };
     drop(slots);
     let Admitted { connection, kind, level, caller, is_member, _slot } = admitted;
@@ -259,8 +260,9 @@ async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &Serve
         ConnectionKind::Peer(kind) => {
             let stopping = shutdown.clone().stopping();
             let served = serve_peer(connection, kind, caller, context.handler.clone(), shutdown);
-            if let Either::Left((Err(error), _)) = select(pin!(served), pin!(stopping)).await {
-                log_end(&error);
+            select_biased! {
+                served = served.fuse() => served.unwrap_or_else(|error| log_end(&error)),
+                () = stopping.fuse() => {}
             }
         }
     }

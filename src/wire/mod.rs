@@ -27,6 +27,7 @@
 //! | [`dial`], [`listener`] | the two sides of a handshake; the listener owns all tasks of a server |
 //! | [`handler`] | the interface that answers the calls |
 //! | [`rpc`], [`transport`], [`unsent`] | calls of clients, over tarpc |
+//! | [`batcher`] | joins small requests of many callers into one call |
 //! | [`peer`] | calls between members: Raft messages and snapshots |
 //! | [`limits`] | all sizes, numbers and times, with their reasons |
 //! | [`blocking`] | writes of a client whose runtime has ended |
@@ -44,6 +45,7 @@
 //! This module does not repeat a request that may have been received, does not choose between servers, and does not
 //! know which member leads. Without certificates it does not authenticate callers: it trusts the ids that they send.
 
+mod batcher;
 mod blocking;
 mod connection;
 mod dial;
@@ -59,7 +61,6 @@ mod peer;
 #[path = "../testing/ports.rs"]
 pub(crate) mod ports;
 mod preamble;
-mod request_buffers;
 mod rpc;
 mod runtime;
 mod security;
@@ -73,6 +74,7 @@ mod tls;
 mod transport;
 mod unsent;
 
+pub(crate) use batcher::{BatchLimits, BatchOutcome, BatchSender, Batcher};
 pub(crate) use blocking::propose_blocking;
 pub(crate) use dial::{identify, show_life};
 #[cfg(feature = "bench")]

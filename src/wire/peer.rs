@@ -43,8 +43,8 @@ use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::types::limits::CALL_TIMEOUT_MAX;
 use bytes::Bytes;
-use futures::FutureExt;
-use futures::future::{BoxFuture, Either, select};
+use futures::future::BoxFuture;
+use futures::{FutureExt, select_biased};
 use std::fmt;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -396,9 +396,9 @@ pub(super) async fn serve_peer<S: AsyncRead + AsyncWrite + Unpin>(
     while !shutdown.is_draining() {
         let request = match ahead.take() {
             Some(request) => request,
-            None => match select(draining.as_mut(), pin!(connection.next())).await {
-                Either::Left(_) => break,
-                Either::Right((request, _)) => request?,
+            None => select_biased! {
+                () = draining.as_mut().fuse() => break,
+                request = connection.next().fuse() => request?,
             },
         };
         let Frame { method, id, payload, .. } = expect(FrameType::Request, request)?;
@@ -422,9 +422,9 @@ async fn while_connected<S: AsyncRead + AsyncWrite + Unpin, T>(
     ahead: &mut Option<Frame>,
 ) -> Result<T, ConnectionError> {
     if ahead.is_none() {
-        match select(handled.as_mut(), pin!(connection.next())).await {
-            Either::Left((output, _)) => return Ok(output),
-            Either::Right((request, _)) => *ahead = Some(request?),
+        select_biased! {
+            output = handled.as_mut().fuse() => return Ok(output),
+            request = connection.next().fuse() => *ahead = Some(request?),
         }
     }
     Ok(handled.await)

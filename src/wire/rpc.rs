@@ -1,13 +1,13 @@
 //! Calls between a client and a server: any number at once, answered in any order, each with a deadline.
 //!
 //! ```text
-//!  RpcClient ─┬─ small requests ─▶ RequestBatcher ─▶ CallSender ─┬─ calls   ═══ connection ═══▶ serve_rpc ─▶ Handler::service
+//!  RpcClient ─┬─ small requests ─▶ RequestBatches ─▶ CallSender ─┬─ calls   ═══ connection ═══▶ serve_rpc ─▶ Handler::service
 //!             └─ all others ────────────────────────▶            └─ follows ═══ connection ═══▶ serve_rpc ─▶ Handler::service
 //! ```
 //!
 //! | file | what it is |
 //! |---|---|
-//! | [`batcher`] | joins small requests of many callers into one call |
+//! | [`batches`] | which small requests share a call, and how they are merged |
 //! | [`sender`] | sends one request, and classifies its failure |
 //! | [`lazy_connection`] | opens a connection when it is needed, and again when it broke |
 //! | [`renewals`] | notices when a connection closes over which sessions were renewed |
@@ -21,7 +21,7 @@
 //! [`Reason::Unreachable`](crate::error::Reason) or the server's refusal in the handshake, and the request has not been
 //! handled. If a write was sent and not answered, it [may have been applied](crate::error::Error::may_have_applied).
 
-mod batcher;
+mod batches;
 mod lazy_connection;
 mod renewals;
 mod sender;
@@ -30,7 +30,7 @@ mod server;
 pub(crate) use renewals::{ConnectionChange, PING_EVERY, RENEW_WITHIN, RenewalConnections};
 pub(super) use server::serve_rpc;
 
-use self::batcher::RequestBatcher;
+use self::batches::RequestBatches;
 use self::sender::CallSender;
 use super::preamble::Endpoint;
 use super::security::Security;
@@ -52,7 +52,7 @@ pub(crate) struct RpcClient(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     sender: Arc<CallSender>,
-    batcher: RequestBatcher,
+    batches: RequestBatches,
 }
 
 impl RpcClient {
@@ -75,7 +75,7 @@ impl RpcClient {
         renewals: Option<RenewalConnections>,
     ) -> Self {
         let sender = Arc::new(CallSender::new(address, caller, security, runtime, renewals));
-        Self(Arc::new(Inner { sender, batcher: RequestBatcher::default() }))
+        Self(Arc::new(Inner { batches: RequestBatches::new(&sender), sender }))
     }
 
     /// From now on, accepts only servers of the group with this id. A remote client calls this once it has learned the
@@ -107,18 +107,12 @@ impl RpcClient {
         call: Call,
         cancelled: impl Future<Output = Reason>,
     ) -> Result<Response, Error> {
-        let Inner { sender, batcher } = &*self.0;
-        let answer = match batcher.kind(&call.request) {
-            Some(kind) => batcher.call(sender, kind, call, cancelled).await,
+        let Inner { sender, batches } = &*self.0;
+        let answer = match batches.kind(&call.request) {
+            Some(kind) => batches.call(sender, kind, call, cancelled).await,
             None => Box::pin(sender.send_until(&call, cancelled)).await,
         };
-        answer.inspect(|response| self.observe(response))
-    }
-
-    /// Notes that the server has the revision of `response`, or is about to have it. Reads that need at most this
-    /// revision may then share a call.
-    pub(crate) fn observe(&self, response: &Response) {
-        self.0.batcher.observe(response);
+        answer.inspect(|response| batches.observe(response))
     }
 
     /// Ends all pending watch calls, and closes `follows`, the connection that carries them. The member then frees its

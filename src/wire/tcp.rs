@@ -324,7 +324,6 @@ pub(super) fn unreachable(address: &str, error: &io::Error) -> Error {
 mod tests {
     use super::*;
     use crate::wire::ports::free_address;
-    use futures::future::{Either, select};
 
     /// The test imitates a host name with two addresses, the first of which drops all packets.
     #[tokio::test]
@@ -364,8 +363,10 @@ mod tests {
                     drop(listener.accept().await.unwrap());
                 }
             };
-            let (proxy, refused) = (std::pin::pin!(proxy), std::pin::pin!(refuses()));
-            let Either::Right((is_refused, _)) = select(proxy, refused).await;
+            let is_refused = tokio::select! {
+                is_refused = refuses() => is_refused,
+                never = proxy => never,
+            };
             assert!(!is_refused, "it accepts connections and closes them");
         }
         drop(listener);

@@ -120,7 +120,7 @@ async fn a_client_that_reaches_no_member_directly_stays_with_its_proxies() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    select(pin!(noticed), pin!(notice_proxy(Arc::downgrade(&router.0)))).await;
+    futures::future::select(pin!(noticed), pin!(notice_proxy(Arc::downgrade(&router.0)))).await;
     for _ in 0..10 {
         let before = router.0.current().0;
         router.0.mark_failed(&before, &Error::new(Reason::NoLeader));

@@ -50,7 +50,7 @@ use crate::client::sender::{RequestSender, TIMEOUT_DEFAULT};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{Changes, Revision, limits};
-use futures::future::{Either, select};
+use futures::{FutureExt, select_biased};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -364,9 +364,9 @@ impl MultiplexerLoop {
             return Some(answer.await);
         }
         loop {
-            let message = match select(answer.as_mut(), pin!(self.messages.recv())).await {
-                Either::Left((answer, _)) => return Some(answer),
-                Either::Right((message, _)) => message?,
+            let message = select_biased! {
+                answer = answer.as_mut().fuse() => return Some(answer),
+                message = self.messages.recv().fuse() => message?,
             };
             if self.handle(message) {
                 return None;

@@ -130,19 +130,3 @@ proptest! {
         }
     }
 }
-
-#[test]
-fn a_memtable_uses_the_memory_of_dropped_ones_unless_the_writes_have_paused() {
-    let bytes_to_fill = |memtable: &Memtable| {
-        let fill = || (0..640).for_each(|at| memtable.put_change("k".into(), change(at, None)));
-        allocation_counter::measure(fill).bytes_total
-    };
-    let first = Memtable::new(7, 0);
-    let (new_bytes, second) = (bytes_to_fill(&first), first.successor());
-    drop(first);
-    assert!(bytes_to_fill(&second) < new_bytes / 10);
-    assert_eq!(second.changes.all().count(), 1, "nothing of the first memtable is left");
-    let after_a_pause = second.successor().successor();
-    drop(second);
-    assert_eq!(bytes_to_fill(&after_a_pause), new_bytes);
-}

@@ -2,8 +2,7 @@
 
 use super::*;
 use crate::lmdb::DiskSpace;
-use futures::future::{Either, select, try_join_all};
-use std::pin::pin;
+use futures::future::try_join_all;
 use tokio::io::AsyncReadExt;
 
 /// Makes the node believe that its disk has this many mebibytes left.
@@ -94,9 +93,10 @@ async fn a_backup_is_given_up_when_the_file_grows_too_much() {
     let (mut writer, mut reader) = tokio::io::duplex(100);
     let mut backup = Box::pin(node.backup(&mut writer));
     let begun = async { reader.read_u8().await.unwrap() };
-    match select(backup.as_mut(), pin!(begun)).await {
-        Either::Left((ended, _)) => panic!("{ended:?}"),
-        Either::Right(_) => {}
+    tokio::select! {
+        biased;
+        ended = &mut backup => panic!("{ended:?}"),
+        _ = begun => {}
     }
     pretend(&node, 1000);
     until_it_is(&client, false).await;
@@ -107,9 +107,10 @@ async fn a_backup_is_given_up_when_the_file_grows_too_much() {
     };
     timeout(LONG, is_given_up).await.expect("it goes on for ever");
     let mut rest = Vec::new();
-    let error = match select(backup, pin!(reader.read_to_end(&mut rest))).await {
-        Either::Left((ended, _)) => ended.unwrap_err(),
-        Either::Right(_) => panic!("the writer is still open"),
+    let error = tokio::select! {
+        biased;
+        ended = backup => ended.unwrap_err(),
+        _ = reader.read_to_end(&mut rest) => panic!("the writer is still open"),
     };
     assert_eq!(error.kind(), ErrorKind::Storage);
     assert!(error.to_string().contains("grown too much"), "{error}");

@@ -3,6 +3,7 @@
 use super::reports::{Group, is_alone};
 use super::*;
 use crate::logging::tests::process_log;
+use futures::future::try_join_all;
 use std::sync::Mutex;
 use tracing::Instrument;
 use tracing::span::{Attributes, Id};
@@ -71,6 +72,19 @@ fn a_trace_goes_through_client_gateway_log_and_apply() {
         let at_leader =
             format!("gateway: node={} kind=\"delete\" write={write}", group.node(leader).id());
         free_space::until("the leader has a span", || spans(&at_leader).len() == 1).await;
+
+        // Traced writes share calls like all others. The field `write` connects each with its span at the gateway.
+        let puts = (0..50).map(|_| client.put("k", "v").into_future());
+        try_join_all(puts).instrument(tracing::info_span!("many")).await.unwrap();
+        free_space::until("the root has ended", || !spans("many:").is_empty()).await;
+        assert_eq!(spans("many/request:").len(), 50);
+        assert_eq!(spans("many/request/gateway:").len(), 1, "only the first write goes alone");
+        for request in &spans("many/request:") {
+            let write = format!(" write={}", request.split_once(" write=").unwrap().1);
+            let is_its = |span: &&String| span.contains("gateway:") && span.ends_with(&write);
+            let on_both = || spans("").iter().filter(is_its).count() == 2;
+            free_space::until("follower and leader have a span", on_both).await;
+        }
     });
 }
 
@@ -104,7 +118,7 @@ fn a_slow_request_is_logged_with_its_phases_and_a_flood_of_them_is_not() {
 
         // Puts that return a value are not batched, so each of them is a slow request.
         let puts = (0..100).map(|_| client.put("k", "slow").prev().timeout(LONG).into_future());
-        futures::future::try_join_all(puts).await.unwrap();
+        try_join_all(puts).await.unwrap();
         assert_eq!(slow(&[]).len(), 5);
     });
 }

@@ -25,7 +25,6 @@ use super::group_level::GroupLevel;
 use super::process_exits::ProcessExits;
 use super::spare_connections::SpareConnections;
 use super::state_machine::{SnapshotData, SnapshotOf};
-use crate::codec::buffers::reclaimed;
 use crate::codec::layout::Layout;
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::fault::{Point, point};
@@ -247,7 +246,6 @@ impl Network {
             group_commit: self.group_commit.clone(),
             spares: self.spares.clone(),
             timeout_factor: 1,
-            buffer: Vec::new(),
         }
     }
 }
@@ -310,8 +308,6 @@ pub(crate) struct PeerConnection {
     spares: SpareConnections,
     /// The factor by which timeouts are extended for large messages.
     timeout_factor: u32,
-    /// The empty buffer for the next message.
-    buffer: Vec<u8>,
 }
 
 impl PeerConnection {
@@ -321,8 +317,7 @@ impl PeerConnection {
         request: &Q,
         option: &RPCOption,
     ) -> Result<A, RPCError<Types>> {
-        let mut body = std::mem::take(&mut self.buffer);
-        body.reserve(request.size_hint());
+        let mut body = Vec::with_capacity(request.size_hint());
         request.write(&mut body);
         let body = Bytes::from(body);
         // Extend openraft's timeout, which is meant for heartbeats. A large message takes longer on a slow disk or
@@ -333,8 +328,7 @@ impl PeerConnection {
         let sent = Instant::now();
         point(Point::PeerCall);
         let sent_bytes = body.len() as u64;
-        let answer = self.client.call(method, body.clone(), timeout).await;
-        self.buffer = reclaimed(body);
+        let answer = self.client.call(method, body, timeout).await;
         if let Ok(answer) = &answer {
             self.source.state.meters.count(Count::PeerSent, sent_bytes);
             self.source.state.meters.count(Count::PeerReceived, answer.len() as u64);

@@ -21,7 +21,6 @@
 //! - An `Err` from here stops the node. The rejection of a command is not an `Err`.
 
 use crate::codec::layout::Layout;
-use crate::codec::pool::{Pool, Pooled};
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{self, EntryBody, SnapshotReader, View};
@@ -81,13 +80,7 @@ pub(crate) struct StateMachine {
     log: Option<LogStore>,
     /// The index of the last queued entry.
     submitted: Option<u64>,
-    /// The lists in which entries and their responders go to the apply thread.
-    entries: Pool<mvcc::CommittedEntry>,
-    responders: Pool<Responder>,
 }
-
-/// The most memory that each of the two pools keeps in spare lists.
-const SPARE_BYTES_MAX: usize = 1 << 20;
 
 impl StateMachine {
     /// `log` is the Raft log that holds the entries to apply. It is `None` only in openraft's conformance suite, which
@@ -95,8 +88,7 @@ impl StateMachine {
     pub(crate) fn new(state: Arc<State>, log: Option<LogStore>) -> Self {
         let submitted = state.progress_changes().borrow().applied;
         state.follow(log.clone());
-        let (entries, responders) = (Pool::new(SPARE_BYTES_MAX), Pool::new(SPARE_BYTES_MAX));
-        Self { state, log, submitted, entries, responders }
+        Self { state, log, submitted }
     }
 
     /// Whether to postpone a purge of the log. A follower that is receiving a snapshot needs the entries after the
@@ -109,8 +101,8 @@ impl StateMachine {
 
     async fn submit(
         &mut self,
-        entries: Pooled<mvcc::CommittedEntry>,
-        responders: Pooled<Responder>,
+        entries: Vec<mvcc::CommittedEntry>,
+        responders: Vec<Responder>,
         (bytes, spans): (usize, Vec<PortableSpan>),
     ) -> Result<(), Fault> {
         let Some(last) = entries.last().map(|last| last.position.index) else { return Ok(()) };
@@ -206,21 +198,18 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
-        // Round the length up, so that the pools need lists of only a few sizes.
-        let length = committed.size_hint().0.next_power_of_two();
-        let (mut entries, mut responders) = (self.entries.take(length), None);
+        let length = committed.size_hint().0;
+        let (mut entries, mut responders) = (Vec::with_capacity(length), Vec::new());
         let (mut bytes, mut spans) = (0, Vec::new());
         let span = |parent, index: u64| tracing::debug_span!(parent: parent, "apply", index);
         while let Some((entry, responder)) = committed.try_next().await? {
             if let Some(responder) = responder {
-                let responders = responders.get_or_insert_with(|| self.responders.take(length));
                 responders.push((entry.log_id.index, responder));
             }
             bytes += entry_bytes(&entry);
             spans.extend(crate::raft::trace_entry(&entry, span));
             entries.push(plain(&entry));
         }
-        let responders = responders.unwrap_or_else(|| Vec::new().into());
         self.submit(entries, responders, (bytes, spans)).await.map_err(|fault| self.stop(fault))
     }
 

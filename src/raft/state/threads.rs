@@ -23,7 +23,6 @@ use super::draft::Loaded;
 use super::flush_recorder::DefragmentError;
 use super::{QUEUE_UNITS, State};
 use crate::api::Applied;
-use crate::codec::pool::Pooled;
 use crate::error::{Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock, Inbox};
@@ -96,8 +95,8 @@ pub(crate) type Responder = (u64, ApplyResponder<Types>);
 /// Committed entries, with their responders in the same order.
 pub(super) struct ApplyBatch {
     pub(super) state: Arc<State>,
-    pub(super) entries: Pooled<mvcc::CommittedEntry>,
-    pub(super) responders: Pooled<Responder>,
+    pub(super) entries: Vec<mvcc::CommittedEntry>,
+    pub(super) responders: Vec<Responder>,
     /// The size of all entries. If a batch is split, its first part keeps the whole size.
     pub(super) bytes: usize,
     /// Reserves the batch's space in the queue. If a batch is split, its last part keeps the permit.
@@ -121,9 +120,9 @@ impl ApplyJob {
 impl ApplyBatch {
     /// Splits off the entries after the first `count`.
     fn split_off(&mut self, count: usize) -> Self {
-        let entries = Pooled::from(self.entries.split_off(count));
+        let entries = self.entries.split_off(count);
         let kept = self.responders.partition_point(|(index, _)| *index < entries[0].position.index);
-        let (responders, permit) = (self.responders.split_off(kept).into(), self.permit.take());
+        let (responders, permit) = (self.responders.split_off(kept), self.permit.take());
         Self { state: Arc::clone(&self.state), entries, responders, bytes: 0, permit }
     }
 }
@@ -214,14 +213,13 @@ impl State {
     /// If the future is dropped, no entry was queued.
     pub(crate) async fn submit(
         self: &Arc<Self>,
-        entries: impl Into<Pooled<mvcc::CommittedEntry>>,
-        responders: impl Into<Pooled<Responder>>,
+        entries: Vec<mvcc::CommittedEntry>,
+        responders: Vec<Responder>,
         bytes: usize,
     ) -> Result<(), Fault> {
         let units = u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX).min(QUEUE_UNITS);
         let permit = Arc::clone(&self.queue_permits).acquire_many_owned(units).await;
         let (state, permit) = (Arc::clone(self), Some(permit.map_err(|_| self.cause())?));
-        let (entries, responders) = (entries.into(), responders.into());
         self.send(ApplyJob::Apply(ApplyBatch { state, entries, responders, bytes, permit }))
     }
 

@@ -34,7 +34,7 @@ use crate::wire::limits::{
 use crate::wire::preamble::{ConnectionKind, Endpoint};
 use crate::wire::socket::Socket;
 use crate::wire::transport::ClientTransport;
-use futures::future::{Either, select};
+use futures::{FutureExt, select_biased};
 use std::future::{Future, pending};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -267,17 +267,16 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
         renewals.map(|renewals| renewals.opened(callee.node, server.dialer.address.clone()));
     attempt.set(Phase::Up(client, received, open.as_ref().map(|open| open.number)));
     let mut dispatch = pin!(quietly(Library::Tarpc, dispatch));
-    let ended = {
-        let pings = pin!(async {
-            match &mut open {
-                Some(open) => open.keep_pinging().await,
-                None => pending().await,
-            }
-        });
-        match select(dispatch.as_mut(), select(drained, pings)).await {
-            Either::Left((ended, _)) => Some(ended),
-            Either::Right(_) => None,
+    let pings = async {
+        match &mut open {
+            Some(open) => open.keep_pinging().await,
+            None => pending().await,
         }
+    };
+    let ended = select_biased! {
+        ended = dispatch.as_mut().fuse() => Some(ended),
+        _ = drained.fuse() => None,
+        _ = pings.fuse() => None,
     };
     let ended = match ended {
         Some(ended) => ended,

@@ -29,11 +29,12 @@ use crate::wire::tcp::{is_same_port, refuses_connections};
 use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, context_for, put_timeout};
 use crate::wire::unsent::Unsent;
 use bytes::Bytes;
-use futures::future::{Either, join, ready, select};
+use futures::future::{join, ready};
 use futures::stream::{FuturesUnordered, StreamExt};
+use futures::{FutureExt, select_biased};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::future::{Future, pending};
+
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -254,10 +255,12 @@ impl OpenConnection {
         // process is suspended and answers none: if its side has closed, its kernel replies with a TCP reset.
         let mut unanswered = FuturesUnordered::new();
         loop {
-            let mut next = pin!(sleep(PING_EVERY));
-            while let Either::Left((answer, _)) =
-                select(pin!(next_of(&mut unanswered)), next.as_mut()).await
-            {
+            let mut next = pin!(sleep(PING_EVERY).fuse());
+            loop {
+                let answer = select_biased! {
+                    answer = unanswered.select_next_some() => answer,
+                    () = next => break,
+                };
                 if let Some((sent, term)) = answer {
                     self.pinged = self.pinged.max(Some(sent));
                     self.connections.note_term(term);
@@ -285,14 +288,6 @@ impl Drop for OpenConnection {
             false => ConnectionChange::Closed { member, dialed, was_open, noticed: Instant::now() },
         };
         self.connections.report(&mut state, change);
-    }
-}
-
-/// Waits for the next result. Never completes if `futures` is empty.
-async fn next_of<F: Future>(futures: &mut FuturesUnordered<F>) -> F::Output {
-    match futures.next().await {
-        Some(output) => output,
-        None => pending().await,
     }
 }
 

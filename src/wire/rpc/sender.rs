@@ -3,11 +3,9 @@
 use super::lazy_connection::{LazyConnection, OpenChannel, RemoteServer};
 use super::renewals::RenewalConnections;
 use crate::api::{Call, Request, Response};
-use crate::codec::buffers::{KEPT_BYTES_MAX, reclaimed};
 use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quietly};
-use crate::poison::IgnorePoison;
 use crate::types::limits::CALL_TIMEOUT_MAX;
 use crate::wire::dial::Dialer;
 use crate::wire::limits::RPC_REQUEST_BYTES_MAX;
@@ -16,12 +14,11 @@ use crate::wire::security::Security;
 use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, context_for, put_timeout};
 use crate::wire::unsent::Unsent;
 use bytes::Bytes;
-use futures::FutureExt;
-use futures::future::{Either, select};
+use futures::{FutureExt, select_biased};
 use std::future::{Future, pending};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tarpc::client::RpcError;
 use tokio::runtime::Handle;
@@ -36,9 +33,6 @@ const PROBE: Duration = Duration::from_secs(2);
 /// sent on it, the client tries once more with a new connection.
 const ATTEMPTS: usize = 2;
 
-/// How many buffers of answered writes are kept for later writes.
-const BUFFERS_MAX: usize = 2;
-
 /// Sends requests to one server. An `RpcClient` owns the sender, and shares it with tasks that end with that client.
 #[derive(Debug)]
 pub(super) struct CallSender {
@@ -50,8 +44,6 @@ pub(super) struct CallSender {
     /// Tracks the connections over which sessions are renewed. `None` if this client does not track them.
     renewals: Option<RenewalConnections>,
     is_probing: AtomicBool,
-    /// Empty buffers for the next writes.
-    buffers: Mutex<Vec<Vec<u8>>>,
 }
 
 impl CallSender {
@@ -66,8 +58,7 @@ impl CallSender {
         let server = Arc::new(RemoteServer { dialer, caller, group: OnceLock::new() });
         let calls = LazyConnection::new(server.clone(), None);
         let follows = LazyConnection::new(server.clone(), renewals.clone());
-        let (is_probing, buffers) = (AtomicBool::new(false), Mutex::default());
-        Self { server, runtime, calls, follows, renewals, is_probing, buffers }
+        Self { server, runtime, calls, follows, renewals, is_probing: AtomicBool::new(false) }
     }
 
     /// From now on, accepts only servers of this group.
@@ -113,16 +104,15 @@ impl CallSender {
     ) -> Result<Response, Error> {
         let started = Instant::now();
         let deadline = started + call.timeout.min(CALL_TIMEOUT_MAX);
-        let (timer, cancelled) = (pin!(self.timer(deadline)), pin!(cancelled));
-        let mut cancelled = pin!(select(timer, cancelled).map(|ended| match ended {
-            Either::Left(_) => Reason::DeadlinePassed { waited: started.elapsed() },
-            Either::Right((reason, _)) => reason,
-        }));
+        let mut cancelled = pin!(async {
+            select_biased! {
+                () = self.timer(deadline).fuse() => Reason::DeadlinePassed { waited: started.elapsed() },
+                reason = cancelled.fuse() => reason,
+            }
+        });
         let connection = self.connection_for(&call.request);
         for _ in 0..ATTEMPTS {
-            let is_write = call.request.is_write();
-            let buffer = is_write.then(|| self.buffers().pop()).flatten();
-            let mut payload = encode(&call.request, buffer.unwrap_or_default())?;
+            let mut payload = encode(&call.request)?;
             let open = pin!(connection.channel(&self.runtime));
             let open = match unless(cancelled.as_mut(), open).await {
                 Ok(open) => open?,
@@ -131,14 +121,12 @@ impl CallSender {
             };
             let mut method = call.request.method();
             if let Some(renewal) = self.renewal_over(&open, &call.request) {
-                (method, payload) = (renewal.method(), encode(&renewal, Vec::new())?);
+                (method, payload) = (renewal.method(), encode(&renewal)?);
             }
             let left = deadline.saturating_duration_since(Instant::now());
             put_timeout(&mut payload, left);
             let received = open.received();
-            let payload = Bytes::from(payload);
-            let kept = (is_write && payload.len() <= KEPT_BYTES_MAX).then(|| payload.clone());
-            let (unsent, guard) = Unsent::new(payload);
+            let (unsent, guard) = Unsent::new(Bytes::from(payload));
             let outgoing = OutgoingCall { method, unsent };
             // To keep this function's future small, pin each inner future here and pass a reference to its wrapper. A
             // future passed by value would be stored twice: once here, and once in the wrapper.
@@ -153,10 +141,7 @@ impl CallSender {
             };
             let is_unsent = !matches!(answer, Ok(Ok(_))) && guard.cancel();
             let failure = match answer {
-                Ok(Ok(answer)) => {
-                    kept.into_iter().for_each(|payload| self.keep(reclaimed(payload)));
-                    return self.decode(answer, &call.request);
-                }
+                Ok(Ok(answer)) => return self.decode(answer, &call.request),
                 Ok(Err(_)) if is_unsent => {
                     open.retire();
                     continue;
@@ -170,21 +155,9 @@ impl CallSender {
                 }
             };
             let failure = Error::from(failure);
-            let is_unknown = is_write && !is_unsent;
-            return Err(if is_unknown { failure.unknown_outcome() } else { failure });
+            return Err(failure.unknown_outcome_if(call.request.is_write() && !is_unsent));
         }
         Err(self.server.dialer.unreachable("the connection broke"))
-    }
-
-    fn buffers(&self) -> std::sync::MutexGuard<'_, Vec<Vec<u8>>> {
-        self.buffers.lock().ignore_poison()
-    }
-
-    fn keep(&self, buffer: Vec<u8>) {
-        let mut buffers = self.buffers();
-        if buffers.len() < BUFFERS_MAX {
-            buffers.push(buffer);
-        }
     }
 
     /// If `request` is a remote client's `RenewSessions`, returns the request to send over `open` in its place. That is
@@ -220,7 +193,7 @@ impl CallSender {
     /// Sends a status request to test a connection on which no bytes arrived during a whole call. If no bytes arrive
     /// within `PROBE` either, later calls use a new connection.
     fn probe(self: &Arc<Self>, connection: &LazyConnection, open: OpenChannel) {
-        let Ok(mut payload) = encode(&Request::Status, Vec::new()) else { return };
+        let Ok(mut payload) = encode(&Request::Status) else { return };
         put_timeout(&mut payload, PROBE);
         if self.is_probing.swap(true, Ordering::AcqRel) {
             return;
@@ -274,15 +247,12 @@ async fn unless_retired<T>(
     if !matches!(request, Request::Watch(_)) {
         return answer.await;
     }
-    match select(answer, pin!(open.retired())).await {
-        Either::Left((answer, _)) => answer,
-        Either::Right(_) => Err(RpcError::Shutdown),
-    }
+    unless(pin!(open.retired()), answer).await.unwrap_or(Err(RpcError::Shutdown))
 }
 
-/// Encodes a request into the empty buffer `payload`. The first bytes are left free for the timeout.
-fn encode(request: &Request, mut payload: Vec<u8>) -> Result<Vec<u8>, Error> {
-    payload.reserve(TIMEOUT_BYTES + request.size_hint());
+/// Encodes a request. The first bytes are left free for the timeout.
+fn encode(request: &Request) -> Result<Vec<u8>, Error> {
+    let mut payload = Vec::with_capacity(TIMEOUT_BYTES + request.size_hint());
     payload.resize(TIMEOUT_BYTES, 0);
     request.write_body(&mut payload);
     if payload.len() > RPC_REQUEST_BYTES_MAX {
@@ -293,12 +263,12 @@ fn encode(request: &Request, mut payload: Vec<u8>) -> Result<Vec<u8>, Error> {
 }
 
 /// The output of `future`, or an error with the output of `other` if that is ready first.
-pub(super) async fn unless<T, E>(
+async fn unless<T, E>(
     other: Pin<&mut impl Future<Output = E>>,
     future: Pin<&mut impl Future<Output = T>>,
 ) -> Result<T, E> {
-    match select(future, other).await {
-        Either::Left((value, _)) => Ok(value),
-        Either::Right((other, _)) => Err(other),
+    select_biased! {
+        value = future.fuse() => Ok(value),
+        other = other.fuse() => Err(other),
     }
 }

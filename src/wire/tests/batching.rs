@@ -13,7 +13,6 @@ const HELD: u64 = 100;
 #[derive(Default)]
 struct Echo {
     calls: AtomicU64,
-    writes: AtomicU64,
     is_shut: tokio::sync::watch::Sender<bool>,
     answers_bytes: AtomicU64,
 }
@@ -40,7 +39,6 @@ impl Echo {
 
     async fn propose(&self, proposals: &[EncodedProposal]) -> Result<Response, Error> {
         let numbers: Vec<u64> = proposals.iter().map(number).collect();
-        self.writes.fetch_add(numbers.len() as u64, Ordering::SeqCst);
         if numbers.contains(&REFUSED) {
             return Err(Reason::DuplicateKey.into());
         }
@@ -135,9 +133,10 @@ fn get(key: &str, consistency: Consistency) -> Request {
     Request::Query(Query { txn, consistency, revision_min: None })
 }
 
+/// A write as a follower forwards it.
 fn put(number: u64) -> Request {
     let command = Command::Txn(TxnOp::single(Op::put(number.to_string(), "v").0));
-    Request::Propose { proposals: vec![command.into()], forwarded: false }
+    Request::Propose { proposals: vec![command.into()], forwarded: true }
 }
 
 async fn read(client: &RpcClient, key: &str, consistency: Consistency) -> Result<String, Error> {
@@ -179,7 +178,7 @@ async fn reads_share_calls_once_their_revision_was_answered() {
     assert_eq!(calls_for(5).await, READS);
     assert!(calls_for(5).await < READS / 2);
     assert_eq!(calls_for(7).await, READS);
-    client.observe(&Response::Propose(vec![Ok(Applied::Put { revision: 7.into() })]));
+    assert_eq!(write(&client, 7).await.unwrap(), 7);
     assert!(calls_for(7).await < READS / 2);
 }
 
@@ -213,9 +212,9 @@ async fn each_caller_gets_its_own_answer() {
     server.shutdown(TIMEOUT).await;
 }
 
-/// Writes that hang in the server must not delay reads at all, and may delay other writes only briefly.
+/// Writes that hang in the server must not delay reads.
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_that_hang_do_not_delay_others() {
+async fn writes_that_hang_do_not_delay_reads() {
     let (echo, server, client) = kit().await;
     echo.is_shut.send_replace(true);
     let hang: Vec<_> = (0..20).map(|n| send(&client, put(n), BRIEF)).collect();
@@ -225,31 +224,13 @@ async fn requests_that_hang_do_not_delay_others() {
         // A write that failed for any other reason was still queued, so its error must say that it was not applied.
         assert!(may_have_left || !error.may_have_applied(), "{error}");
     }
-    let before = echo.writes.load(Ordering::SeqCst);
     let mut slow = std::pin::pin!(join_all((0..20).map(|n| send(&client, put(n), TIMEOUT))));
     assert!(futures::poll!(slow.as_mut()).is_pending());
     for consistency in [Consistency::Serializable, Consistency::Linearizable] {
         assert_eq!(read(&client, "k", consistency).await.unwrap(), "k");
     }
-    // Wait until all hanging writes are sent: a write that joined their batch would hang as well.
-    let all_have_left = std::pin::pin!(async {
-        while echo.writes.load(Ordering::SeqCst) < before + 20 {
-            tokio::time::sleep(BRIEF / 10).await;
-        }
-    });
-    // Poll the callers too: the first write is sent by its caller's own future.
-    let leaving = futures::future::select(all_have_left, slow.as_mut());
-    let left = tokio::time::timeout(TIMEOUT, leaving).await.expect("all leave");
-    assert!(matches!(left, futures::future::Either::Left(_)), "they hang");
-    // Send one more write, which the handler does not block. At first it stays queued, because the hanging calls use up
-    // the batcher's limit of calls in flight. After the batcher's timeout `SLOW` they no longer count, and it is sent.
-    let (slow, other) = futures::future::join(slow, async {
-        let other = write(&client, HELD).await.unwrap();
-        echo.is_shut.send_replace(false);
-        other
-    })
-    .await;
-    assert!(slow.iter().all(Result::is_ok) && other == HELD);
+    echo.is_shut.send_replace(false);
+    assert!(slow.await.iter().all(Result::is_ok));
     server.shutdown(TIMEOUT).await;
 }
 
@@ -307,8 +288,8 @@ async fn requests_of_callers_that_have_gone_are_not_sent() {
     let (echo, server, client) = kit().await;
     echo.is_shut.send_replace(true);
     let mut first = Vec::new();
-    // The first write bypasses the queue. The next two reach the limit of batched calls, so later writes stay queued.
-    for n in 0..3 {
+    // The first write bypasses the queue. The next four reach the limit of batched calls, so later writes stay queued.
+    for n in 0..5 {
         first.push(Box::pin(send(&client, put(n), TIMEOUT)));
         while echo.calls.load(Ordering::SeqCst) <= n {
             assert!(futures::poll!(&mut first[n as usize]).is_pending());
@@ -323,7 +304,7 @@ async fn requests_of_callers_that_have_gone_are_not_sent() {
     let stays = Box::pin(write(&client, HELD));
     echo.is_shut.send_replace(false);
     let (_, stays) = futures::future::join(join_all(first), stays).await;
-    assert_eq!((stays.unwrap(), echo.calls.load(Ordering::SeqCst)), (HELD, 4));
+    assert_eq!((stays.unwrap(), echo.calls.load(Ordering::SeqCst)), (HELD, 6));
     // Dropping all callers of a batched call cancels it, so that it no longer counts against the limit of calls.
     echo.is_shut.send_replace(true);
     for _ in 0..20 {
@@ -344,14 +325,12 @@ async fn a_cancelled_write_has_an_unknown_outcome_only_if_it_was_sent() {
     echo.is_shut.send_replace(true);
     let (cancel, is_cancelled) = tokio::sync::watch::channel(false);
     let forward = |number| {
-        let Request::Propose { proposals, .. } = put(number) else { unreachable!() };
-        let request = Request::Propose { proposals, forwarded: true };
         let mut is_cancelled = is_cancelled.clone();
         let cancelled = async move {
             let _ = is_cancelled.wait_for(|is_cancelled| *is_cancelled).await;
             Reason::NoLeader
         };
-        client.call_until(Call { request, timeout: TIMEOUT }, cancelled)
+        client.call_until(Call { request: put(number), timeout: TIMEOUT }, cancelled)
     };
     // The first write bypasses the queue. The next four reach the limit of batched calls, so later writes stay queued.
     let mut sent = Vec::new();

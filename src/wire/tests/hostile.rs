@@ -348,8 +348,9 @@ async fn after_a_goodbye_new_calls_use_a_new_connection() {
     };
     let first = send(&client, Request::ReadIndex, TIMEOUT);
     let calls = futures::future::join(first, second);
-    match futures::future::select(std::pin::pin!(calls), std::pin::pin!(serves)).await {
-        futures::future::Either::Left(((first, ()), _)) => drop(first.unwrap()),
-        futures::future::Either::Right(_) => panic!("the client closed a connection that it needs"),
+    tokio::select! {
+        biased;
+        (first, ()) = calls => drop(first.unwrap()),
+        _ = serves => panic!("the client closed a connection that it needs"),
     }
 }

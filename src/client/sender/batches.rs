@@ -1,0 +1,116 @@
+//! Concurrent small writes share a call for their first attempt.
+//!
+//! A batched write has no timer of its own. Its call ends at the earliest deadline of the batch, so no write waits
+//! beyond its deadline. If the call fails, each caller retries its write in calls of its own.
+
+use super::{RequestSender, Service, TIMEOUT_DEFAULT, time_left};
+use crate::api::{Applied, EncodedProposal};
+use crate::client::answers::is_transient;
+use crate::client::runtime::RuntimeHandle;
+use crate::error::Error;
+use crate::types::limits::BATCH_MAX;
+use crate::wire::{BatchLimits, BatchOutcome, BatchSender, Batcher};
+use futures::future::BoxFuture;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A write is batched only if it has this much time left, because its deadline ends the call for all writes in it.
+pub(super) const TIME_MIN: Duration = Duration::from_secs(1);
+
+/// Two calls overlap, so that the leader's disk is not idle between them.
+const LIMITS: BatchLimits =
+    BatchLimits { calls: 2, slow: Duration::from_millis(20), slow_calls: 16, parts: BATCH_MAX };
+
+/// Creates the batcher for the writes of a remote client, or of all clients of a node.
+pub(super) fn batcher(
+    service: Service,
+    runtime: &RuntimeHandle,
+    is_remote: bool,
+) -> Batcher<RequestSender> {
+    let sender = RequestSender::new(service, runtime.clone(), TIMEOUT_DEFAULT, Arc::default());
+    Batcher::new(RequestSender { is_remote, ..sender }, LIMITS, runtime.tokio().clone())
+}
+
+impl BatchSender for RequestSender {
+    type Request = EncodedProposal;
+    type Answer = Applied;
+
+    fn size(proposal: &EncodedProposal) -> (usize, usize) {
+        (1, proposal.call_bytes())
+    }
+
+    fn send(
+        &self,
+        proposals: Vec<EncodedProposal>,
+        deadlines: RangeInclusive<Instant>,
+    ) -> BoxFuture<'_, Vec<BatchOutcome<Applied>>> {
+        Box::pin(async move {
+            let count = proposals.len();
+            match self.propose_all(proposals, Some(time_left(*deadlines.start()))).await {
+                Ok(outcomes) => outcomes.into_iter().map(Some).collect(),
+                Err(error) if error.may_have_applied() || is_transient(&error) => {
+                    vec![Some(Err(error)); count]
+                }
+                // One invalid write can make the member refuse the whole call. Each write gets its own answer alone.
+                Err(_) => vec![None; count],
+            }
+        })
+    }
+
+    fn closed(&self) -> Error {
+        self.runtime.closed().unknown_outcome()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::{Call, Command};
+    use crate::client::fake::Fake;
+    use crate::error::Reason;
+    use futures::{FutureExt, poll};
+    use tokio::runtime::Handle;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_ends_at_its_earliest_deadline_and_only_a_refusal_sends_its_writes_alone() {
+        for (error, is_passed_on) in [
+            (Error::new(Reason::TtlTooLarge), false),
+            (Error::new(Reason::NoLeader), true),
+            (Error::new(Reason::Malformed { what: "answer".into() }).unknown_outcome(), true),
+        ] {
+            let answer = error.clone();
+            let service = Service::new(tower::service_fn(move |call: Call| {
+                assert_eq!(call.timeout, TIME_MIN);
+                std::future::ready(Err(answer.clone()))
+            }));
+            let batcher = batcher(service, &RuntimeHandle::new(Handle::current()), true);
+            let write = |part| {
+                batcher.submit(Command::Revoke(7.into()).into(), Instant::now() + TIME_MIN * part)
+            };
+            for outcome in futures::future::join_all([2, 1].map(write)).await {
+                let reason = outcome.map(|outcome| outcome.unwrap_err().reason().clone());
+                assert_eq!(reason.as_ref(), is_passed_on.then_some(error.reason()));
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batched_put_allocates_little() {
+        let client = Fake::new().remote_client();
+        client.put("registers", "the client").await.unwrap();
+        let mut other = client.put("other", "in flight").into_future();
+        let value = bytes::Bytes::from(vec![7; 256]);
+        // Pretend that a write is in flight, so that `other` is batched and starts the task.
+        let (_counted, _) = client.sender().writes.batcher.as_ref().unwrap().begin();
+        assert!(poll!(&mut other).is_pending());
+        let mut put = None;
+        let counted = allocation_counter::measure(|| {
+            let started = put.insert(client.put("a-key", value).into_future());
+            assert!(started.now_or_never().is_none());
+        });
+        assert!(counted.count_total <= 6 && counted.bytes_total <= 1024, "{counted:?}");
+        assert!(other.await.unwrap() < put.unwrap().await.unwrap());
+    }
+}

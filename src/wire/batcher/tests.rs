@@ -1,0 +1,165 @@
+//! Tests of the batcher with a sender whose calls the test answers.
+
+use super::*;
+use crate::error::Reason;
+use futures::future::join_all;
+use tokio::sync::{mpsc, watch};
+
+const LIMITS: BatchLimits =
+    BatchLimits { calls: 2, slow: Duration::from_millis(20), slow_calls: 16, parts: 100 };
+
+/// A call that the batcher has made.
+struct Sent {
+    requests: Vec<usize>,
+    deadlines: RangeInclusive<Instant>,
+    answer: oneshot::Sender<Vec<BatchOutcome<usize>>>,
+}
+
+impl Sent {
+    /// Answers each request with its own number.
+    fn succeed(self) {
+        self.answer.send(self.requests.into_iter().map(|it| Some(Ok(it))).collect()).unwrap();
+    }
+}
+
+/// Passes each call to the test. A request is a number, which is also its size in bytes.
+struct Scripted {
+    calls: mpsc::UnboundedSender<Sent>,
+    is_ready: watch::Sender<bool>,
+}
+
+impl BatchSender for Scripted {
+    type Request = usize;
+    type Answer = usize;
+
+    fn size(request: &usize) -> (usize, usize) {
+        (1, *request)
+    }
+
+    fn ready(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async { drop(self.is_ready.subscribe().wait_for(|is_ready| *is_ready).await) })
+    }
+
+    fn send(
+        &self,
+        requests: Vec<usize>,
+        deadlines: RangeInclusive<Instant>,
+    ) -> BoxFuture<'_, Vec<BatchOutcome<usize>>> {
+        let (answer, answered) = oneshot::channel();
+        drop(self.calls.send(Sent { requests, deadlines, answer }));
+        answered.map(|outcomes| outcomes.unwrap()).boxed()
+    }
+
+    fn closed(&self) -> Error {
+        Reason::Closed.into()
+    }
+}
+
+fn batcher_on(runtime: Handle) -> (Batcher<Scripted>, mpsc::UnboundedReceiver<Sent>) {
+    let (calls, sent) = mpsc::unbounded_channel();
+    (Batcher::new(Scripted { calls, is_ready: watch::Sender::new(true) }, LIMITS, runtime), sent)
+}
+
+fn after(seconds: u64) -> Instant {
+    Instant::now() + Duration::from_secs(seconds)
+}
+
+fn submit(batcher: &Batcher<Scripted>, number: usize) -> Submitted<'_, Scripted> {
+    batcher.submit(number, after(10))
+}
+
+#[tokio::test(start_paused = true)]
+async fn queued_requests_share_a_call_without_the_dropped_and_the_late_ones() {
+    let (batcher, mut calls) = batcher_on(Handle::current());
+    let (dropped, late) = (batcher.submit(8, after(1)), batcher.submit(9, after(0)));
+    let queued = [(1, 5), (2, 3), (3, 8)].map(|(it, seconds)| batcher.submit(it, after(seconds)));
+    drop(dropped);
+    let call = calls.recv().await.unwrap();
+    assert_eq!((&call.requests[..], &call.deadlines), (&[1, 2, 3][..], &(after(3)..=after(8))));
+    call.succeed();
+    let answers = join_all(queued).await.into_iter().map(|it| it.unwrap().unwrap());
+    assert_eq!(answers.collect::<Vec<_>>(), [1, 2, 3]);
+    assert!(late.await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_can_be_withdrawn_until_the_sender_is_ready() {
+    let (batcher, mut calls) = batcher_on(Handle::current());
+    batcher.shared.sender.is_ready.send_replace(false);
+    let [first, second] = [1, 2].map(|number| submit(&batcher, number));
+    sleep(LIMITS.slow * 2).await;
+    assert!(first.withdraw());
+    batcher.shared.sender.is_ready.send_replace(true);
+    let call = calls.recv().await.unwrap();
+    assert_eq!(call.requests, [2]);
+    assert!(!second.withdraw());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_is_limited_in_bytes_and_parts_and_a_full_queue_gets_one_more_call() {
+    let (batcher, mut calls) = batcher_on(Handle::current());
+    let requests = [CALL_BYTES + 1].into_iter().chain([1; LIMITS.parts * 3]);
+    let _queued: Vec<_> = requests.map(|number| submit(&batcher, number)).collect();
+    sleep(LIMITS.slow / 2).await;
+    let sent: Vec<_> = std::iter::from_fn(|| calls.try_recv().ok()).collect();
+    let lengths: Vec<_> = sent.iter().map(|call| call.requests.len()).collect();
+    assert_eq!(lengths, [1, LIMITS.parts, LIMITS.parts]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_ends_when_all_its_futures_are_dropped() {
+    let (batcher, mut calls) = batcher_on(Handle::current());
+    let [first, second] = [1, 2].map(|number| submit(&batcher, number));
+    let mut call = calls.recv().await.unwrap();
+    drop(first);
+    sleep(LIMITS.slow * 2).await;
+    assert!(!call.answer.is_closed());
+    drop(second);
+    timeout(LIMITS.slow, call.answer.closed()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_wait_for_calls_that_hang_only_until_these_are_slow() {
+    let (batcher, mut calls) = batcher_on(Handle::current());
+    let (began, mut hanging) = (Instant::now(), Vec::new());
+    for number in 0..LIMITS.slow_calls {
+        hanging.push((submit(&batcher, number), calls.recv().await.unwrap()));
+        let waited = began.elapsed().as_millis() / LIMITS.slow.as_millis();
+        assert_eq!(waited as usize, number / LIMITS.calls);
+    }
+    assert!(submit(&batcher, 99).await.is_none(), "too many calls are in flight");
+    assert!(calls.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_call_waits_briefly_for_callers_that_have_an_answer() {
+    let (batcher, mut calls) = batcher_on(Handle::current());
+    let [first, second] = [1, 2].map(|number| submit(&batcher, number));
+    calls.recv().await.unwrap().succeed();
+    first.await;
+    let third = submit(&batcher, 3);
+    tokio::task::yield_now().await;
+    second.await;
+    let _never_polled = submit(&batcher, 4);
+    let call = calls.recv().await.unwrap();
+    assert_eq!(call.requests, [3, 4]);
+    call.succeed();
+    third.await;
+    let (began, _fifth) = (Instant::now(), submit(&batcher, 5));
+    assert_eq!(calls.recv().await.unwrap().requests, [5]);
+    assert!((TAKEN_WITHIN..LIMITS.slow).contains(&began.elapsed()));
+}
+
+#[test]
+fn the_end_of_the_runtime_answers_sent_queued_and_later_requests() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let (batcher, mut calls) = batcher_on(runtime.handle().clone());
+    let sent = submit(&batcher, 1);
+    let _call = runtime.block_on(calls.recv());
+    let queued = submit(&batcher, 2);
+    drop(runtime);
+    let error = sent.now_or_never().unwrap().unwrap().unwrap_err();
+    assert_eq!(*error.reason(), Reason::Closed);
+    assert!(queued.now_or_never().unwrap().is_none());
+    assert!(submit(&batcher, 3).now_or_never().unwrap().is_none());
+}

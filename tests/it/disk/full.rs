@@ -61,7 +61,9 @@ async fn many_readers_on_a_full_disk_do_not_crash_the_process() {
     const NAME: &str = "disk::full::many_readers_on_a_full_disk_do_not_crash_the_process";
     let Some(disk) = enter(NAME, "16m") else { return };
     let data = disk.folder("data");
-    let node = builder(&data).solo().await.unwrap();
+    // A leader raises the format level a second after its start, and that write would fail on the full disk.
+    let start = || builder(&data).hold_format_level().solo();
+    let node = start().await.unwrap();
     node.client().put("k", "v").await.unwrap();
     fill_when_flushed(&disk, &node).await;
     read_at_once(&node).await;
@@ -73,7 +75,7 @@ async fn many_readers_on_a_full_disk_do_not_crash_the_process() {
     let length = fs::metadata(&table).unwrap().len();
     fs::remove_file(&table).unwrap();
     File::create(&table).unwrap().set_len(length).unwrap();
-    let node = builder(&data).solo().await.unwrap();
+    let node = start().await.unwrap();
     fill_when_flushed(&disk, &node).await;
     read_at_once(&node).await;
     disk.free();

@@ -429,55 +429,22 @@ fn json_is_read_in_all_encodings_that_windows_writes() {
 }
 
 #[test]
-fn an_error_names_what_was_found_instead_of_json() {
+fn a_syntax_error_is_reported_with_its_line_and_column() {
     for (stored, expected) in [
-        ("", "is empty"),
-        (" \r\n", "white space"),
-        ("// limits\n{\"rate\": 1}", "begins with a comment"),
-        ("# limits\n{\"rate\": 1}", "begins with a comment"),
-        ("```json\n{\"rate\": 1}\n```", "code fence"),
-        ("---\nrate: 1\n", "YAML"),
-        ("rate: 1\n", "YAML"),
-        ("- 1\n", "YAML"),
-        ("rate = 1\n", "TOML"),
-        ("[limits]\nrate = 1\n", "TOML"),
-        ("<!DOCTYPE html><html></html>", "HTML page"),
-        ("<limits/>", "XML"),
-        (
-            "{\n  \"rate\": 1, // per second\n}",
-            "a comment, which JSON does not have, at line 2 column 14",
-        ),
-        ("{\"rate\": 1,}", "a comma follows the last item, which JSON does not allow, at line 1"),
-        ("{'rate': 1}", "a single quote"),
-        ("{“rate”: 1}", "a typographic quote"),
-        ("{rate: 1}", "a word without double quotes"),
-        ("{\"rate\": NaN}", "NaN or infinity"),
-        ("{\"rate\": -Infinity}", "NaN or infinity"),
-        ("{\"rate\": None}", "another word for null"),
-        ("{\"rate\": True}", "small letters"),
-        ("{\"rate\": 0x10}", "a number in a form"),
-        ("{\"rate\": 010}", "a number in a form"),
-        ("{\"rate\": 1_000}", "a number in a form"),
-        ("{\"rate\": +1}", "a number in a form"),
-        ("{\"rate\": {{ rate }}}", "placeholder"),
-        ("{\"rate\": ${RATE}}", "placeholder"),
+        ("", "it is empty; expected JSON"),
+        (" \r\n", "it is empty; expected JSON"),
+        ("rate: 1\n", "it is not JSON: expected value at line 1 column 1"),
+        ("{\n  \"rate\": 1, // per second\n}", "key must be a string at line 2 column 14"),
+        ("{\"rate\": 1,}", "a comma follows the last item at line 1 column 12"),
         ("{\"rate\": 1", "it ends before the value is complete at line 1 column 10"),
         ("{\"rate\": 1}{\"rate\": 1}", "something follows"),
-        ("{\"rate\": 1 \"burst\": 1}", "expected `,` or `}`"),
-        ("{\"rate\": 1.5 2.5}", "expected `,` or `}`"),
-        ("{\"rate\": 1.5.2}", "a number in a form"),
         ("{\"D:\\data\": 1}", "a backslash in a text has to be doubled"),
         ("{\"a\nb\": 1}", "a text has a line break"),
-        ("[abc]", "a word without double quotes"),
+        ("[abc]", "it is not JSON: expected value at line 1 column 2"),
     ] {
         let error = read::<BTreeMap<String, f64>>(stored).unwrap_err();
-        assert!(
-            expected.split('|').any(|expected| error.contains(expected)),
-            "{stored:?}: {error}"
-        );
+        assert!(error.contains(expected), "{stored:?}: {error}");
     }
-    let error = read::<String>(b"\x1f\x8b\x08\0").unwrap_err();
-    assert!(error.contains("gzip"), "{error}");
     let error = read::<String>(b"\"caf\xe9\"").unwrap_err();
     assert!(error.contains("not UTF-8"), "{error}");
 }
@@ -530,9 +497,8 @@ fn no_error_contains_data_of_a_value() {
         (r#"{"pin": "hunt\u0065r2"}"#, "a text that is left out here"),
         (r#"{"pin": 98.765e3}"#, "a text that is left out here"),
         (r#"{"pin": 10}"#, "must be from 50 to 100 at line 1 column 11"),
-        (r#"{"user": hunter2}"#, "a word without double quotes"),
-        ("hunter2", "a word without double quotes"),
-        ("password: hunter2", "YAML"),
+        (r#"{"user": hunter2}"#, "it is not JSON"),
+        ("password: hunter2", "it is not JSON"),
     ] {
         let error = login(stored);
         assert!(error.contains(expected), "{stored}: {error}");

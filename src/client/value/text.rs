@@ -29,6 +29,12 @@ pub(super) fn to_utf8(stored: &[u8]) -> Cow<'_, [u8]> {
 
 /// Describes why JSON could not be read.
 pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> String {
+    let Ok(json) = std::str::from_utf8(json) else {
+        return "it is not UTF-8: save it in that encoding".to_owned();
+    };
+    if json.trim_ascii().is_empty() {
+        return "it is empty; expected JSON".to_owned();
+    }
     let (line, column) = (error.line(), error.column());
     let location =
         if line == 0 { String::new() } else { format!(" at line {line} column {column}") };
@@ -37,31 +43,24 @@ pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> Str
     if error.classify() == Category::Data {
         // serde_json stops at the first type mismatch. If the rest is not even valid JSON, report the syntax error
         // instead.
-        let syntax = serde_json::from_slice::<serde::de::IgnoredAny>(json).err();
-        return match (syntax, std::str::from_utf8(json)) {
-            (Some(syntax), _) => describe_json_error(json, &syntax),
-            (None, Ok(json)) => redact(text, |text| text.is_in_json(json)) + &location,
-            (None, Err(_)) => "it is not UTF-8: save it in that encoding".to_owned(),
+        return match serde_json::from_str::<serde::de::IgnoredAny>(json) {
+            Err(syntax) => describe_json_error(json.as_bytes(), &syntax),
+            Ok(_) => redact(text, |text| text.is_in_json(json)) + &location,
         };
     }
-    if let Some(found) = name_other_content(json) {
-        return format!("it {found}; expected JSON");
-    }
+    // serde_json's texts for syntax errors are constants, so they contain no data of the value.
     let found = match text {
-        "trailing comma" => "a comma follows the last item, which JSON does not allow,",
+        "trailing comma" => "a comma follows the last item",
         "invalid escape" => "a backslash in a text has to be doubled",
-        "recursion limit exceeded" => "it nests too deep to be read",
+        "trailing characters" => "something follows after the end of the value",
+        "recursion limit exceeded" => return format!("it nests too deep to be read{location}"),
         _ if error.is_eof() => "it ends before the value is complete",
         _ if text.starts_with("control character") => {
             "a text has a line break, a tab or the like in it"
         }
-        _ => match name_wrong_syntax(json, line, column) {
-            Some(found) => found,
-            None if text == "trailing characters" => "something follows after the end of the value",
-            None => text,
-        },
+        _ => text,
     };
-    format!("{found}{location}")
+    format!("it is not JSON: {found}{location}")
 }
 
 /// Removes the data of a stored value from `text`, an error text of serde or of the application's type. The callback
@@ -209,132 +208,4 @@ fn kind_of(found: &str) -> &'static str {
     ];
     let noun = nouns.iter().find(|(start, _)| found.starts_with(start));
     noun.map_or("another value", |(_, noun)| noun)
-}
-
-/// Describes what the stored bytes are if they are recognizably not JSON, for example a gzip file or YAML.
-fn name_other_content(stored: &[u8]) -> Option<&'static str> {
-    let magic: &[(&[u8], &str)] = &[
-        (b"\x1f\x8b", "is a gzip file"),
-        (b"PK\x03\x04", "is a zip file"),
-        (b"\x28\xb5\x2f\xfd", "is a zstd file"),
-        (b"\xff\xfe", "is UTF-16 that is damaged: save it as UTF-8"),
-        (b"\xfe\xff", "is UTF-16 that is damaged: save it as UTF-8"),
-    ];
-    if let Some((_, found)) = magic.iter().find(|(start, _)| stored.starts_with(start)) {
-        return Some(found);
-    }
-    if stored.contains(&0) {
-        return Some("has zero bytes");
-    }
-    let Ok(text) = std::str::from_utf8(stored) else {
-        return Some("is not UTF-8: save it in that encoding");
-    };
-    let text = text.trim();
-    if text.is_empty() {
-        return Some(if stored.is_empty() { "is empty" } else { "has nothing but white space" });
-    }
-    let starts = [
-        ("```", "begins with a Markdown code fence"),
-        ("~~~", "begins with a Markdown code fence"),
-        ("-----BEGIN ", "is a PEM file"),
-        ("---", "looks like YAML"),
-        ("%YAML", "looks like YAML"),
-        ("<<<<<<<", "begins with the marker of a merge conflict"),
-        ("<!doctype html", "is an HTML page"),
-        ("<html", "is an HTML page"),
-        ("<", "looks like XML"),
-        ("//", "begins with a comment, which JSON does not have"),
-        ("/*", "begins with a comment, which JSON does not have"),
-        ("#", "begins with a comment, which JSON does not have"),
-        (";", "begins with a comment, which JSON does not have"),
-    ];
-    let begins = |start: &str| {
-        text.get(..start.len()).is_some_and(|found| found.eq_ignore_ascii_case(start))
-    };
-    if let Some((_, found)) = starts.iter().find(|(start, _)| begins(start)) {
-        return Some(found);
-    }
-    name_text_format(text)
-}
-
-/// Recognizes TOML or YAML by the first line of `text`.
-fn name_text_format(text: &str) -> Option<&'static str> {
-    let (line, has_more) =
-        text.split_once('\n').map_or((text, false), |(line, _)| (line.trim(), true));
-    let is_name = |text: &str| {
-        let text = text.trim();
-        text.starts_with(|char: char| char.is_ascii_alphabetic() || char == '_')
-            && text.chars().all(|char| char.is_ascii_alphanumeric() || "_-. ".contains(char))
-    };
-    let table = line.strip_prefix('[').and_then(|line| line.strip_suffix(']'));
-    if has_more && table.is_some_and(|name| is_name(name.trim_matches(['[', ']']))) {
-        return Some("looks like TOML");
-    }
-    if line.split_once('=').is_some_and(|(name, _)| is_name(name)) {
-        return Some("looks like TOML");
-    }
-    let is_entry = line.split_once(':').is_some_and(|(name, value)| {
-        is_name(name) && (value.is_empty() || value.starts_with(char::is_whitespace))
-    });
-    (is_entry || line.starts_with("- ")).then_some("looks like YAML")
-}
-
-fn is_literal(text: &str) -> bool {
-    ["true", "false", "null"].contains(&text)
-}
-
-/// Names a common mistake at the position of a syntax error.
-fn name_wrong_syntax(json: &[u8], line: usize, column: usize) -> Option<&'static str> {
-    let text = std::str::from_utf8(json).ok()?;
-    let line = text.split('\n').nth(line.checked_sub(1)?)?;
-    // serde_json's column counts bytes from 1, and may lie after the error. Turn it into the index of a character in
-    // the line.
-    let mut at = column.saturating_sub(1).min(line.len());
-    while !line.is_char_boundary(at) {
-        at -= 1;
-    }
-    let is_of_word = |char: char| char.is_alphanumeric() || "_+-.".contains(char);
-    let word = line[..at].trim_end_matches(is_of_word).len();
-    let (before, rest) = (&line[..at], &line[word..]);
-    let token = rest.split(|char| !is_of_word(char)).next().unwrap_or_default();
-    let starts = [
-        ("//", "a comment, which JSON does not have,"),
-        ("/*", "a comment, which JSON does not have,"),
-        ("#", "a comment, which JSON does not have,"),
-        ("'", "a single quote, where JSON has double quotes,"),
-        ("`", "a backquote, where JSON has double quotes,"),
-        ("\u{201c}", "a typographic quote, where JSON has a plain one,"),
-        ("\u{201d}", "a typographic quote, where JSON has a plain one,"),
-        ("\u{201e}", "a typographic quote, where JSON has a plain one,"),
-        ("\u{2018}", "a typographic quote, where JSON has a plain one,"),
-        ("\u{2019}", "a typographic quote, where JSON has a plain one,"),
-        ("\u{a0}", "a non-breaking space, which JSON does not allow,"),
-        ("\u{feff}", "a byte order mark that is not at the beginning"),
-        ("{{", "a placeholder of a template that was not filled in"),
-        ("${", "a placeholder of a template that was not filled in"),
-        ("<%", "a placeholder of a template that was not filled in"),
-        ("<<<<<<<", "the marker of a merge conflict"),
-        ("=======", "the marker of a merge conflict"),
-        (">>>>>>>", "the marker of a merge conflict"),
-    ];
-    let found = starts.iter().find(|(start, _)| rest.starts_with(start));
-    if let Some((_, found)) = found {
-        return Some(found);
-    }
-    if before.ends_with('{') && rest.starts_with('{') {
-        return Some("a placeholder of a template that was not filled in");
-    }
-    // If the token is valid JSON, the mistake is next to it, and this function cannot name it.
-    if is_literal(token) || token.parse::<serde_json::Number>().is_ok() {
-        return None;
-    }
-    match token.trim_start_matches(['+', '-']).to_ascii_lowercase().as_str() {
-        "nan" | "inf" | "infinity" => Some("NaN or infinity, which JSON does not have,"),
-        "none" | "nil" | "undefined" | "null" => Some("another word for null"),
-        "true" | "false" => Some("a boolean that is not written in small letters"),
-        _ if token.starts_with(|char: char| char.is_ascii_digit() || "+.-".contains(char)) => {
-            Some("a number in a form that JSON does not have")
-        }
-        _ => token.starts_with(char::is_alphabetic).then_some("a word without double quotes"),
-    }
 }

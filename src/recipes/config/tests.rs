@@ -172,7 +172,7 @@ async fn a_default_that_would_not_decode_again_is_used_but_not_stored() {
 /// JSON that an operator has written may begin with a byte order mark (from PowerShell or a Windows editor), or with a
 /// comment.
 #[tokio::test(start_paused = true)]
-async fn a_byte_order_mark_is_accepted_and_a_comment_is_named_in_the_error() {
+async fn a_byte_order_mark_is_accepted_and_a_comment_is_an_error() {
     let fake = Fake::new();
     fake.put("limits", "\u{feff}{\r\n  \"rate\": 7\r\n}\r\n");
     let config = fake.client().config("limits", DEFAULT).await.unwrap();
@@ -183,7 +183,7 @@ async fn a_byte_order_mark_is_accepted_and_a_comment_is_named_in_the_error() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let error = config.last_error().unwrap().to_string();
-    assert!(error.contains("begins with a comment"), "{error}");
+    assert!(error.contains("it is not JSON: expected value at line 1 column 1"), "{error}");
 }
 
 /// Its decoding panics on a negative number, and its destructor on 13.

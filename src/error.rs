@@ -10,8 +10,8 @@ mod text;
 mod work;
 
 pub(crate) use fault::Fault;
-pub use work::Work;
-pub(crate) use work::{AnyError, DefaultsTo};
+pub(crate) use work::AnyError;
+pub use work::{DefaultsTo, Work};
 
 use crate::types::{LeaseId, NodeId, Revision};
 use std::fmt;
@@ -551,8 +551,9 @@ impl Error {
         Self(Arc::new(Inner { reason, may_have_applied: false, text: None, source: None }))
     }
 
-    /// Converts the error of the application's work.
-    pub(crate) fn of_work(error: impl Into<AnyError>) -> Self {
+    /// Converts the error of the application's [work](Work). An `Error` stays as it is. Any other error becomes the
+    /// source of one with [`WorkFailed`](Reason::WorkFailed). [`Work::new`] has an example.
+    pub fn of_work(error: impl Into<AnyError>) -> Self {
         error.into().downcast().map(|own| *own).unwrap_or_else(|other| {
             let mut failed = Self::new(Reason::WorkFailed);
             Arc::make_mut(&mut failed.0).source = Some(Arc::from(other));

@@ -68,7 +68,7 @@ mod types;
 mod wire;
 
 pub use client::{Client, ClientBuilder, Codec, Map, Session, Watch};
-pub use error::{Error, ErrorKind, Reason, Result, Work};
+pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 #[cfg(all(feature = "node", unix))]
 pub use node::{Backup, GroupEvents, Node, NodeBuilder, NodeOptions};
 #[cfg(feature = "sim")]

@@ -101,8 +101,16 @@ impl<T> Map<T> {
         Self { codec, ..self }
     }
 
-    /// The client, prefix and codec, which `Map::mirror` needs to keep a local copy of the map.
-    pub(crate) fn parts(&self) -> (&Client, &Bytes, Codec) {
+    /// The client, the prefix and the codec of the map.
+    ///
+    /// ```
+    /// # fn f(ports: quorate::Map<u16>) -> quorate::Result<()> {
+    /// let (client, prefix, codec) = ports.parts();
+    /// let put = quorate::Op::put([prefix, b"http"].concat(), codec.encode_readable(&80u16)?);
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn parts(&self) -> (&Client, &[u8], Codec) {
         (&self.client, &self.prefix, self.codec)
     }
 }
@@ -286,7 +294,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     ///
     /// Dropping the future has no effect.
     pub async fn entries(&self) -> Result<Vec<(String, T)>> {
-        let (entries, _) = self.client.read_all(KeyRange::prefix(&self.prefix)).await?;
+        let (entries, _) = self.client.range(KeyRange::prefix(&self.prefix)).read_all().await?;
         let named = entries.iter().map(|kv| {
             let name = String::from_utf8(kv.key[self.prefix.len()..].to_vec())
                 .map_err(|error| wrong_type(&kv.key, &error))?;

@@ -40,6 +40,7 @@
 //!   the group recognizes a write by its request id. If a member fails, a remote client continues with another one.
 
 pub(crate) mod answers;
+mod background;
 pub(crate) mod backoff;
 #[cfg(test)]
 #[path = "../testing/fake_group/mod.rs"]
@@ -62,6 +63,7 @@ mod value;
 mod watch;
 mod writes;
 
+pub use background::Task;
 pub use lease::{
     LeaseGrant, LeaseGranted, LeaseKeepAlive, LeaseList, LeaseRevoke, LeaseTimeToLive,
 };
@@ -72,15 +74,12 @@ pub use reads::{Get, RangeRead, StatusRead};
 pub use remote::ClientBuilder;
 pub(crate) use sender::SharedWrites;
 pub use session::Session;
-pub(crate) use session::may_open_later;
-pub(crate) use session::state::WorkOutcome;
+pub use session::keys::KeySuffix;
 pub use value::Codec;
-pub(crate) use watch::staleness::Staleness;
 pub use watch::{Watch, WatchBuilder};
 pub use writes::{Compact, Delete, DeleteIf, DeletePrev, Put, PutIf, PutPrev, Txn};
 
 use crate::error::Result;
-use crate::types::{KeyRange, KeyValue, Revision};
 use futures::{FutureExt, select_biased};
 use outage::Diagnosis;
 use router::Router;
@@ -277,7 +276,7 @@ impl Client {
     }
 
     /// Returns a client of the same group without a namespace.
-    pub(crate) fn root(&self) -> Self {
+    fn root(&self) -> Self {
         let tasks = Arc::clone(&self.shared.tasks);
         Self::of(tasks.sender.clone(), tasks)
     }
@@ -295,21 +294,11 @@ impl Client {
         tasks.multiplexer.get_or_init(|| WatchMultiplexer::start(tasks.sender.clone()))
     }
 
-    /// Tells whether the watches of this client may be missing changes.
-    pub(crate) fn staleness(&self) -> &Arc<Staleness> {
-        &self.multiplexer().staleness
-    }
-
     fn keep_alive(&self) -> &KeepAliveTask {
         let tasks = &self.shared.tasks;
         tasks
             .keep_alive
             .get_or_init(|| KeepAliveTask::start(tasks.sender.clone(), tasks.router.clone()))
-    }
-
-    /// Reads all keys of a range at one revision, in key order. Also returns that revision.
-    pub(crate) async fn read_all(&self, range: KeyRange) -> Result<(Vec<KeyValue>, Revision)> {
-        self.range(range).read_all().await
     }
 }
 

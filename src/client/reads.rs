@@ -281,8 +281,24 @@ impl RangeRead<'_> {
         self.pages().entries()
     }
 
-    /// Reads all entries. Also returns the revision at which they were read.
-    pub(crate) async fn read_all(self) -> Result<(Vec<KeyValue>, Revision)> {
+    /// Reads all entries into memory, and also returns the revision of the read. A watch from the next revision yields
+    /// all later changes. `timeout`, if it was set, applies to the whole read.
+    ///
+    /// # Errors
+    ///
+    /// Those of a read. If the history is compacted between two pages, the read starts over a few times before it fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// let (jobs, revision) = client.range("jobs/".."jobs0").read_all().await?;
+    /// let later = client.watch("jobs/".."jobs0").from(revision.next()).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn read_all(self) -> Result<(Vec<KeyValue>, Revision)> {
         self.pages().read_all().await
     }
 

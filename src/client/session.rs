@@ -22,7 +22,10 @@
 //! tokens.
 
 mod cleanup;
+mod force_out;
 pub(super) mod keep_alive;
+mod key_watch;
+pub(super) mod keys;
 mod last_cleanups;
 pub(super) mod state;
 
@@ -33,15 +36,14 @@ use super::runtime::ForkSafe;
 use crate::api::{self, Applied, Command};
 use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
 use crate::poison::IgnorePoison;
-use crate::types::{LeaseId, Revision};
-use bytes::Bytes;
+use crate::types::LeaseId;
 use futures::future::{join, join_all, select};
-use state::{SessionState, WorkOutcome, unless_lost};
+use state::{SessionState, unless_lost};
 use std::fmt;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -95,38 +97,21 @@ pub struct Session {
 struct Inner {
     client: Client,
     state: Arc<SessionState>,
-    /// A counter that locks, elections and service registrations append to their keys to make them unique.
-    nonces: AtomicU64,
-    /// A number that can be given out again.
-    free_nonce: Mutex<Option<u64>>,
+    key_numbers: Arc<KeyNumbers>,
     /// Whether `close` was called on any clone.
     closed: watch::Sender<bool>,
     /// True if the lease is known to have ended, or if the background task has been told to revoke it.
     revoked: AtomicBool,
-    /// The sessions that replace this one after its loss. A service registration opens such a session in order to stay
-    /// registered. Closing this session ends them as well.
-    successors: Mutex<Vec<Session>>,
-    process_name: OnceLock<Bytes>,
+    /// The sessions that `reopen` has opened to replace this one. Closing this session ends them as well.
+    successors: Mutex<Vec<Weak<ForkSafe<Inner>>>>,
 }
 
-/// Refers to a session without keeping it alive. Its methods do nothing after the last [`Session`] was dropped.
-#[derive(Debug)]
-pub(crate) struct WeakSession(Weak<ForkSafe<Inner>>);
-
-impl WeakSession {
-    /// Renews the lease at once. If the lease has ended, the session is then lost.
-    pub(crate) fn renew_now(&self) {
-        if let Some(inner) = self.0.upgrade() {
-            inner.client.keep_alive().renew_now(inner.state.lease());
-        }
-    }
-
-    /// Marks the session as lost, because [`Client::force_out`] is about to revoke its lease.
-    pub(crate) fn lose_to_operator(&self, cause: Error) {
-        if let Some(inner) = self.0.upgrade() {
-            inner.state.lose_to_group(cause);
-        }
-    }
+/// The numbers in the key suffixes of one session.
+#[derive(Debug, Default)]
+struct KeyNumbers {
+    next: AtomicU64,
+    /// A number that can be given out again.
+    free: Mutex<Option<u64>>,
 }
 
 impl Inner {
@@ -211,12 +196,10 @@ impl Client {
         let inner = Inner {
             client: self.clone(),
             state: state.clone(),
-            nonces: AtomicU64::new(0),
-            free_nonce: Mutex::default(),
+            key_numbers: Arc::default(),
             closed: watch::Sender::new(false),
             revoked: AtomicBool::new(false),
             successors: Mutex::default(),
-            process_name: OnceLock::new(),
         };
         let session = Session { inner: Arc::new(ForkSafe::new(inner)) };
         if let Some(bound) = self.keep_alive().keep(state, sent)? {
@@ -335,7 +318,7 @@ impl Session {
     /// # Ok(()) }
     /// ```
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
-        self.work(work).await.in_time()
+        unless_lost(&self.inner.state, self.client().sender(), work).await
     }
 
     /// Like [`run`](Self::run), for work that can fail with [any error](Work).
@@ -364,11 +347,6 @@ impl Session {
         work: impl Future<Output = Result<T, E>>,
     ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
         Work::new(async { self.run(work).await?.map_err(Error::of_work) })
-    }
-
-    /// Like [`run`](Self::run), but also returns the output of work that ended after the loss.
-    pub(crate) async fn work<F: Future>(&self, work: F) -> WorkOutcome<F::Output> {
-        unless_lost(&self.inner.state, self.client().sender(), work).await
     }
 
     /// Ends the session for all its clones, and waits until the group has deleted the keys of the session.
@@ -403,6 +381,8 @@ impl Session {
         self.lose();
         let _closing = Closing(&self.inner);
         let successors = std::mem::take(&mut *lock(&self.inner.successors));
+        let successors: Vec<_> =
+            successors.iter().filter_map(|it| Some(Self { inner: it.upgrade()? })).collect();
         let successors = successors.iter().map(async |successor| {
             successor.lose();
             let _closing = Closing(&successor.inner);
@@ -425,27 +405,43 @@ impl Session {
     }
 
     /// Opens a session with the same time to live, which replaces this one after its loss. Waits while the group is
-    /// unavailable or has no space.
-    pub(crate) async fn successor(&self) -> Result<Self> {
+    /// unavailable or has no space. Closing this session also ends the new one.
+    ///
+    /// # Errors
+    ///
+    /// [`SessionLost`](crate::Reason::SessionLost) if this session was closed; the error of the group if it refuses a
+    /// session permanently.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`Client::session`].
+    ///
+    /// ```
+    /// # async fn f(session: quorate::Session) -> quorate::Result<()> {
+    /// session.lost().await;
+    /// let session = session.reopen().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn reopen(&self) -> Result<Self> {
         let mut backoff = Backoff::outage();
-        loop {
+        while !self.is_closed() {
             match self.client().session(self.ttl()).await {
-                Err(error) if may_open_later(&error) => {
-                    self.client().sender().sleep(backoff.next()).await;
-                }
-                opened => return opened,
+                Ok(successor) if self.add_successor(&successor) => return Ok(successor),
+                Ok(_) => break,
+                Err(error) if may_open_later(&error) => self.client().sleep(backoff.next()).await,
+                Err(error) => return Err(error),
             }
         }
+        Err(Reason::SessionLost.into())
     }
 
-    /// Records `successor`, a session that replaces this lost one, so that `close` ends it as well. Returns `false` if
-    /// this session has been closed already.
-    pub(crate) fn add_successor(&self, successor: &Self) -> bool {
+    /// Records `successor`, so that `close` ends it as well. Returns `false` if this session has been closed already.
+    fn add_successor(&self, successor: &Self) -> bool {
         let mut successors = lock(&self.inner.successors);
-        // Remove the lost successors only when the vector is at its capacity. There can be many successors, one for
+        // Remove the dropped successors only when the vector is at its capacity. There can be many successors, one for
         // each service registration, so doing it at every call would take quadratic time.
         if successors.len() == successors.capacity() {
-            successors.retain(Self::is_alive);
+            successors.retain(|it| it.strong_count() > 0);
             let more = successors.len().max(16);
             successors.reserve(more);
         }
@@ -453,91 +449,66 @@ impl Session {
         // a successor.
         let is_open = !self.is_closed();
         if is_open {
-            successors.push(successor.clone());
+            successors.push(Arc::downgrade(&successor.inner));
         }
         is_open
     }
 
-    /// Ends the session for all its clones, and revokes the lease in the background.
-    pub(crate) fn revoke_in_background(&self) {
-        self.inner.revoke_later();
+    /// Marks the session as lost for all its clones, and revokes the lease in the background after `delay`. A destructor
+    /// can call it. Unlike after [`close`](Self::close), elections and registrations go on with a new session.
+    ///
+    /// A delay lets work that needs the session stop before other clients get its locks. It is limited to the time to
+    /// live. Only the first call sets the delay.
+    ///
+    /// ```
+    /// # fn f(session: quorate::Session) {
+    /// session.revoke_after(std::time::Duration::ZERO);
+    /// assert!(!session.is_alive() && !session.is_closed());
+    /// # }
+    /// ```
+    pub fn revoke_after(&self, delay: Duration) {
+        self.inner.revoke_after(delay.min(self.ttl()));
     }
 
-    /// Completes when `close` is called on any clone, even if the session is lost already.
-    pub(crate) async fn closed(&self) {
+    /// Completes when [`close`](Self::close) is called on any clone, even if the session is lost already. Work that
+    /// [reopens](Self::reopen) its session uses this to learn that the application wants it to end.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    ///
+    /// ```
+    /// # async fn f(session: quorate::Session) {
+    /// session.closed().await;
+    /// assert!(session.is_closed());
+    /// # }
+    /// ```
+    pub async fn closed(&self) {
         // Cannot fail: the sender exists as long as the session.
         let _ = self.inner.closed.subscribe().wait_for(|closed| *closed).await;
     }
 
-    /// Whether `close` was called on any clone.
-    pub(crate) fn is_closed(&self) -> bool {
+    /// Whether [`close`](Self::close) was called on any clone.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
         *self.inner.closed.borrow()
     }
 
     /// The error for work that needs the session after its loss, with the cause if that is known.
-    pub(crate) fn loss(&self) -> Error {
+    fn loss(&self) -> Error {
         self.inner.state.loss(self.client().sender())
     }
 
-    pub(crate) fn downgrade(&self) -> WeakSession {
-        WeakSession(Arc::downgrade(&self.inner))
-    }
-
-    /// The name of this process for operators: `host:pid`.
-    pub(crate) fn process_name(&self) -> Bytes {
-        self.inner.process_name.get_or_init(|| process_name().into()).clone()
-    }
-
     /// Marks the session as lost.
-    pub(crate) fn lose(&self) {
+    fn lose(&self) {
         self.inner.state.lose();
-    }
-
-    /// Revokes the lease of a lost session in the background. Otherwise its keys would remain until the lease expires.
-    /// The revocation is delayed by the session's safety margin (a tenth of the time to live, at least 100 ms), so that
-    /// work that needs the session can stop first.
-    pub(crate) fn revoke_after_margin(&self) {
-        self.inner.revoke_after(self.inner.state.margin());
-    }
-
-    /// Returns a number for a key that no other key of this session has.
-    pub(crate) fn nonce(&self) -> u64 {
-        let free = self.inner.free_nonce.lock().ignore_poison().take();
-        free.unwrap_or_else(|| self.inner.nonces.fetch_add(1, Ordering::Relaxed))
-    }
-
-    /// Lets [`Self::nonce`] return a number again. Its key must be deleted, and no write of that key may be in flight.
-    pub(crate) fn free_nonce(&self, nonce: u64) {
-        *self.inner.free_nonce.lock().ignore_poison() = Some(nonce);
-    }
-
-    /// Deletes a key in the background. If `created` is set, the key is deleted only if it was created at that
-    /// revision. If `created` is `None`, the write of the key may still be in flight, so the deletion is repeated for a
-    /// while, and the caller must not reuse the key.
-    pub(crate) fn delete_in_background(&self, key: Bytes, created: Option<Revision>) {
-        if self.client().sender().is_forked() {
-            return;
-        }
-        let key = self.client().sender().namespace().key(key);
-        self.client().keep_alive().delete(&self.inner.state, key, created);
     }
 }
 
 /// Whether another attempt to open a session can succeed after this error. That includes `SessionLost`, which here
 /// means that the answer to the grant arrived after the new session's deadline.
-pub(crate) fn may_open_later(error: &Error) -> bool {
+fn may_open_later(error: &Error) -> bool {
     error.is_retryable() || matches!(error.reason(), Reason::NoSpace | Reason::SessionLost)
-}
-
-fn process_name() -> String {
-    if cfg!(feature = "sim") {
-        // A seed has to give the same run on every machine.
-        return "host:1".to_owned();
-    }
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
-    let host =
-        host.or_else(|| ["HOSTNAME", "COMPUTERNAME"].iter().find_map(|it| std::env::var(it).ok()));
-    format!("{}:{}", host.as_deref().map_or("unknown", str::trim), std::process::id())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -356,7 +356,7 @@ async fn a_range_is_read_again_if_its_revision_is_compacted() {
     };
     fake.next(Kind::Query, Fault::DelayAnswer(Duration::ZERO));
     fake.next(Kind::Query, Fault::Delay(Duration::from_secs(1)));
-    let read = client.read_all(KeyRange::prefix("k"));
+    let read = client.range(KeyRange::prefix("k")).read_all();
     let (read, last) = futures::future::join(read, compacted).await;
     let (entries, revision) = read.unwrap();
     assert_eq!((entries.len(), revision), (5, last));

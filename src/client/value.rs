@@ -70,7 +70,11 @@ const WRITE_STACK_MAX: usize = 512 * 1024;
 impl Codec {
     /// Encodes a value whose type may not implement `Deserialize`, so the value cannot be read back to check that
     /// nothing is lost. The only loss that this function detects is a NaN or infinity, which JSON writes as `null`.
-    pub(crate) fn encode<T: Serialize>(self, value: &T) -> Result<Bytes> {
+    ///
+    /// # Errors
+    ///
+    /// [`WrongType`](Reason::WrongType) if the value cannot be stored.
+    pub fn encode<T: Serialize>(self, value: &T) -> Result<Bytes> {
         let (bytes, scan) = self.write(value)?;
         match scan.findings.iter().find(|finding| finding.loss.is_certain()) {
             Some(finding) => Err(self.refuse::<T>(&finding.path, finding.loss.text())),
@@ -78,11 +82,21 @@ impl Codec {
         }
     }
 
-    /// Encodes a value, and reads it back to check that nothing is lost.
-    pub(crate) fn encode_readable<T: Serialize + DeserializeOwned>(
-        self,
-        value: &T,
-    ) -> Result<Bytes> {
+    /// Encodes a value, and reads it back to check that nothing is lost. [`Map`](crate::Map) stores values so.
+    ///
+    /// # Errors
+    ///
+    /// [`WrongType`](Reason::WrongType) if the value cannot be stored, or would be read as another one.
+    ///
+    /// ```
+    /// use quorate::Codec;
+    ///
+    /// let stored = Codec::Json.encode_readable(&0.5)?;
+    /// assert_eq!(Codec::Json.decode::<f64>(b"ratio", &stored)?, 0.5);
+    /// assert!(Codec::Json.encode_readable(&f64::NAN).is_err() && Codec::Json.can_write(&f64::NAN));
+    /// # Ok::<(), quorate::Error>(())
+    /// ```
+    pub fn encode_readable<T: Serialize + DeserializeOwned>(self, value: &T) -> Result<Bytes> {
         let (bytes, scan) = self.write(value)?;
         let read = |bytes: &[u8]| -> Result<T> {
             self.read(bytes, self.write_stack_max())
@@ -117,12 +131,18 @@ impl Codec {
     }
 
     /// Whether the codec can encode the value at all, even if a part of the value would be lost.
-    pub(crate) fn can_write<T: Serialize>(self, value: &T) -> bool {
+    #[must_use]
+    pub fn can_write<T: Serialize>(self, value: &T) -> bool {
         self.written(value).is_ok()
     }
 
     /// Decodes the value that is stored under `key`.
-    pub(crate) fn decode<T: DeserializeOwned>(self, key: &[u8], value: &[u8]) -> Result<T> {
+    ///
+    /// # Errors
+    ///
+    /// [`WrongType`](Reason::WrongType) if the value is not a `T`, or its decoding panics. The error names `key`, and
+    /// contains no data of the value.
+    pub fn decode<T: DeserializeOwned>(self, key: &[u8], value: &[u8]) -> Result<T> {
         self.read(value, READ_STACK_MAX).map_err(|why| wrong_type(key, &why))
     }
 

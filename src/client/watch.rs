@@ -342,9 +342,7 @@ impl Watch {
     /// ```
     #[must_use]
     pub fn is_stale(&self) -> bool {
-        self.client.sender().has_ended()
-            || self.buffer.has_ended()
-            || self.client.staleness().is_stale()
+        self.client.has_stale_watches() || self.buffer.has_ended()
     }
 
     /// How many changes are buffered, and about how many bytes they take.

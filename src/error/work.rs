@@ -46,15 +46,30 @@ pub struct Work<F, E> {
     _error: PhantomData<fn() -> E>,
 }
 
-/// Gives a type parameter a default. Each call returns an `F` that is declared as `impl DefaultsTo<AnyError>`, and
-/// awaiting it requires `F: DefaultsTo<E>`. If `E` is still unknown then, the compiler uses the declared bound, which
-/// makes `E` an `AnyError`. Any other `E` meets the requirement through the blanket impl.
+/// Gives the error type of a [`Work`] a default. Every type implements it. [`Work::new`] has an example.
+///
+/// A call returns an `F` that is declared as `impl DefaultsTo<Box<dyn Error + Send + Sync>>`, and awaiting it requires
+/// `F: DefaultsTo<E>`. If `E` is still unknown then, the compiler uses the declared bound, which makes `E` that box.
 pub trait DefaultsTo<E> {}
 
 impl<T, E> DefaultsTo<E> for T {}
 
 impl<F, E> Work<F, E> {
-    pub(crate) fn new(future: F) -> Self {
+    /// Wraps the future of a recipe's own call that runs the application's work.
+    ///
+    /// ```
+    /// use quorate::{DefaultsTo, Error, Result, Session, Work};
+    ///
+    /// type AnyError = Box<dyn std::error::Error + Send + Sync>;
+    ///
+    /// fn try_run<T, E: Into<AnyError>>(
+    ///     session: &Session,
+    ///     work: impl Future<Output = Result<T, E>>,
+    /// ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
+    ///     Work::new(async { session.run(work).await?.map_err(Error::of_work) })
+    /// }
+    /// ```
+    pub fn new(future: F) -> Self {
         Self { future: Box::pin(future), _error: PhantomData }
     }
 }

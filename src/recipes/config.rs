@@ -10,9 +10,8 @@
 //! - `get()` always returns a value: the stored one, or the application's default if none is stored.
 //! - A value that cannot be decoded never takes effect, and does not end the watch, even if the decoding panics.
 
-use super::range_watch::{RangeUpdate, RangeWatch, end_of_copy, until_end};
-use crate::client::runtime::ForkSafe;
-use crate::client::{Client, Codec};
+use super::range_watch::{RangeUpdate, RangeWatch, end_of_copy, next_change, until_end};
+use crate::client::{Client, Codec, Task};
 use crate::error::{Error, Result};
 use crate::types::{Event, KeyRange, KeyValue, Revision};
 use bytes::Bytes;
@@ -20,7 +19,6 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
 use std::sync::Arc;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 /// A value that every process reads locally, and that any process can change. Made by [`Client::config`].
 ///
@@ -60,7 +58,7 @@ pub struct Config<T> {
     /// `set` lacks. So [`Client::config`], which has the bound, creates this function pointer for `set` to call.
     encode: fn(&T) -> Result<Bytes>,
     /// Owns the task that updates the state.
-    _task: Arc<ForkSafe<JoinSet<()>>>,
+    _task: Arc<Task>,
 }
 
 struct State<T> {
@@ -131,13 +129,11 @@ impl Client {
             first.last_error = Some(error);
         }
         let (sender, state) = watch::channel(first);
-        let mut task = JoinSet::new();
         let updates = async move {
             let error = until_end(keep_current(range, default, &sender)).await;
             sender.send_modify(|state| state.end = Some(error));
         };
-        task.spawn_on(updates, self.sender().tokio());
-        let task = Arc::new(ForkSafe::new(task));
+        let task = Arc::new(self.spawn(updates));
         Ok(Config { client: self.clone(), key, state, encode, _task: task })
     }
 }
@@ -200,7 +196,7 @@ impl<T> Config<T> {
     /// ```
     #[must_use]
     pub fn ended(&self) -> Option<Error> {
-        end_of_copy(&self.state, self.client.sender().runtime(), |state| &state.end)
+        end_of_copy(&self.state, &self.client, |state| &state.end)
     }
 
     /// Whether the local value may be outdated. That is the case if the client reaches no member, if the member that
@@ -214,7 +210,7 @@ impl<T> Config<T> {
     /// ```
     #[must_use]
     pub fn is_stale(&self) -> bool {
-        self.ended().is_some() || self.client.staleness().is_stale()
+        self.ended().is_some() || self.client.has_stale_watches()
     }
 
     /// Waits until the value has changed since the last call on this clone, or since the clone was made, and returns
@@ -234,19 +230,8 @@ impl<T> Config<T> {
     ///
     /// Dropping the future loses no change.
     pub async fn changed(&mut self) -> Result<Arc<T>> {
-        if self.client.sender().is_forked() {
-            return Err(self.client.sender().closed());
-        }
-        let changed = self.state.changed().await;
-        // The value may have changed once more since the wait ended. Mark the returned value as seen, so that the next
-        // call does not report it again.
-        let state = self.state.borrow_and_update();
-        match &state.end {
-            Some(error) => Err(error.clone()),
-            None => {
-                changed.map(|()| state.value.clone()).map_err(|_| self.client.sender().closed())
-            }
-        }
+        next_change(&mut self.state, &self.client, |state| &state.end, |state| state.value.clone())
+            .await
     }
 }
 

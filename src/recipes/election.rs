@@ -18,23 +18,27 @@
 //!
 //! These elections are for your application. They have nothing to do with the leader of the Raft group.
 
+use super::AnyError;
+use super::backoff::RetryPauses;
 use super::range_watch::{RangeUpdate, RangeWatch};
 use super::wait_queue::{QueueEntry, WaitQueue};
-use crate::client::backoff::Backoff;
-use crate::client::{Session, WorkOutcome};
-use crate::error::{AnyError, DefaultsTo, Error, Reason, Result, Work};
+use crate::client::Session;
+use crate::error::{DefaultsTo, Error, Reason, Result, Work};
 use crate::types::{Compare, Event, FencingToken, KeyValue, OpResult, Revision};
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::future::{Either, select};
+use futures::future::select;
 use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, select_biased};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 const KIND: &str = "election";
+/// The lease of a lost session is revoked after a tenth of its time to live, and at least after this time.
+const REVOKE_DELAY_MIN: Duration = Duration::from_millis(100);
 
 /// An election, for candidates and observers. Made by [`Session::election`].
 ///
@@ -219,28 +223,28 @@ impl Election {
     /// Ends `campaigns` when the application closes `self.session`, even if that session was lost earlier and the
     /// candidate now campaigns with a new one.
     async fn unless_closed<T>(&self, campaigns: impl Future<Output = Result<T>>) -> Result<T> {
-        match select(pin!(self.session.closed()), pin!(campaigns)).await {
-            Either::Left(_) => Err(Reason::SessionLost.into()),
-            Either::Right((result, _)) => result,
+        select_biased! {
+            () = self.session.closed().fuse() => Err(Reason::SessionLost.into()),
+            result = campaigns.fuse() => result,
         }
     }
 
     /// Campaigns until this candidate leads, and replaces the session of `self` whenever it is lost.
     async fn campaign_until_elected(&mut self, name: &str) -> Result<ResignOnDrop> {
-        let mut backoff = Backoff::outage();
+        let mut pauses = RetryPauses::new();
         loop {
             match self.campaign(name).await {
                 Ok(leadership) => return Ok(ResignOnDrop(Arc::new(leadership))),
                 Err(error) if matches!(error.reason(), Reason::SessionLost) => {
-                    self.session.client().sender().sleep(backoff.next()).await;
+                    pauses.wait(self.session.client()).await;
                     if !self.session.is_alive() {
                         *self = self.with_new_session().await?;
                         // Otherwise a candidate that never leads would campaign later after each lost session.
-                        backoff.reset();
+                        pauses = RetryPauses::new();
                     }
                 }
                 Err(error) if may_succeed_later(&error) => {
-                    self.session.client().sender().sleep(backoff.next()).await;
+                    pauses.wait(self.session.client()).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -305,9 +309,10 @@ impl Election {
     /// Returns the same election with a new session. Call this after its session was lost.
     async fn with_new_session(&self) -> Result<Self> {
         // Revoke the lost session's lease, which deletes this candidate's old entry in the queue. Otherwise the new
-        // entry would have to wait behind the old one until that lease expires.
-        self.session.revoke_after_margin();
-        Ok(self.session.successor().await?.election(&self.name))
+        // entry would have to wait behind the old one until that lease expires. The delay lets other work of the session
+        // stop first.
+        self.session.revoke_after((self.session.ttl() / 10).max(REVOKE_DELAY_MIN));
+        Ok(self.session.reopen().await?.election(&self.name))
     }
 }
 
@@ -319,19 +324,22 @@ impl ResignOnDrop {
     /// Runs `work` and resigns. Returns `None` if the leadership was lost and `work` was dropped.
     async fn run<T>(&self, work: impl Future<Output = Result<T>>) -> Option<Result<T>> {
         let Leadership { entry, is_over } = &*self.0;
-        match entry.work(work).await {
-            WorkOutcome::InTime(result) => {
+        // Keep the result outside, because `run` discards it if the work ends after the loss.
+        let mut result = None;
+        let ran = entry.run(async { result = Some(work.await) }).await;
+        match ran {
+            Ok(()) => {
                 // Tasks of the application may still hold the `Leadership`. Tell them that it is over, before the next
                 // leader begins.
                 is_over.send_replace(true);
                 // A failure to resign does not change the result of the work. The resignation then continues in the
                 // background.
                 let _ = entry.remove().await;
-                Some(result)
+                result
             }
             // The work finished, but only after the leadership was lost. Another campaign would run it a second time.
-            WorkOutcome::TooLate(result, lost) => Some(result.and(Err(lost))),
-            WorkOutcome::Stopped(error) => {
+            Err(lost) if result.is_some() => result.map(|result| result.and(Err(lost))),
+            Err(error) => {
                 // A lost session has logged its loss already.
                 if entry.session().is_alive() {
                     tracing::warn!(%error, "a leadership is lost");
@@ -452,11 +460,13 @@ impl Leadership {
     ///
     /// Dropping the future drops `work`.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
-        match select(pin!(self.over()), pin!(self.entry.work(work))).await {
-            Either::Left(_) => Err(Reason::SessionLost.into()),
+        select_biased! {
+            () = self.over().fuse() => Err(Reason::SessionLost.into()),
             // Work that blocks its thread may finish after the leadership has ended. Its result is discarded.
-            Either::Right(_) if *self.is_over.borrow() => Err(Reason::SessionLost.into()),
-            Either::Right((outcome, _)) => outcome.in_time(),
+            ran = self.entry.run(work).fuse() => match *self.is_over.borrow() {
+                true => Err(Reason::SessionLost.into()),
+                false => ran,
+            },
         }
     }
 

@@ -13,9 +13,10 @@
 //! A lock alone does not guarantee mutual exclusion. [`recipes`](super) explains why, and how fencing tokens solve
 //! that.
 
+use super::AnyError;
 use super::wait_queue::{QueueEntry, WaitQueue};
 use crate::client::Session;
-use crate::error::{AnyError, DefaultsTo, Error, Result, Work};
+use crate::error::{DefaultsTo, Error, Result, Work};
 use crate::types::{Compare, FencingToken};
 use bytes::Bytes;
 use std::future::Future;
@@ -83,7 +84,7 @@ impl Session {
     /// ```
     pub async fn lock(&self, name: impl AsRef<str>) -> Result<LockGuard> {
         let queue = WaitQueue::new(KIND, name.as_ref());
-        Ok(LockGuard { entry: queue.wait_for_head(self, self.process_name()).await? })
+        Ok(LockGuard { entry: queue.wait_for_head(self, process_name()).await? })
     }
 
     /// Like [`lock`](Self::lock). Operators see the contender as `holder`, and not as the host and id of this process.
@@ -130,7 +131,7 @@ impl Session {
     /// ```
     pub async fn try_lock(&self, name: impl AsRef<str>) -> Result<Option<LockGuard>> {
         let queue = WaitQueue::new(KIND, name.as_ref());
-        let entry = queue.insert_if_empty(self, self.process_name()).await?;
+        let entry = queue.insert_if_empty(self, process_name()).await?;
         Ok(entry.map(|entry| LockGuard { entry }))
     }
 
@@ -195,7 +196,7 @@ impl LockGuard {
     ///
     /// Dropping the future drops `work`.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
-        self.entry.work(work).await.in_time()
+        self.entry.run(work).await
     }
 
     /// Like [`run`](Self::run), for work that can fail with [any error](Work).
@@ -239,6 +240,27 @@ impl LockGuard {
     pub async fn release(self) -> Result<()> {
         self.entry.release().await
     }
+}
+
+/// The name of this process for operators: `host:pid`.
+fn process_name() -> Bytes {
+    thread_local! {
+        // Reading the name for each lock would slow locks down. A `static` could be half initialized in a forked child.
+        static HOST: String = host_name();
+    }
+    if cfg!(feature = "sim") {
+        // A seed has to give the same run on every machine.
+        return "host:1".into();
+    }
+    let name = |host: &String| format!("{host}:{}", std::process::id());
+    HOST.try_with(name).unwrap_or_else(|_| name(&host_name())).into()
+}
+
+fn host_name() -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
+    let host =
+        host.or_else(|| ["HOSTNAME", "COMPUTERNAME"].iter().find_map(|it| std::env::var(it).ok()));
+    host.as_deref().map_or("unknown", str::trim).to_owned()
 }
 
 #[cfg(test)]

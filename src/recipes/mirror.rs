@@ -15,10 +15,8 @@
 //!
 //! A copy may be stale. If a write depends on current data, use a transaction that compares the revisions of the keys.
 
-use super::range_watch::{RangeUpdate, RangeWatch, end_of_copy, until_end};
-use crate::client::runtime::ForkSafe;
-use crate::client::runtime::RuntimeHandle;
-use crate::client::{Client, Codec, Map, Staleness};
+use super::range_watch::{RangeUpdate, RangeWatch, end_of_copy, next_change, until_end};
+use crate::client::{Client, Codec, Map, Task};
 use crate::error::{Error, Result};
 use crate::types::{Event, KeyRange, KeyValue, Revision};
 use bytes::Bytes;
@@ -30,7 +28,6 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// The task that updates the copy applies pending changes in batches. A batch ends once it has at least this many.
@@ -73,10 +70,9 @@ const REST_MAX: Duration = Duration::from_secs(1);
 /// ```
 pub struct Mirror<T> {
     state: watch::Receiver<State<T>>,
-    runtime: RuntimeHandle,
-    staleness: Arc<Staleness>,
+    client: Client,
     /// Owns the task that updates the state.
-    _task: Arc<ForkSafe<JoinSet<()>>>,
+    _task: Arc<Task>,
 }
 
 struct State<T> {
@@ -114,8 +110,7 @@ impl<T> Clone for Mirror<T> {
         let mut state = self.state.clone();
         // A new clone reports only changes from now on.
         state.mark_unchanged();
-        let staleness = Arc::clone(&self.staleness);
-        Self { state, runtime: self.runtime.clone(), staleness, _task: self._task.clone() }
+        Self { state, client: self.client.clone(), _task: self._task.clone() }
     }
 }
 
@@ -179,20 +174,16 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Map<T> {
     /// ```
     pub async fn mirror(&self) -> Result<Mirror<T>> {
         let (client, prefix, codec) = self.parts();
-        let decoder = EntryDecoder { prefix: prefix.clone(), codec };
+        let decoder = EntryDecoder { prefix: Bytes::copy_from_slice(prefix), codec };
         let (range, entries, revision) = RangeWatch::open(client, KeyRange::prefix(prefix)).await?;
         let mut first = State::empty(revision);
         first.replace(decoder.decode_all(&entries), revision);
         let (sender, state) = watch::channel(first);
-        let mut task = JoinSet::new();
         let updates = async move {
             let error = until_end(keep_current(range, decoder, &sender)).await;
             sender.send_modify(|state| state.end = Some(error));
         };
-        task.spawn_on(updates, client.sender().tokio());
-        let runtime = client.sender().runtime().clone();
-        let staleness = Arc::clone(client.staleness());
-        Ok(Mirror { state, runtime, staleness, _task: Arc::new(ForkSafe::new(task)) })
+        Ok(Mirror { state, client: client.clone(), _task: Arc::new(client.spawn(updates)) })
     }
 }
 
@@ -283,7 +274,7 @@ impl<T> Mirror<T> {
     /// ```
     #[must_use]
     pub fn ended(&self) -> Option<Error> {
-        end_of_copy(&self.state, &self.runtime, |state| &state.end)
+        end_of_copy(&self.state, &self.client, |state| &state.end)
     }
 
     /// Whether the copy may be outdated. That is the case if the client reaches no member, if the member that serves it
@@ -297,7 +288,7 @@ impl<T> Mirror<T> {
     /// ```
     #[must_use]
     pub fn is_stale(&self) -> bool {
-        self.ended().is_some() || self.staleness.is_stale()
+        self.ended().is_some() || self.client.has_stale_watches()
     }
 
     /// Waits until the copy has changed since the last call on this clone, or since the clone was made. Several changes
@@ -317,14 +308,7 @@ impl<T> Mirror<T> {
     ///
     /// Dropping the future loses no change.
     pub async fn changed(&mut self) -> Result<()> {
-        if self.runtime.is_forked() {
-            return Err(self.runtime.closed());
-        }
-        let changed = self.state.changed().await;
-        match &self.state.borrow_and_update().end {
-            Some(error) => Err(error.clone()),
-            None => changed.map_err(|_| self.runtime.closed()),
-        }
+        next_change(&mut self.state, &self.client, |state| &state.end, |_| ()).await
     }
 }
 

@@ -10,6 +10,8 @@
 //! A *wait queue* gives a lock or a leadership to one contender after the other. A *range watch* keeps a local copy of
 //! some keys current.
 //!
+//! The recipes use only the public API, so an application can [write its own](crate::_docs::recipes#write-your-own-recipe).
+//!
 //! # Locks need fencing tokens
 //!
 //! A lock alone does not guarantee mutual exclusion. After a process has checked that it holds the lock, its operating
@@ -31,12 +33,11 @@
 //! If you revoke the lease or delete the key instead, the next contender begins at once. A holder that reaches the group
 //! stops within half a second, and one that is cut off within the time to live of its session.
 
+mod backoff;
 pub mod config;
 #[cfg(feature = "discover")]
 mod discover;
 pub mod election;
-mod force_out;
-mod key_watch;
 pub mod lock;
 pub mod mirror;
 mod range_watch;
@@ -48,3 +49,6 @@ pub use election::{Election, Leader, Leadership};
 pub use lock::LockGuard;
 pub use mirror::Mirror;
 pub use registry::Registration;
+
+/// The default error type of the application's [work](crate::Work).
+type AnyError = Box<dyn std::error::Error + Send + Sync>;

@@ -7,14 +7,14 @@
 //!                 └── history was compacted ◀────┘
 //! ```
 
-use crate::client::backoff::Backoff;
-use crate::client::runtime::RuntimeHandle;
+use super::backoff::RetryPauses;
 use crate::client::{Client, Watch};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{Changes, KeyRange, KeyValue, Revision};
 use futures::FutureExt;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
+use std::time::Duration;
 use tokio::sync::watch;
 
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl RangeWatch {
         client: &Client,
         range: KeyRange,
     ) -> Result<(Self, Vec<KeyValue>, Revision)> {
-        let (entries, revision) = client.read_all(range.clone()).await?;
+        let (entries, revision) = client.range(range.clone()).read_all().await?;
         let watch = client.watch(range.clone()).from(revision.next()).await?;
         Ok((Self { client: client.clone(), range, watch }, entries, revision))
     }
@@ -48,19 +48,19 @@ impl RangeWatch {
     ///
     /// Cancel safe: no update is lost if the future is dropped.
     pub(super) async fn next(&mut self) -> Result<RangeUpdate> {
-        let mut backoff = Backoff::outage();
+        let mut pauses = RetryPauses::new();
         loop {
             let next = match self.watch.recv().await {
                 Err(error) if error.kind() == ErrorKind::Compacted => self.read_again().await,
                 next => next.map(RangeUpdate::Changes),
             };
             match next {
-                Err(error) if !is_final(&self.client, &error) => {
+                Err(error) if !self.client.is_final(&error) => {
                     tracing::warn!(%error, "a watch has failed, and is started again");
                 }
                 next => return next,
             }
-            self.client.sender().sleep(backoff.next()).await;
+            pauses.wait(&self.client).await;
             let watch = self.client.watch(self.range.clone()).from(self.watch.position());
             // If opening the new watch fails, keep the failed one. Its `recv` returns the same error in the next
             // iteration, which then tries again to open a watch.
@@ -74,19 +74,6 @@ impl RangeWatch {
         let (watch, entries, revision) = Self::open(&self.client, self.range.clone()).await?;
         *self = watch;
         Ok(RangeUpdate::Reread(entries, revision))
-    }
-}
-
-/// Whether a watch must end with this error instead of retrying. A remote client retries even most non-retryable errors,
-/// because the cause may go away: its certificate may be renewed, or a failed member may be replaced. A client of a
-/// member in this process gives up on such errors, because that member does not recover from a failure.
-pub(super) fn is_final(client: &Client, error: &Error) -> bool {
-    match error.kind() {
-        ErrorKind::Closed | ErrorKind::InvalidInput => true,
-        // Retry: history was compacted again while the range was being read, and the next read uses a newer revision.
-        ErrorKind::Compacted => false,
-        _ if *error.reason() == Reason::GroupMismatch => true,
-        _ => !error.is_retryable() && !client.sender().is_remote(),
     }
 }
 
@@ -109,12 +96,39 @@ pub(super) async fn until_end(updates: impl Future<Output = Error>) -> Error {
 /// has stored in `state`, or `Closed` if the task is gone without an error.
 pub(super) fn end_of_copy<S>(
     state: &watch::Receiver<S>,
-    runtime: &RuntimeHandle,
+    client: &Client,
     end: impl Fn(&S) -> &Option<Error>,
 ) -> Option<Error> {
     // Check for the end of the task before reading the error. In the other order, the task could store its error and
     // end between the two steps, and this function would report `Closed` instead of that error.
-    let has_ended = runtime.is_forked() || state.has_changed().is_err();
+    let has_ended = client.is_forked() || state.has_changed().is_err();
     let error = end(&state.borrow()).clone();
-    error.or_else(|| has_ended.then(|| runtime.closed()))
+    error.or_else(|| has_ended.then(|| closed(client)))
+}
+
+/// Waits until the updating task has changed `state`, and marks the change as seen. Returns the result of `read`, or why
+/// the copy is no longer updated.
+pub(super) async fn next_change<S, T>(
+    state: &mut watch::Receiver<S>,
+    client: &Client,
+    end: fn(&S) -> &Option<Error>,
+    read: fn(&S) -> T,
+) -> Result<T> {
+    if client.is_forked() {
+        return Err(closed(client));
+    }
+    if state.changed().await.is_err() && end(&state.borrow()).is_none() {
+        // The runtime has dropped the task. It drops its tasks one by one, so the client may not know the cause yet. The
+        // sleep ends as soon as it does.
+        client.sleep(Duration::from_secs(1)).await;
+        return Err(closed(client));
+    }
+    // The copy may have changed once more since the wait ended. Mark what is read as seen, so that the next call does not
+    // report it again.
+    let state = state.borrow_and_update();
+    end(&state).clone().map_or_else(|| Ok(read(&state)), Err)
+}
+
+fn closed(client: &Client) -> Error {
+    client.ended().unwrap_or_else(|| Reason::Closed.into())
 }

@@ -27,22 +27,21 @@
 //! - If a registration is dropped, its key is deleted, even if a write of the key is still under way.
 //! - An instance is registered again with its latest description.
 
-use super::key_watch::until_taken;
+use super::backoff::RetryPauses;
 use super::mirror::Mirror;
-use super::wait_queue::escape;
-use crate::client::backoff::Backoff;
-use crate::client::runtime::ForkSafe;
-use crate::client::{Client, Codec, Session, may_open_later};
+use super::wait_queue::{escape, loss_of};
+use crate::client::{Client, Codec, Session, Task};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::poison::IgnorePoison;
 use crate::types::{Compare, Op, OpResult, Revision};
 use bytes::Bytes;
-use futures::future::{Either, select};
+use futures::future::select;
+use futures::{FutureExt, select_biased};
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
-use tokio::task::JoinSet;
+use std::time::Duration;
 
 /// The registration of a service instance. Made by [`Session::register`].
 ///
@@ -72,7 +71,7 @@ pub struct Registration {
     /// The offset of the id in the key.
     id_at: usize,
     /// Registers the instance again after a loss of its session.
-    task: ForkSafe<JoinSet<()>>,
+    task: Option<Task>,
 }
 
 /// The data that a registration shares with its task.
@@ -149,7 +148,7 @@ impl Session {
     ) -> Result<Registration> {
         let value = Codec::Json.encode(instance)?;
         let prefix = prefix(service.as_ref());
-        let key = format!("{prefix}{:016x}-{}", self.lease_id().get(), self.nonce());
+        let key = format!("{prefix}{}", self.key_suffix());
         let state = State {
             value,
             written: Revision::from(0),
@@ -160,8 +159,7 @@ impl Session {
         };
         let (session, state) = (self.clone(), Mutex::new(state));
         let entry = Arc::new(Entry { session, key: Bytes::from(key), state });
-        let task = ForkSafe::new(JoinSet::new());
-        let mut registration = Registration { entry, id_at: prefix.len(), task };
+        let mut registration = Registration { entry, id_at: prefix.len(), task: None };
         let entry = &registration.entry;
         let put = self.client().put(&entry.key, entry.state().value.clone());
         match put.lease(self.lease_id()).await {
@@ -171,8 +169,7 @@ impl Session {
                 return Err(error);
             }
         }
-        let keep = Arc::clone(entry).keep();
-        registration.task.spawn_on(keep, self.client().sender().tokio());
+        registration.task = Some(self.client().spawn(Arc::clone(entry).keep()));
         Ok(registration)
     }
 }
@@ -225,13 +222,12 @@ impl Registration {
     pub fn ended(&self) -> Option<Error> {
         let session = &self.entry.session;
         if session.is_closed() {
-            return Some(session.loss());
+            return Some(loss_of(session));
         }
         // If the client's runtime has shut down, the background task may have died without setting `end`. So check the
         // client too.
-        let sender = session.client().sender();
         let end = self.entry.state().end.clone();
-        end.or_else(|| sender.has_ended().then(|| sender.closed()))
+        end.or_else(|| session.client().ended())
     }
 
     /// Changes the description of the instance.
@@ -276,7 +272,7 @@ impl Registration {
             }
             answer?;
             if state.holder.lease_id() == lease {
-                return written.ok_or_else(|| Error::new(Reason::SessionLost));
+                return written.ok_or_else(|| Reason::SessionLost.into());
             }
             // The instance was registered again meanwhile, possibly with the old description. Write the new one again.
         }
@@ -297,7 +293,7 @@ impl Registration {
     pub async fn leave(mut self) -> Result<()> {
         let entry = Arc::clone(&self.entry);
         let holder = entry.end(Reason::SessionLost.into());
-        self.task.abort_all();
+        self.task = None;
         if holder.lease_id() != entry.session.lease_id() {
             // `holder` is a session that the background task has opened. Revoke its lease, so that the group refuses
             // any write of the task that is still in flight.
@@ -312,16 +308,16 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         let Entry { session, key, .. } = &*self.entry;
-        if session.client().sender().is_forked() {
+        if session.client().is_forked() {
             return;
         }
         let holder = self.entry.end(Reason::SessionLost.into());
-        self.task.abort_all();
+        self.task = None;
         let state = self.entry.state();
         if holder.lease_id() != session.lease_id() {
-            holder.revoke_in_background();
+            holder.revoke_after(Duration::ZERO);
         } else if !state.is_gone {
-            session.delete_in_background(key.clone(), state.created);
+            session.delete_in_background(key, state.created);
         }
     }
 }
@@ -331,7 +327,7 @@ struct RevokeOnDrop(Session);
 
 impl Drop for RevokeOnDrop {
     fn drop(&mut self) {
-        self.0.revoke_in_background();
+        self.0.revoke_after(Duration::ZERO);
     }
 }
 
@@ -350,11 +346,11 @@ impl Entry {
 
     /// Registers the instance again after each loss of its session or its key.
     async fn keep(self: Arc<Self>) {
-        let error = match select(pin!(self.session.closed()), pin!(self.renew())).await {
+        let error = select_biased! {
             // The application has closed its session. That also closes the sessions that this task has opened, so
             // nothing is left to clean up.
-            Either::Left(_) => self.session.loss(),
-            Either::Right((error, _)) => error,
+            () = self.session.closed().fuse() => loss_of(&self.session),
+            error = self.renew().fuse() => error,
         };
         match error.kind() {
             ErrorKind::Closed | ErrorKind::LeaseExpired => {}
@@ -364,48 +360,43 @@ impl Entry {
     }
 
     async fn renew(&self) -> Error {
-        let mut backoff = Backoff::outage();
+        let mut pauses = RetryPauses::new();
         loop {
             let holder = self.state().holder.clone();
-            select(pin!(holder.lost()), pin!(until_taken(&holder, self.key.clone(), None))).await;
+            select(pin!(holder.lost()), holder.key_lost(&self.key, None)).await;
             let again = async {
                 // Revoke the lost session only after the write. Its lease may still hold the key, and consumers would
                 // miss the instance in between. The application's own session is left to the application.
                 let is_own = holder.lease_id() != self.session.lease_id();
                 let _lost = is_own.then(|| RevokeOnDrop(holder));
-                let successor = self.session.successor().await?;
+                let successor = self.session.reopen().await?;
                 if !self.take_over(&successor) {
                     return Err(Reason::SessionLost.into());
                 }
-                // If the write fails, mark the new session as lost. Otherwise the next iteration would wait
+                // If the write fails, end the new session. Otherwise the next iteration would wait
                 // before it tries again.
-                self.write(&successor).await.inspect_err(|_| successor.lose())
+                self.write(&successor).await.inspect_err(|_| successor.revoke_after(Duration::ZERO))
             };
             match again.await {
-                Ok(()) => backoff.reset(),
+                Ok(()) => pauses = RetryPauses::new(),
                 Err(error) if self.is_final(&error) => return error,
                 Err(error) => {
                     tracing::warn!(%error, "an instance of a service could not be registered again yet");
-                    self.session.client().sender().sleep(backoff.next()).await;
+                    pauses.wait(self.session.client()).await;
                 }
             }
         }
     }
 
-    /// Whether the task must give up registering the instance after this error. With a remote client the task keeps
-    /// trying after a refusal, because the cause may go away: for example, an expired certificate may be renewed.
+    /// Whether the task must give up registering the instance after this error.
     fn is_final(&self, error: &Error) -> bool {
-        match error.kind() {
-            ErrorKind::Closed | ErrorKind::InvalidInput | ErrorKind::LeaseExpired => true,
-            _ if *error.reason() == Reason::GroupMismatch => true,
-            _ => !may_open_later(error) && !self.session.client().sender().is_remote(),
-        }
+        error.kind() == ErrorKind::LeaseExpired || self.session.client().is_final(error)
     }
 
     /// Makes `successor` the session that holds the key. Returns `false` if the registration has ended.
     fn take_over(&self, successor: &Session) -> bool {
         let mut state = self.state();
-        let is_on = state.end.is_none() && self.session.add_successor(successor);
+        let is_on = state.end.is_none();
         if is_on {
             state.holder = successor.clone();
         }
@@ -415,7 +406,7 @@ impl Entry {
     /// Writes the key with the latest description, under the lease of `holder`. If that session is lost meanwhile,
     /// returns `Ok` although the key may not be written: `renew` notices the loss and tries again.
     async fn write(&self, holder: &Session) -> Result<()> {
-        let mut backoff = Backoff::outage();
+        let mut pauses = RetryPauses::new();
         while holder.is_alive() {
             let value = self.state().value.clone();
             match self.put(holder, &value).await {
@@ -425,10 +416,10 @@ impl Entry {
                 }
                 Ok(_) => {}
                 Err(error) if matches!(error.reason(), Reason::LeaseNotFound { .. }) => {
-                    holder.lose();
+                    holder.revoke_after(Duration::ZERO);
                 }
-                Err(error) if may_open_later(&error) => {
-                    holder.client().sender().sleep(backoff.next()).await;
+                Err(error) if error.is_retryable() || error.kind() == ErrorKind::NoSpace => {
+                    pauses.wait(holder.client()).await;
                 }
                 Err(error) => return Err(error),
             }

@@ -19,27 +19,26 @@
 //! - dropping an entry deletes its key in the background. If an attempt to write the key was not answered, the client
 //!   repeats the deletion for a while: that write may be applied late, and its key would block the queue.
 //!
-//! A contender at the head watches its own key ([`key_watch`](super::key_watch)), so that it learns if another client
+//! A contender at the head watches its own key ([`Session::key_lost`]), so that it learns if another client
 //! deletes the key or revokes the lease.
 
-use super::key_watch::until_taken;
-use crate::client::backoff::Backoff;
-use crate::client::runtime::ForkSafe;
-use crate::client::{Session, WorkOutcome};
+use super::backoff::RetryPauses;
+use crate::client::{KeySuffix, Session, Task};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{
-    Compare, Consistency, FencingToken, KeyRange, KeyValue, Op, OpKind, OpResult, RangeOp,
-    Revision, Shows, SortBy, TxnOutcome,
+    Compare, Consistency, FencingToken, KeyRange, KeyValue, Op, OpResult, Revision, SortBy,
+    TxnOutcome,
 };
 use bytes::Bytes;
-use futures::future::{Either, select};
+use futures::future::select;
+use futures::{FutureExt, select_biased};
 use std::fmt::Write;
-use std::future::{Future, IntoFuture};
+use std::future::{Future, IntoFuture, pending};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 /// The transaction that inserts an entry also reads the queue, up to this many entries, to find the predecessor. Every
 /// member does that read on the thread that applies the log, so it has to be short. In a longer queue a separate read
@@ -63,8 +62,7 @@ impl WaitQueue {
 
     /// The operation that reads the entry at the head.
     pub(super) fn head(&self) -> Op {
-        let sort = SortBy::CreateRevision;
-        range(RangeOp { sort, limit: 1, ..RangeOp::new(self.keys()) })
+        Op::range(self.keys()).sort(SortBy::CreateRevision).limit(1)
     }
 
     /// Inserts an entry with this value at the end, and waits until it is at the head.
@@ -74,9 +72,8 @@ impl WaitQueue {
         value: Bytes,
     ) -> Result<QueueEntry> {
         let mut entry = QueueEntry::new(session, &self.prefix);
-        let (limit, shows) = (READ_ON_INSERT_MAX, Shows::Entries);
         let first_entries =
-            range(RangeOp { limit, shows, keys_only: true, ..RangeOp::new(self.keys()) });
+            Op::range(self.keys()).limit(READ_ON_INSERT_MAX).keys_only().without_count();
         let put = Op::put(&entry.key, value).lease(session.lease_id());
         let outcome = entry.insert(None, vec![put, first_entries]).await?;
         entry.created = Some(match outcome.succeeded {
@@ -137,14 +134,8 @@ impl WaitQueue {
     /// expired, so `wait_for_head` finally checks the session's deadline in `at_head`.
     async fn predecessor(&self, entry: &QueueEntry) -> Result<Option<(Bytes, Revision)>> {
         let created = entry.created();
-        let before = range(RangeOp {
-            limit: 1,
-            sort: SortBy::CreateRevision,
-            descending: true,
-            keys_only: true,
-            create_revision_max: Some(Revision::from(created.get().saturating_sub(1))),
-            ..RangeOp::new(self.keys())
-        });
+        let newest = Op::range(self.keys()).sort(SortBy::CreateRevision).descending().limit(1);
+        let before = newest.keys_only().max_create_revision(created.get().saturating_sub(1).into());
         let client = entry.session.client();
         let outcome = entry
             .read_until_answered(|| {
@@ -154,7 +145,7 @@ impl WaitQueue {
             .await?;
         let own = existing(outcome.results.first())?;
         if own.create_revision != created || own.lease != Some(entry.session.lease_id()) {
-            return Err(Error::new(Reason::SessionLost));
+            return Err(Reason::SessionLost.into());
         }
         let Some(OpResult::Range(before)) = outcome.results.get(1) else { return Ok(None) };
         Ok(before.entries.first().map(|kv| (kv.key.clone(), outcome.revision)))
@@ -167,8 +158,8 @@ impl WaitQueue {
 pub(super) struct QueueEntry {
     session: Session,
     key: Bytes,
-    /// The number at the end of the key.
-    nonce: u64,
+    /// The end of the key; `None` after `release` has returned it to the session.
+    suffix: Option<KeySuffix>,
     /// The revision that created the key; `None` until it is known.
     created: Option<Revision>,
     /// An attempt to write the key was not answered, and may still be applied.
@@ -178,18 +169,26 @@ pub(super) struct QueueEntry {
     /// The error for the holder, once another client has taken the key away.
     taken: watch::Sender<Option<Error>>,
     /// The task that sets `taken`.
-    key_watch: ForkSafe<JoinSet<()>>,
+    key_watch: Option<Task>,
 }
 
 impl QueueEntry {
     fn new(session: &Session, prefix: &str) -> Self {
-        let (lease, nonce) = (session.lease_id().get(), session.nonce());
-        let key = Bytes::from(format!("{prefix}{lease:016x}-{nonce:x}"));
+        let suffix = session.key_suffix();
+        let key = Bytes::from(format!("{prefix}{suffix}"));
         // `in_doubt` starts as true, because the caller may drop the future while the first write is still in flight.
         let removed = AtomicBool::new(false);
-        let (taken, key_watch) = (watch::Sender::new(None), ForkSafe::new(JoinSet::new()));
-        let session = session.clone();
-        Self { session, key, nonce, created: None, in_doubt: true, removed, taken, key_watch }
+        let (session, suffix, taken) = (session.clone(), Some(suffix), watch::Sender::new(None));
+        Self {
+            session,
+            key,
+            suffix,
+            created: None,
+            in_doubt: true,
+            removed,
+            taken,
+            key_watch: None,
+        }
     }
 
     pub(super) fn session(&self) -> &Session {
@@ -200,12 +199,12 @@ impl QueueEntry {
     /// local clock: after the read of the queue, the process may have been paused until its lease expired.
     fn at_head(mut self) -> Result<Self> {
         if !self.session.is_alive() {
-            return Err(self.session.loss());
+            return Err(loss_of(&self.session));
         }
-        let until_taken = until_taken(&self.session, self.key.clone(), self.created);
+        let key_lost = self.session.key_lost(&self.key, self.created);
         let taken = self.taken.clone();
-        let task = async move { drop(taken.send_replace(Some(until_taken.await))) };
-        self.key_watch.spawn_on(task, self.session.client().sender().tokio());
+        let task = async move { drop(taken.send_replace(Some(key_lost.await))) };
+        self.key_watch = Some(self.session.client().spawn(task));
         Ok(self)
     }
 
@@ -215,14 +214,11 @@ impl QueueEntry {
     }
 
     /// Runs `work` until it ends or the entry is [lost](Self::lost).
-    pub(super) async fn work<F: Future>(&self, work: F) -> WorkOutcome<F::Output> {
-        match select(pin!(self.until_taken()), pin!(self.session.work(work))).await {
-            Either::Left((error, _)) => WorkOutcome::Stopped(error),
-            Either::Right((WorkOutcome::InTime(output), _)) => match self.taken() {
-                Some(error) => WorkOutcome::TooLate(output, error),
-                None => WorkOutcome::InTime(output),
-            },
-            Either::Right((outcome, _)) => outcome,
+    pub(super) async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
+        select_biased! {
+            error = self.until_taken().fuse() => Err(error),
+            // The key may have been taken away during the last poll of the work.
+            ran = self.session.run(work).fuse() => ran.and_then(|it| self.taken().map_or(Ok(it), Err)),
         }
     }
 
@@ -234,7 +230,7 @@ impl QueueEntry {
         // This cannot fail, because `self` has the sender.
         let _ = self.taken.subscribe().wait_for(Option::is_some).await;
         // The loss of the session knows its cause, and the deletion of the key is only its consequence.
-        self.taken().filter(|_| self.session.is_alive()).unwrap_or_else(|| self.session.loss())
+        self.taken().filter(|_| self.session.is_alive()).unwrap_or_else(|| loss_of(&self.session))
     }
 
     pub(super) fn token(&self) -> FencingToken {
@@ -251,7 +247,7 @@ impl QueueEntry {
         // The lease is kept, because `Client::force_out` may have attached the key to another one.
         let put = Op::put(&self.key, value).ignore_lease();
         let done = self.session.client().txn().when(self.held()).then(put).await?;
-        if done.succeeded { Ok(()) } else { Err(Error::new(Reason::SessionLost)) }
+        if done.succeeded { Ok(()) } else { Err(Reason::SessionLost.into()) }
     }
 
     /// Removes the entry from the queue. Fails if it was not there any more, or was taken away.
@@ -269,10 +265,10 @@ impl QueueEntry {
 
     /// Like [`Self::remove`], and lets the session use the key again. If each entry had a new key, a busy lock would
     /// leave a tombstone for each entry, and each insertion would have to read past the recent ones.
-    pub(super) async fn release(self) -> Result<()> {
+    pub(super) async fn release(mut self) -> Result<()> {
         self.remove().await?;
-        if !self.in_doubt {
-            self.session.free_nonce(self.nonce);
+        if let Some(suffix) = self.suffix.take().filter(|_| !self.in_doubt) {
+            suffix.reuse();
         }
         Ok(())
     }
@@ -283,7 +279,7 @@ impl QueueEntry {
             // If an unanswered write may still create the key again, delete the key whatever its create revision is.
             // That is safe, because the key of such an entry is never used again.
             let created = self.created.filter(|_| !self.in_doubt);
-            self.session.delete_in_background(self.key.clone(), created);
+            self.session.delete_in_background(&self.key, created);
         }
     }
 
@@ -298,7 +294,7 @@ impl QueueEntry {
     /// key.
     async fn insert(&mut self, condition: Option<Compare>, then: Vec<Op>) -> Result<TxnOutcome> {
         let client = self.session.client().clone();
-        let mut backoff = Backoff::outage();
+        let mut pauses = RetryPauses::new();
         let mut in_doubt = false;
         // Read the key without its value. The answer then has a known small size, so the client can batch the write.
         let own_key = Op::range(&self.key).keys_only().limit(1);
@@ -315,15 +311,15 @@ impl QueueEntry {
                     return Ok(outcome);
                 }
                 Err(error) if matches!(error.reason(), Reason::LeaseNotFound { .. }) => {
-                    self.session.lose();
-                    return Err(Error::new(Reason::SessionLost));
+                    self.session.revoke_after(Duration::ZERO);
+                    return Err(Reason::SessionLost.into());
                 }
                 // Retry at once. The transaction was applied, but the group has not kept its answer. If the transaction
                 // wrote the key, the next attempt reads that key.
                 Err(error) if matches!(error.reason(), Reason::AnswerNotKept { .. }) => {}
                 Err(error) if error.is_retryable() => {
                     in_doubt |= error.may_have_applied();
-                    self.session.run(client.sender().sleep(backoff.next())).await?;
+                    self.session.run(pauses.wait(&client)).await?;
                 }
                 Err(error) => {
                     // The error is permanent. `drop` has to delete the key only if this attempt or an earlier one may
@@ -343,10 +339,7 @@ impl QueueEntry {
         let watch = client.watch(key).from(revision.next()).deletes_only();
         let deleted = async { watch.await?.recv().await };
         match self.session.run(deleted).await? {
-            Ok(changes) => {
-                client.sender().observe_revision(changes.revision);
-                Ok(())
-            }
+            Ok(_) => Ok(()),
             // The watch may have missed the deletion, because that history was compacted. Return, so that
             // `wait_for_head` reads the queue again.
             Err(error) if error.kind() == ErrorKind::Compacted => Ok(()),
@@ -359,12 +352,11 @@ impl QueueEntry {
     where
         F: Future<Output = Result<TxnOutcome>>,
     {
-        let mut backoff = Backoff::outage();
+        let mut pauses = RetryPauses::new();
         loop {
             match self.session.run(read()).await? {
                 Err(error) if error.is_retryable() => {
-                    let wait = self.session.client().sender().sleep(backoff.next());
-                    self.session.run(wait).await?;
+                    self.session.run(pauses.wait(self.session.client())).await?;
                 }
                 answer => return answer,
             }
@@ -378,8 +370,10 @@ impl Drop for QueueEntry {
     }
 }
 
-fn range(op: RangeOp) -> Op {
-    Op(OpKind::Range(op))
+/// Why a session is lost. [`Session::run`] fails at its first poll then, and its error has the cause.
+pub(super) fn loss_of(session: &Session) -> Error {
+    let ran = session.run(pending::<()>()).now_or_never();
+    ran.and_then(Result::err).unwrap_or_else(|| Reason::SessionLost.into())
 }
 
 /// Extracts a contender's own key-value from the result of reading it. The key exists as long as the contender's
@@ -390,12 +384,12 @@ fn existing(result: Option<&OpResult>) -> Result<&KeyValue> {
         Some(OpResult::Range(page)) => page.entries.first(),
         _ => None,
     }
-    .ok_or_else(|| Error::new(Reason::SessionLost))
+    .ok_or_else(|| Reason::SessionLost.into())
 }
 
 /// Turns a name into a part of a key: readable, without a slash, and different for different names.
 pub(super) fn escape(name: &str) -> String {
-    name.bytes().fold(String::with_capacity(name.len()), |mut escaped, byte| {
+    name.as_bytes().iter().fold(String::with_capacity(name.len()), |mut escaped, &byte| {
         match byte {
             b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' => {
                 escaped.push(char::from(byte));

@@ -211,6 +211,12 @@ impl Op {
         self.edit_range(|range| range.shows = Shows::Count)
     }
 
+    /// For a range: does not count the keys, so [`Page::count`] is 0. A read in the order of keys then stops at its
+    /// [limit](Self::limit), however large the range is. Replaces [`count_only`](Self::count_only).
+    pub fn without_count(self) -> Self {
+        self.edit_range(|range| range.shows = Shows::Entries)
+    }
+
     /// For a range: sets the order of the entries. The default is the order of keys.
     ///
     /// ```

@@ -87,7 +87,8 @@ pub struct Page {
     /// serde leaves this field out, so that a page has the same serialized form as in version 0.1.0.
     #[serde(skip)]
     pub is_cut_off: bool,
-    /// The number of keys in the range. The limit and the revision filters do not change it.
+    /// The number of keys in the range. The limit and the revision filters do not change it. It is 0
+    /// after [`Op::without_count`](super::Op::without_count).
     pub count: u64,
     /// The revision of the group at the time of the read. To get all later changes, watch from the next revision. If
     /// the read asked for a past revision `r`, watch from `r.next()` instead.

@@ -1,5 +1,5 @@
 //! An operator takes away what a recipe relies on, in a real group. The sessions live for an hour, so that no renewal and
-//! no expiry helps. `src/recipes/key_watch/tests.rs` checks the times.
+//! no expiry helps. `src/client/session/key_watch/tests.rs` checks the times.
 
 use crate::kit::PATIENCE;
 use crate::kit::group::Nodes;

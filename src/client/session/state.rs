@@ -13,7 +13,7 @@
 //!   no matter when the answer comes.
 //! - Whenever the state is read, the deadline is compared with the clock. So a session ends at its deadline even if the
 //!   task that renews leases does not run.
-//! - Work that finishes after the deadline is reported as `TooLate`, even if it blocked its thread so that no timer
+//! - Work that finishes after the deadline fails with `SessionLost`, even if it blocked its thread so that no timer
 //!   could fire.
 //! - In a forked child every session is lost.
 //! - A late answer of the group never revives a lost session.
@@ -95,12 +95,6 @@ impl SessionState {
         let (Liveness::Alive { deadline, .. } | Liveness::Lost { deadline }) =
             *self.liveness.borrow();
         deadline <= Instant::now()
-    }
-
-    /// How long before the earliest expiry of the lease the session counts as lost, unless a closed connection has
-    /// shortened the deadline. Work that needs the session has this long to stop.
-    pub(super) fn margin(&self) -> Duration {
-        margin(self.ttl)
     }
 
     /// The deadline, or `None` if the session is lost.
@@ -244,29 +238,10 @@ fn deadline(sent: Instant, ttl: Duration) -> Instant {
     sent + ttl.min(limits::TTL_MAX).saturating_sub(margin(ttl))
 }
 
+/// How long before the earliest expiry of the lease a session counts as lost, unless a closed connection has shortened
+/// the deadline. Work that needs the session has this long to stop.
 fn margin(ttl: Duration) -> Duration {
     (ttl / MARGIN_PART).max(MARGIN_MIN)
-}
-
-/// The outcome of work that needs a session.
-#[derive(Debug)]
-pub(crate) enum WorkOutcome<T> {
-    InTime(T),
-    /// The work finished after the session was lost. It could not be stopped, because the loss came during its last
-    /// poll.
-    TooLate(T, Error),
-    /// The session was lost, and the work was dropped.
-    Stopped(Error),
-}
-
-impl<T> WorkOutcome<T> {
-    /// Returns the output if the work finished in time, and the `SessionLost` error otherwise.
-    pub(crate) fn in_time(self) -> Result<T> {
-        match self {
-            Self::InTime(output) => Ok(output),
-            Self::TooLate(_, lost) | Self::Stopped(lost) => Err(lost),
-        }
-    }
 }
 
 /// Runs `work` until it ends or the session is lost.
@@ -274,19 +249,19 @@ pub(super) async fn unless_lost<F: Future>(
     state: &SessionState,
     sender: &RequestSender,
     work: F,
-) -> WorkOutcome<F::Output> {
+) -> Result<F::Output> {
     let (mut lost, mut work) = (pin!(state.lost(sender)), pin!(work));
     poll_fn(|context| {
         // Check the session first, so that the work is not polled after the deadline. `is_alive` reads the clock.
         // Polling `lost` is not enough: after a pause of the process, the work may be woken before `lost`'s timer
         // fires.
         if !state.is_alive() || lost.as_mut().poll(context).is_ready() {
-            return Poll::Ready(WorkOutcome::Stopped(state.loss(sender)));
+            return Poll::Ready(Err(state.loss(sender)));
         }
         work.as_mut().poll(context).map(|output| match state.is_alive() {
-            true => WorkOutcome::InTime(output),
+            true => Ok(output),
             // The deadline has passed during this poll, and another client may hold the lock by now.
-            false => WorkOutcome::TooLate(output, state.loss(sender)),
+            false => Err(state.loss(sender)),
         })
     })
     .await
@@ -314,7 +289,7 @@ mod tests {
             state.liveness.send_replace(Liveness::Alive { deadline: Instant::now(), closed: None });
             state.liveness.subscribe().mark_unchanged();
             let ended = futures::poll!(run.as_mut());
-            assert!(matches!(ended, Poll::Ready(WorkOutcome::Stopped(_))), "{ended:?}");
+            assert!(matches!(ended, Poll::Ready(Err(_))), "{ended:?}");
         }
         assert_eq!(polls, 1);
     }

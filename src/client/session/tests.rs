@@ -292,14 +292,17 @@ async fn cleanups_share_calls_and_stop_when_the_session_is_lost() {
     }
     let calls = fake.count(Kind::Propose);
     for (index, created) in created.iter().enumerate() {
-        session.delete_in_background(format!("k{index}").into(), Some(*created));
+        session.delete_in_background(format!("k{index}"), Some(*created));
     }
-    session.delete_in_background("k-changed".into(), Some(created[0]));
+    session.delete_in_background("k-changed", Some(created[0]));
+    for invalid in [String::new(), "k".repeat(5000)] {
+        session.delete_in_background(invalid, None);
+    }
     sleep(Duration::from_secs(1)).await;
     assert!(fake.keys().is_empty());
     assert_eq!(fake.count(Kind::Propose), calls + 1);
     fake.down();
-    session.delete_in_background("k".into(), Some(created[0]));
+    session.delete_in_background("k", Some(created[0]));
     session.lost().await;
     fake.outage(None);
     sleep(TTL).await;
@@ -313,7 +316,7 @@ async fn cleanups_share_calls_and_stop_when_the_session_is_lost() {
 async fn a_deletion_finds_a_key_that_is_written_later() {
     let fake = Fake::new();
     let session = open(&fake).await;
-    session.delete_in_background("late".into(), None);
+    session.delete_in_background("late", None);
     // Wait for the maximum timeout of a call, so that the write arrives as late as it can.
     sleep(limits::CALL_TIMEOUT_MAX).await;
     // The test writes the key twice, as if two delayed attempts of the write arrived one after the other.
@@ -429,16 +432,20 @@ fn all_errors_name_the_end_of_the_runtime() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_successors_are_removed_from_the_list() {
+async fn a_reopened_session_ends_when_it_is_dropped_or_the_first_one_is_closed() {
     let fake = Fake::new();
-    let (session, lasting) = (open(&fake).await, open(&fake).await);
-    assert!(session.add_successor(&lasting));
+    let session = open(&fake).await;
+    session.revoke_after(Duration::MAX);
+    assert!(!session.is_alive() && !session.is_closed());
+    let lasting = session.reopen().await.unwrap();
     for _ in 0..200 {
-        let successor = open(&fake).await;
-        assert!(session.add_successor(&successor));
-        successor.close().await.unwrap();
+        let successor = session.reopen().await.unwrap();
+        successor.client().put("k", "v").lease(successor.lease_id()).await.unwrap();
     }
+    fake.settle().await;
+    assert!(fake.keys().is_empty() && lasting.is_alive());
     assert!(session.inner.successors.lock().unwrap().len() < 50);
-    session.close().await.unwrap();
+    session.clone().close().await.unwrap();
     assert!(!lasting.is_alive());
+    assert_eq!(*session.reopen().await.unwrap_err().reason(), Reason::SessionLost);
 }

@@ -368,3 +368,15 @@ fn guards_are_send_and_sync() {
         send(client.map::<u32>("k").update("k", |n| n));
     };
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_key_of_a_lock_names_its_holder() {
+    let fake = Fake::new();
+    let session = open(&fake.client()).await;
+    let _locks = (session.lock("a").await, session.lock_as("b", "backup").await);
+    let _tried = (session.try_lock("c").await, session.try_lock_as("d", "report").await);
+    let values: Vec<_> = fake.world().keys.values().map(|kv| kv.value.clone()).collect();
+    let own = super::process_name();
+    assert_eq!(values, [own.clone(), "backup".into(), own.clone(), "report".into()]);
+    assert!(cfg!(feature = "sim") || own.ends_with(format!(":{}", std::process::id()).as_bytes()));
+}

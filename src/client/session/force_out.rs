@@ -38,7 +38,7 @@ impl Client {
     ///
     /// A holder has stopped when it has dropped its guards, which usually takes a moment. If it is paused, is cut off,
     /// keeps a guard, or runs a version before 0.1.2, this takes the time to live of its session. The holder may open a
-    /// new session and queue up again, as [`run_as_leader`](super::Election::run_as_leader) does.
+    /// new session and queue up again, as [`run_as_leader`](crate::recipes::Election::run_as_leader) does.
     ///
     /// The wait concerns the keys of recipes, and others whose last part is the id of the lease in hexadecimal digits, as
     /// those of etcd's locks. Further keys of the lease are deleted at once. So is a lock that the session takes during
@@ -96,7 +96,7 @@ impl Client {
             match client.lease_time_to_live(temporary).await {
                 Ok(Some(status)) if has_all_keys && status.keys.is_empty() => break,
                 Err(error) if !error.is_retryable() => return Err(error),
-                _ => client.sender().sleep(backoff.next()).await,
+                _ => client.sleep(backoff.next()).await,
             }
         }
         client.revoke_if_present(temporary).await

@@ -190,13 +190,9 @@ async fn a_key_that_is_overwritten_without_a_lease_does_not_end_the_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_key_of_a_lock_names_its_holder() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
-    let _locks = (session.lock("a").await, session.lock_as("b", "backup").await);
-    let _tried = (session.try_lock("c").await, session.try_lock_as("d", "report").await);
-    let values: Vec<_> = fake.world().keys.values().map(|kv| kv.value.clone()).collect();
-    let own = session.process_name();
-    assert_eq!(values, [own.clone(), "backup".into(), own.clone(), "report".into()]);
-    assert!(cfg!(feature = "sim") || own.ends_with(format!(":{}", std::process::id()).as_bytes()));
+async fn a_missing_or_invalid_key_counts_as_lost() {
+    let session = open(&Fake::new()).await;
+    assert_eq!(*session.key_lost("missing", None).await.reason(), Reason::SessionLost);
+    assert_eq!(*session.key_lost("", None).await.reason(), Reason::EmptyKey);
+    assert!(session.is_alive());
 }

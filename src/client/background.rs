@@ -1,0 +1,154 @@
+//! What background work needs from a client: tasks, timers, and whether the client still works.
+//!
+//! The application may await requests on any executor, may end the client's runtime, and may fork. `tokio::spawn` and
+//! tokio's timers would then panic or hang, so recipes use these methods instead.
+
+use super::Client;
+use super::runtime::ForkSafe;
+use crate::error::{Error, ErrorKind, Reason};
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// Owns a task of [`Client::spawn`], and aborts the task when it is dropped. In a forked child, dropping it does nothing.
+///
+/// ```
+/// # fn f(client: quorate::Client) {
+/// let task: quorate::client::Task = client.spawn(std::future::pending());
+/// drop(task); // the runtime drops the future a moment later
+/// # }
+/// ```
+#[derive(Debug)]
+#[must_use = "the task is aborted when this is dropped"]
+pub struct Task {
+    _owner: ForkSafe<JoinSet<()>>,
+}
+
+impl Client {
+    /// Runs `work` on the tokio runtime of this client. The caller needs no runtime. If the client has
+    /// [ended](Self::ended), `work` is dropped.
+    ///
+    /// The client of a node uses the node's runtime, so `work` must not block its thread: that would delay heartbeats.
+    ///
+    /// ```
+    /// # fn f(client: quorate::Client) {
+    /// let writer = client.clone();
+    /// let task = client.spawn(async move { drop(writer.put("greeting", "hello").await) });
+    /// # }
+    /// ```
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> Task {
+        let mut tasks = JoinSet::new();
+        if !self.is_forked() {
+            tasks.spawn_on(work, self.sender().tokio());
+        }
+        Task { _owner: ForkSafe::new(tasks) }
+    }
+
+    /// Sleeps for `duration`, or until the client has [ended](Self::ended). It works on any executor.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) {
+    /// while client.get("go").await.is_err_and(|error| error.is_retryable()) {
+    ///     client.sleep(std::time::Duration::from_secs(1)).await;
+    /// }
+    /// # }
+    /// ```
+    pub async fn sleep(&self, duration: Duration) {
+        self.sender().sleep(duration).await;
+    }
+
+    /// The error of all requests once the client's node was shut down, its runtime has ended, or this process is a
+    /// [forked child](Self::is_forked). `None` until then, also during an outage.
+    ///
+    /// ```
+    /// # fn f(client: quorate::Client) {
+    /// if let Some(error) = client.ended() {
+    ///     assert_eq!(error.kind(), quorate::ErrorKind::Closed);
+    /// }
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn ended(&self) -> Option<Error> {
+        self.sender().has_ended().then(|| self.sender().closed())
+    }
+
+    /// Whether this process is a fork of the one that made the client. A destructor must then take no lock that it shares
+    /// with a [task](Self::spawn): a thread of the parent may have held that lock during the fork.
+    ///
+    /// ```
+    /// # fn f(client: quorate::Client, shared: std::sync::Mutex<Vec<u8>>) {
+    /// if !client.is_forked() {
+    ///     shared.lock().unwrap().clear();
+    /// }
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn is_forked(&self) -> bool {
+        self.sender().is_forked()
+    }
+
+    /// Whether background work that retries without a deadline has to give up after this error of a read or a watch.
+    ///
+    /// With a remote client, even most errors that are not [retryable](Error::is_retryable) can go away: a certificate
+    /// may be renewed, or a failed member replaced. A member in this process does not recover from a failure.
+    /// [`Compacted`](ErrorKind::Compacted) is never final, because a new read uses a newer revision.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) {
+    /// let error = client.get("").await.unwrap_err();
+    /// assert!(client.is_final(&error));
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn is_final(&self, error: &Error) -> bool {
+        match error.kind() {
+            ErrorKind::Closed | ErrorKind::InvalidInput => true,
+            ErrorKind::Compacted => false,
+            _ if *error.reason() == Reason::GroupMismatch => true,
+            _ => !error.is_retryable() && !self.sender().is_remote(),
+        }
+    }
+
+    /// Whether the open watches of this client are [stale](super::Watch::is_stale). Use it if a task owns the watch. The
+    /// result has no meaning for a client without watches.
+    ///
+    /// ```
+    /// # fn f(client: quorate::Client) {
+    /// let status = if client.has_stale_watches() { 503 } else { 200 };
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn has_stale_watches(&self) -> bool {
+        let multiplexer = self.shared.tasks.multiplexer.get();
+        self.sender().has_ended() || multiplexer.is_some_and(|it| it.staleness.is_stale())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::client::fake::Fake;
+    use futures::channel::oneshot;
+    use futures::executor::block_on;
+    use std::time::Duration;
+
+    #[test]
+    fn tasks_and_sleeps_need_no_runtime_in_the_caller_and_end_with_the_client() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+        let client = runtime.block_on(async { Fake::new().remote_client() });
+        let (running, dropped) = oneshot::channel::<()>();
+        let task = client.spawn(async move {
+            let _running = running;
+            std::future::pending().await
+        });
+        block_on(client.sleep(Duration::from_millis(1)));
+        drop(task);
+        assert!(block_on(dropped).is_err() && client.ended().is_none());
+
+        drop(runtime);
+        block_on(client.sleep(Duration::MAX));
+        assert!(client.is_final(&client.ended().unwrap()) && client.has_stale_watches());
+    }
+}

@@ -1,0 +1,143 @@
+//! Tells the holder of a lock, a leadership or a registration that another client has taken its key away.
+//!
+//! Renewals alone would report a revoked lease only after a third of its time to live, and a deleted key never. So the
+//! holder watches its own key.
+//!
+//! | what the holder sees | cause | what follows |
+//! |---|---|---|
+//! | the key is deleted | a client has deleted it, or has revoked the lease | the client renews the lease at once, to learn whether the session is lost too |
+//! | the key has no lease | a client has overwritten it | the session goes on |
+//! | the key is attached to another lease | [`Client::force_out`] | the session is lost |
+
+use crate::client::backoff::Backoff;
+use crate::client::{Client, Session};
+use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::types::{Event, KeyValue, LeaseId, Revision};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The watch begins after this time, so that a lock that is held briefly costs the group no watch.
+const WATCH_AFTER: Duration = Duration::from_millis(100);
+
+/// How a key was taken away.
+enum Taken {
+    Deleted,
+    Overwritten,
+    Moved,
+}
+
+/// A key that is attached to the lease of a session.
+struct OwnKey {
+    key: Bytes,
+    lease: LeaseId,
+    /// The create revision, if it is known.
+    created: Option<Revision>,
+}
+
+impl Session {
+    /// Completes with the error for the holder when another client has taken away `key`, which is attached to this
+    /// session. A holder that reaches the group learns that within half a second. The first 100 ms cost no request.
+    ///
+    /// The key is lost if it is deleted, has no lease, or has another create revision than `created`. If it is attached to
+    /// another lease, as by [`Client::force_out`], the whole session is lost. So pass `None` for `created` only if no
+    /// other session writes this key.
+    ///
+    /// The future waits during an outage and after the client has ended, so also wait for [`lost`](Self::lost). It does
+    /// not keep the session alive. If the key is invalid, the error says that.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    ///
+    /// ```
+    /// # async fn f(session: quorate::Session) -> quorate::Result<()> {
+    /// let key = format!("workers/{}", session.key_suffix());
+    /// let created = session.client().put(&key, "idle").lease(session.lease_id()).await?;
+    /// let why = session.run(session.key_lost(&key, Some(created))).await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use = "the key is not watched until this is awaited"]
+    pub fn key_lost(
+        &self,
+        key: impl AsRef<[u8]>,
+        created: Option<Revision>,
+    ) -> BoxFuture<'static, Error> {
+        let key = Bytes::copy_from_slice(key.as_ref());
+        let own = OwnKey { key, lease: self.lease_id(), created };
+        // With a strong reference the application could drop its last clone, and the lease would not be revoked until a
+        // background task has dropped this future.
+        let (client, session) = (self.client().clone(), Arc::downgrade(&self.inner));
+        Box::pin(async move {
+            let taken = match own.until_taken(&client).await {
+                Ok(taken) => taken,
+                Err(invalid) => return invalid,
+            };
+            let (lost, key) = (Error::new(Reason::SessionLost), own.key.escape_ascii());
+            match taken {
+                Taken::Deleted => {
+                    client.keep_alive().renew_now(own.lease);
+                    lost.worded(format!("the key {key} was deleted, or its lease has ended"))
+                }
+                Taken::Overwritten => lost.worded(format!("the key {key} was overwritten")),
+                Taken::Moved => {
+                    let lost = lost.worded("an operator has forced the session out".to_owned());
+                    session.upgrade().iter().for_each(|it| it.state.lose_to_group(lost.clone()));
+                    lost
+                }
+            }
+        })
+    }
+}
+
+impl OwnKey {
+    /// Fails only if the key is invalid.
+    async fn until_taken(&self, client: &Client) -> Result<Taken> {
+        client.sleep(WATCH_AFTER).await;
+        let mut backoff = Backoff::outage();
+        loop {
+            // Boxed, because most of these futures are dropped during the first sleep.
+            match Box::pin(self.watch(client)).await {
+                Ok(taken) => return Ok(taken),
+                Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(error),
+                Err(error) if client.is_final(&error) => pending().await,
+                // The group answers, so read the key again soon.
+                Err(error) if error.kind() == ErrorKind::Compacted => backoff.reset(),
+                Err(_) => {}
+            }
+            client.sleep(backoff.next()).await;
+        }
+    }
+
+    async fn watch(&self, client: &Client) -> Result<Taken> {
+        let (entries, revision) = client.range(&self.key).read_all().await?;
+        if let Some(taken) = self.check(entries.first()) {
+            return Ok(taken);
+        }
+        let mut watch = client.watch(&self.key).from(revision.next()).await?;
+        loop {
+            let taken = match watch.recv().await?.events.first() {
+                Some(Event::Put { kv, .. }) => self.check(Some(kv)),
+                Some(Event::Delete { .. }) => Some(Taken::Deleted),
+                None => None,
+            };
+            if let Some(taken) = taken {
+                return Ok(taken);
+            }
+        }
+    }
+
+    fn check(&self, stored: Option<&KeyValue>) -> Option<Taken> {
+        let is_same = |kv: &&KeyValue| self.created.is_none_or(|it| it == kv.create_revision);
+        match stored.filter(is_same).map(|kv| kv.lease) {
+            Some(Some(lease)) => (lease != self.lease).then_some(Taken::Moved),
+            Some(None) => Some(Taken::Overwritten),
+            None => Some(Taken::Deleted),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

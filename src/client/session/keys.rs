@@ -1,0 +1,77 @@
+//! The keys that a recipe attaches to a session: their unique names, and their deletion by a destructor.
+
+use super::{KeyNumbers, Session, lock};
+use crate::api;
+use crate::types::{LeaseId, Revision};
+use bytes::Bytes;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The last part of a key that no other contender uses. Made by [`Session::key_suffix`].
+///
+/// It is displayed as the id of the session's lease and a number, both in hexadecimal digits: `00000000000000a7-0`.
+/// [`Client::force_out`](crate::Client::force_out) recognizes the keys that end in a slash and such a suffix.
+///
+/// ```
+/// # fn f(session: quorate::Session) {
+/// let key = format!("permits/{}", session.key_suffix());
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct KeySuffix {
+    lease: LeaseId,
+    number: u64,
+    numbers: Arc<KeyNumbers>,
+}
+
+impl KeySuffix {
+    /// Lets the session give this suffix out again. Call it only if the key is deleted, and no write or deletion of the
+    /// key is in flight.
+    ///
+    /// This is optional. A deleted key stays in the history until a compaction, and reads of its range have to skip it.
+    /// So a busy recipe is faster if it uses few different keys.
+    pub fn reuse(self) {
+        *lock(&self.numbers.free) = Some(self.number);
+    }
+}
+
+impl fmt::Display for KeySuffix {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}-{:x}", self.lease.get(), self.number)
+    }
+}
+
+impl Session {
+    /// Returns a [suffix](KeySuffix) that makes a key unique among those of all sessions.
+    #[must_use]
+    pub fn key_suffix(&self) -> KeySuffix {
+        let numbers = Arc::clone(&self.inner.key_numbers);
+        let free = lock(&numbers.free).take();
+        let number = free.unwrap_or_else(|| numbers.next.fetch_add(1, Ordering::Relaxed));
+        KeySuffix { lease: self.lease_id(), number, numbers }
+    }
+
+    /// Deletes a key that is attached to this session, without waiting. A destructor can call it. The client retries
+    /// until the key is deleted or the session is lost, and [`clear_up`](crate::Client::clear_up) waits for that.
+    ///
+    /// With `created`, the key is deleted only if it has that create revision. Pass `None` if the write of the key was not
+    /// answered and may still be applied. The client then repeats the deletion for longer than any call can take, so the
+    /// key must have a [suffix](Self::key_suffix) that is never used again.
+    ///
+    /// ```
+    /// # async fn f(session: quorate::Session) -> quorate::Result<()> {
+    /// let key = format!("workers/{}", session.key_suffix());
+    /// let created = session.client().put(&key, "idle").lease(session.lease_id()).await?;
+    /// session.delete_in_background(&key, Some(created));
+    /// # Ok(()) }
+    /// ```
+    pub fn delete_in_background(&self, key: impl AsRef<[u8]>, created: Option<Revision>) {
+        let (client, key) = (self.client(), key.as_ref());
+        let whole = client.sender().namespace().key(Bytes::copy_from_slice(key));
+        // An invalid key cannot exist, and its deletion would fail the call that it shares with other cleanups.
+        if !client.is_forked() && api::check_key(key).and(api::check_key(&whole)).is_ok() {
+            client.keep_alive().delete(&self.inner.state, whole, created);
+        }
+    }
+}

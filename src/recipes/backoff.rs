@@ -1,0 +1,24 @@
+//! Random, growing pauses between the attempts of a recipe, so that the clients of a group do not all retry at once.
+
+use crate::client::Client;
+use std::time::Duration;
+
+const SPAN_MIN: Duration = Duration::from_millis(50);
+const SPAN_MAX: Duration = Duration::from_secs(2);
+
+/// Each pause is a random time between `span / 2` and `span`, and doubles `span`.
+pub(super) struct RetryPauses {
+    span: Duration,
+}
+
+impl RetryPauses {
+    pub(super) fn new() -> Self {
+        Self { span: SPAN_MIN }
+    }
+
+    pub(super) async fn wait(&mut self, client: &Client) {
+        let half = self.span / 2;
+        self.span = (self.span * 2).min(SPAN_MAX);
+        client.sleep(half + half * (getrandom::u32().unwrap_or(0) % 1024) / 1024).await;
+    }
+}

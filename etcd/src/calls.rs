@@ -1,13 +1,13 @@
 //! The table of all calls: their paths in gRPC and in the JSON gateway, and their handlers. Both protocols pass encoded
 //! protobuf messages to [`Call::run`].
 
-use crate::codec::{decode, encode};
+use crate::codec::{Messages, decode, encode};
 use crate::connection::Connection;
-use crate::errors::no_leader;
+use crate::errors::{no_leader, no_request};
 use crate::services::{cluster, election, kv, lease, lock, maintenance, snapshot, watch};
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
-use futures::stream::{self, BoxStream, StreamExt};
+use futures::stream::{self, StreamExt};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tonic::{Code, Status};
@@ -15,9 +15,6 @@ use tonic::{Code, Status};
 /// The largest encoded request that the server reads. As in etcd, it is half a mebibyte above the limit of a write, so
 /// that a write that is slightly too large gets the error "request is too large".
 pub(crate) const MESSAGE_BYTES_MAX: usize = quorate::limits::REQUEST_BYTES_MAX + (512 << 10);
-
-/// The requests or the answers of a call.
-pub(crate) type Messages<M = Bytes> = BoxStream<'static, Result<M, Status>>;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Call {
@@ -170,10 +167,6 @@ impl Call {
             }
         }
     }
-}
-
-pub(crate) fn no_request() -> Status {
-    Status::invalid_argument("the call has no request")
 }
 
 fn refusal(path: &str, refused: Option<&(&str, &str, &str)>) -> Status {

@@ -2,8 +2,12 @@
 //! for each call.
 
 use bytes::{Buf, BufMut, Bytes};
+use futures::stream::BoxStream;
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+
+/// The requests or the answers of a call.
+pub(crate) type Messages<M = Bytes> = BoxStream<'static, Result<M, Status>>;
 
 /// tonic allocates two buffers for each call. Most messages are much smaller than its default of 8 KiB.
 fn buffers() -> BufferSettings {

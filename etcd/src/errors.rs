@@ -35,6 +35,10 @@ pub(crate) fn member_not_found() -> Status {
     etcd_error(Code::NotFound, "member not found")
 }
 
+pub(crate) fn no_request() -> Status {
+    Status::invalid_argument("the call has no request")
+}
+
 /// The error for a result of quorate whose kind does not fit the request.
 pub(crate) fn unexpected_result() -> Status {
     Status::internal("quorate: the result does not fit the request")

@@ -1,7 +1,7 @@
 //! Answers gRPC requests: tonic reads and writes the frames, and [`Call`] handles the messages.
 
-use crate::calls::{Call, MESSAGE_BYTES_MAX, Messages};
-use crate::codec::Encoded;
+use crate::calls::{Call, MESSAGE_BYTES_MAX};
+use crate::codec::{Encoded, Messages};
 use crate::connection::Connection;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};

@@ -4,8 +4,8 @@
 //! Numbers of 64 bits are strings, bytes are base64, and fields with default values are left out. In a call with a stream
 //! of answers, each answer is a line `{"result":…}`, and an error is a last line `{"error":…}`.
 
-use crate::calls::{Call, MESSAGE_BYTES_MAX, Messages};
-use crate::codec::encode;
+use crate::calls::{Call, MESSAGE_BYTES_MAX};
+use crate::codec::{Messages, encode};
 use crate::connection::Connection;
 use crate::grpc::message_too_large;
 use crate::messages::DESCRIPTORS;

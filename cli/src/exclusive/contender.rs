@@ -2,7 +2,7 @@
 //!
 //! `--wait` limits the whole wait. Until then, each error that can pass leads to another attempt with a new session.
 
-use super::{Args, Contest, not_started};
+use super::args::{Args, Contest, not_started};
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::holders;

@@ -1,8 +1,9 @@
 //! The process that the operator has started. It starts the keeper, and stands in for the command towards its caller.
 
+use super::args::not_started;
 use super::descendants::Descendants;
 use super::signals::{Received, Signals};
-use super::{keeper, not_started, relay};
+use super::{keeper, relay};
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
 use rustix::process::{Pid, Signal};

@@ -1,9 +1,9 @@
 //! The process that holds the session. It waits for the lock, runs the command, and kills it when the lock is lost.
 
+use super::args::{Args, Contest, not_started};
 use super::contender::{Contender, Held};
 use super::descendants::{Descendants, parse_pid, process_group_of};
 use super::relay::{Notice, Reach, Relay, TOGETHER};
-use super::{Args, Contest, not_started};
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::output::{Output, rounded};

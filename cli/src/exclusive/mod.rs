@@ -12,6 +12,7 @@
 //!
 //! Invariant: the keeper releases the lock only when it has no descendant left.
 
+mod args;
 #[cfg(target_os = "linux")]
 mod contender;
 #[cfg(target_os = "linux")]
@@ -26,45 +27,10 @@ mod relay;
 mod signals;
 
 use crate::connection::Connection;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::output::Output;
-use crate::typed;
-use std::ffi::OsString;
-use std::time::Duration;
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    /// The name of the lock or election
-    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    name: String,
-    /// The command and its arguments. It finds its fencing token in QUORATE_FENCING_TOKEN
-    #[arg(last = true, required = true)]
-    command: Vec<OsString>,
-    /// The time to live of the session: how long others wait if this process is killed or cut off
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = typed::duration)]
-    ttl: Duration,
-    /// Give up with exit code 124 after this time, also if the group is down; 0 does not wait [default: no limit]
-    #[arg(long, value_name = "TIME", value_parser = typed::duration)]
-    wait: Option<Duration>,
-    /// The time between SIGTERM and SIGKILL [default: no limit for the command, and 10s for the processes that it leaves]
-    #[arg(long, value_name = "TIME", value_parser = typed::duration)]
-    grace: Option<Duration>,
-    /// The name that others see for this holder or candidate [default: host name and process id]
-    #[arg(long = "as", value_name = "HOLDER")]
-    holder: Option<String>,
-    /// End the session 850 ms after its connection has closed, if the members allow it. Not safe on every network
-    #[arg(long, overrides_with = "no_detect_exits")]
-    detect_exits: bool,
-    /// Keep the session for its time to live when its connection closes [default]
-    #[arg(long, overrides_with = "detect_exits")]
-    no_detect_exits: bool,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Contest {
-    Lock,
-    Election,
-}
+pub(crate) use args::Args;
+use args::Contest;
 
 pub(crate) async fn lock(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
     run(Contest::Lock, args, connection, out).await
@@ -89,10 +55,6 @@ async fn run(
 
 #[cfg(not(target_os = "linux"))]
 async fn run(_: Contest, _: Args, _: &Connection, _: Output) -> Result<(), Failure> {
-    Err(not_started(Failure::usage("only on Linux can quorate stop all descendants of a command")))
-}
-
-/// The usual exit codes could be mistaken for those of the command, so every failure before its start has the same one.
-fn not_started(failure: impl Into<Failure>) -> Failure {
-    failure.into().with_exit(Exit::NotStarted)
+    let failure = Failure::usage("only on Linux can quorate stop all descendants of a command");
+    Err(args::not_started(failure))
 }

@@ -9,8 +9,9 @@
 
 use crate::flags::Kind::Text;
 use crate::flags::{Flag, Flags};
+use crate::process::{Failure, end_signal, print};
+use crate::tls;
 use crate::urls::Url;
-use crate::{Failure, end_signal, print, tls};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use quorate::{Backup, Client, Node, limits};

@@ -2,7 +2,8 @@
 //!
 //! As in etcd, a flag may have one or two dashes, a flag overrides its variable, and a configuration file replaces both.
 
-use crate::Failure;
+use crate::process::Failure;
+use crate::text::decode_text;
 use std::collections::BTreeMap;
 use yaml_rust2::{Yaml, YamlLoader};
 
@@ -199,8 +200,7 @@ impl Flags {
 
     fn of_file(path: &str) -> Result<Self, String> {
         let bytes = std::fs::read(path).map_err(|error| format!("cannot read it: {error}"))?;
-        let text =
-            crate::settings::decode_text(&bytes).ok_or("it is not text: save it as UTF-8")?;
+        let text = decode_text(&bytes).ok_or("it is not text: save it as UTF-8")?;
         let documents =
             YamlLoader::load_from_str(&text).map_err(|error| format!("it is not YAML: {error}"))?;
         let mut flags = Self::default();

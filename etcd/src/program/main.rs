@@ -3,30 +3,16 @@
 mod copy;
 mod flags;
 mod member;
+mod process;
 mod settings;
+mod text;
 mod tls;
 mod urls;
 
 use flags::Flags;
+use process::{Failure, print};
 use std::io::Write;
 use std::process::ExitCode;
-
-/// Why the program ends with a failure.
-#[derive(Debug)]
-enum Failure {
-    /// The flags, the variables or the configuration file are wrong. Starting again does not help.
-    Usage(String),
-    Other(String),
-}
-
-impl From<quorate::Error> for Failure {
-    fn from(error: quorate::Error) -> Self {
-        match error.kind() {
-            quorate::ErrorKind::InvalidInput => Self::Usage(error.to_string()),
-            _ => Self::Other(error.to_string()),
-        }
-    }
-}
 
 fn main() -> ExitCode {
     let (text, code) = match run() {
@@ -72,31 +58,4 @@ fn run() -> Result<(), Failure> {
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let variables = std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value)));
     runtime.block_on(member::run(&Flags::of_member(&arguments, variables)?))
-}
-
-/// Prints a line, and ignores errors, such as a pipe that `head` has closed.
-fn print(text: &str) {
-    let _ = writeln!(std::io::stdout(), "{text}");
-}
-
-/// Begins to catch the signals that ask the process to end. The future completes when one has arrived.
-#[cfg(unix)]
-fn end_signal() -> Result<impl Future<Output = ()>, Failure> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let catch = |kind| {
-        signal(kind).map_err(|error| Failure::Other(format!("cannot catch signals: {error}")))
-    };
-    let (mut terminate, mut interrupt) =
-        (catch(SignalKind::terminate())?, catch(SignalKind::interrupt())?);
-    Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    })
-}
-
-#[cfg(not(unix))]
-fn end_signal() -> Result<impl Future<Output = ()>, Failure> {
-    Ok(async { drop(tokio::signal::ctrl_c().await) })
 }

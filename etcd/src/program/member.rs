@@ -1,9 +1,10 @@
 //! Runs a member: opens its ports, starts the node, serves until a signal arrives, and shuts down.
 
 use crate::flags::Flags;
+use crate::process::{Failure, end_signal};
 use crate::settings::NodeSettings;
+use crate::tls;
 use crate::urls::Url;
-use crate::{Failure, end_signal, tls};
 use quorate_etcd::rustls::ServerConfig;
 use quorate_etcd::{ServeError, Server};
 use std::pin::pin;

@@ -1,7 +1,7 @@
 //! Turns etcd's flags into the options of a node.
 
-use crate::Failure;
 use crate::flags::Flags;
+use crate::process::Failure;
 use crate::urls::Url;
 use quorate::{NodeBuilder, NodeOptions, Tls};
 use std::net::IpAddr;
@@ -16,18 +16,6 @@ pub(crate) struct NodeSettings {
     pub(crate) members: Vec<String>,
     pub(crate) joins: bool,
     pub(crate) peer_url: Url,
-}
-
-/// Decodes UTF-8, and the UTF-16 that some editors on Windows write. Removes a byte order mark.
-pub(crate) fn decode_text(bytes: &[u8]) -> Option<String> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>()).ok()
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
-    }
 }
 
 fn number(text: &str) -> Option<u64> {

@@ -1,8 +1,8 @@
 //! TLS with etcd's clients, and with the etcd that `copy` reads.
 
-use crate::Failure;
 use crate::flags::Flags;
-use crate::settings::decode_text;
+use crate::process::Failure;
+use crate::text::decode_text;
 use quorate_etcd::rustls::crypto::{CryptoProvider, ring::default_provider};
 use quorate_etcd::rustls::pki_types::pem::PemObject;
 use quorate_etcd::rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -1,7 +1,7 @@
 //! The URLs in etcd's flags.
 
-use crate::Failure;
 use crate::flags::Flags;
+use crate::process::Failure;
 use std::fmt;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

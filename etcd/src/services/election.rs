@@ -2,9 +2,9 @@
 
 use super::numbers::lease;
 use super::queue::{entries, found, read_first, wait_for_turn};
-use crate::calls::{Messages, no_request};
+use crate::codec::Messages;
 use crate::connection::Connection;
-use crate::errors::to_status;
+use crate::errors::{no_request, to_status};
 use crate::messages::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,

@@ -1,7 +1,7 @@
 //! The service `Lease`. Times are whole seconds.
 
 use super::numbers::lease;
-use crate::calls::Messages;
+use crate::codec::Messages;
 use crate::connection::Connection;
 use crate::errors::to_status;
 use crate::messages::{

@@ -7,7 +7,7 @@
 //!
 //! quorate's `Backup::inspect` and `Backup::restore` recognize the mark, and read only the backup.
 
-use crate::calls::Messages;
+use crate::codec::Messages;
 use crate::connection::Connection;
 use crate::errors::to_status;
 use crate::messages::{SnapshotRequest, SnapshotResponse};

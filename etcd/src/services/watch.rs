@@ -14,7 +14,7 @@
 
 use super::numbers::revision;
 use super::operations::{key_range, no_keys};
-use crate::calls::Messages;
+use crate::codec::Messages;
 use crate::connection::{Connection, Shared};
 use crate::errors::{to_status, too_many_requests};
 use crate::messages::watch_create_request::FilterType;

@@ -12,54 +12,13 @@ use crate::etcd::Etcd;
 use crate::hiqlite::Hiqlite;
 use crate::job::{Job, Reply};
 use crate::ours::Quorate;
+use crate::role::Role;
 use crate::store::{Error, Result, Store};
 use crate::work::Worker;
 use quorate::{Client, Node};
-use serde::{Deserialize, Serialize};
 use std::io::{BufRead, Write};
-use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::mpsc;
-
-/// The role of an agent.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Role {
-    /// A member of a quorate group, with callers in its process.
-    Member {
-        folder: PathBuf,
-        address: String,
-        founders: Vec<String>,
-        heartbeat_ms: u64,
-        history: Option<Duration>,
-    },
-    /// Remote callers of a quorate group; the leader's address comes first.
-    Remote { addresses: Vec<String>, connections: usize },
-    /// Callers of an etcd cluster; the leader's address comes first.
-    Etcd { addresses: Vec<String>, connections: usize },
-    /// A member of a hiqlite group, with callers in its process.
-    Hiqlite(HiqliteMember),
-}
-
-/// A member of a hiqlite group.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct HiqliteMember {
-    pub(crate) folder: PathBuf,
-    /// The index of this member, from 0.
-    pub(crate) index: usize,
-    /// The ports of all members: for requests, and for Raft.
-    pub(crate) ports: Vec<(u16, u16)>,
-    /// The part that its callers use.
-    pub(crate) part: Part,
-}
-
-/// The two parts of hiqlite.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Part {
-    Cache,
-    Sql,
-}
 
 /// Runs until standard input ends.
 pub(crate) fn run(role: &str) -> Result {
@@ -85,22 +44,22 @@ async fn serve(role: Role) -> Result {
                 None => node,
             };
             let node = node.form(founders).await?;
-            run_jobs(vec![vec![Quorate(node.client())]], Here::Quorate(Box::new(node))).await
+            run_jobs(vec![vec![Quorate(node.client())]], OwnMember::Quorate(Box::new(node))).await
         }
         Role::Remote { addresses, connections } => {
             let connect = async |address: &str| Ok(Quorate(Client::connect([address]).await?));
             let stores = connect_all(&addresses, connections, connect).await?;
-            run_jobs(stores, Here::Nobody).await
+            run_jobs(stores, OwnMember::None).await
         }
         Role::Etcd { addresses, connections } => {
             let connect = async |address: &str| Etcd::connect(address).await;
             let stores = connect_all(&addresses, connections, connect).await?;
-            run_jobs(stores, Here::Nobody).await
+            run_jobs(stores, OwnMember::None).await
         }
         #[cfg(feature = "hiqlite")]
         Role::Hiqlite(member) => {
             let store = Hiqlite::start(&member).await?;
-            run_jobs(vec![vec![store.clone()]], Here::Hiqlite(store)).await
+            run_jobs(vec![vec![store.clone()]], OwnMember::Hiqlite(store)).await
         }
         #[cfg(not(feature = "hiqlite"))]
         Role::Hiqlite(_) => Err("this was built without the feature `hiqlite`".into()),
@@ -108,17 +67,17 @@ async fn serve(role: Role) -> Result {
 }
 
 /// The member in this process.
-enum Here {
-    Nobody,
+enum OwnMember {
+    None,
     Quorate(Box<Node>),
     #[cfg(feature = "hiqlite")]
     Hiqlite(Hiqlite),
 }
 
-impl Here {
+impl OwnMember {
     async fn leads(&self) -> Result<bool> {
         match self {
-            Self::Nobody => Err("no member is here".into()),
+            Self::None => Err("this agent has no member".into()),
             Self::Quorate(node) => {
                 let status = node.status();
                 Ok(status.leader == Some(status.id))
@@ -130,7 +89,7 @@ impl Here {
 
     async fn shut_down(self) -> Result {
         match self {
-            Self::Nobody => Ok(()),
+            Self::None => Ok(()),
             Self::Quorate(node) => Ok(node.shutdown().await?),
             #[cfg(feature = "hiqlite")]
             Self::Hiqlite(member) => member.shut_down().await,
@@ -156,9 +115,9 @@ async fn connect_all<S: Store>(
 }
 
 /// Executes jobs until standard input is closed.
-async fn run_jobs<S: Store>(stores: Vec<Vec<S>>, here: Here) -> Result {
+async fn run_jobs<S: Store>(stores: Vec<Vec<S>>, member: OwnMember) -> Result {
     let (jobs, mut todo) = mpsc::unbounded_channel();
-    // Reading blocks, so it has a thread, which ends with the process.
+    // Reading standard input blocks, so a thread does it. The thread ends with the process.
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(std::io::Result::ok) {
             if jobs.send(line).is_err() {
@@ -172,10 +131,10 @@ async fn run_jobs<S: Store>(stores: Vec<Vec<S>>, here: Here) -> Result {
         match serde_json::from_str(&line)? {
             Job::ShutDown => {
                 drop(worker);
-                here.shut_down().await?;
+                member.shut_down().await?;
                 return say(&Reply::Done(Default::default()));
             }
-            Job::Leads => say(&Reply::Leads(here.leads().await?))?,
+            Job::Leads => say(&Reply::Leads(member.leads().await?))?,
             job => {
                 let done = worker.carry_out(job).await;
                 say(

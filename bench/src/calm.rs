@@ -13,10 +13,10 @@
 //!
 //! A put is timed from the moment at which it was due, so waiting for the previous put counts too.
 
+use crate::common::{Common, settings};
 use crate::group::{Column, Group, Settings, Side, load};
 use crate::job::{Act, Job, Load};
 use crate::store::Result;
-use crate::{Common, settings};
 use clap::Args;
 use quorate::{Client, Revision, Status};
 use std::sync::{Arc, Mutex};
@@ -30,8 +30,8 @@ const VALUE_BYTES: usize = 256;
 /// The size of the values in the snapshot.
 const LARGE_BYTES: usize = 4096;
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// The work is done if this many checks in a row see no change.
-const STILL_LOOKS: u32 = 5;
+/// A compaction has ended when this many checks in a row find that the tables have not shrunk.
+const UNCHANGED_CHECKS: u32 = 5;
 /// The limit for the p99 of puts during the work, relative to the quiet periods.
 const FACTOR_MAX: f64 = 1.5;
 
@@ -144,7 +144,7 @@ async fn write(client: Client, writer: u64, pause: Duration, times: Times) {
 async fn compact(client: &Client, revision: Revision) -> Result<()> {
     client.compact(revision).await?;
     let (mut least, mut still) = (u64::MAX, 0);
-    while still < STILL_LOOKS {
+    while still < UNCHANGED_CHECKS {
         sleep(LOOK_EVERY).await;
         let Status { bytes_in_use, .. } = client.status().await?;
         still = if bytes_in_use < least { 0 } else { still + 1 };

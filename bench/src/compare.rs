@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ratio_is_the_mean_of_the_rounds_and_its_spread_their_difference() {
+    fn a_ratio_is_the_geometric_mean_of_the_complete_rounds() {
         let own = [Some(20.0), Some(40.0), None, Some(20.0)];
         let other = [Some(10.0), Some(10.0), Some(10.0), Some(10.0)];
         let ratio = ratio(&own, &other).unwrap();
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_rounds_have_no_spread_and_one_round_no_ratio() {
+    fn equal_rounds_give_no_spread_and_a_single_round_gives_no_ratio() {
         let ten = [Some(10.0), Some(10.0), Some(10.0)];
         let ratio_of = ratio(&ten, &ten).unwrap();
         assert_eq!((ratio_of.mean, ratio_of.low, ratio_of.high), (1.0, 1.0, 1.0));

@@ -204,9 +204,9 @@ impl store::Session for Session {
         Ok(Held { etcd: self.etcd.clone(), proof })
     }
 
-    async fn campaign(&self, name: &str, who: &str) -> Result<Held> {
+    async fn campaign(&self, name: &str, value: &str) -> Result<Held> {
         let name = Bytes::copy_from_slice(name.as_bytes());
-        let value = Bytes::copy_from_slice(who.as_bytes());
+        let value = Bytes::copy_from_slice(value.as_bytes());
         let request = CampaignRequest { name, lease: self.lease.cast_signed(), value };
         let leader = self.etcd.call(request).await?.leader;
         let proof = Proof::Lead(leader.ok_or("etcd returned no leader")?);

@@ -9,12 +9,12 @@
 //!
 //! Dropping a group kills its processes and deletes its files.
 
-use crate::agent::{HiqliteMember, Part, Role};
 use crate::etcd::server as etcd;
 use crate::job::{Act, Job, Place, Reply, Sample};
 use crate::meter::monotonic_ns;
 use crate::ports::free_port;
 use crate::proc::{self, Memory};
+use crate::role::{HiqliteMember, Part, Role};
 use crate::store::{Result, Store};
 use bytes::Bytes;
 use std::path::PathBuf;
@@ -402,7 +402,7 @@ impl Group {
                 match write {
                     true => store.put(&Bytes::from_static(b"p/0"), &Bytes::from_static(b"")).await,
                     false => {
-                        // A count, because the key exists only if an earlier row has written it.
+                        // A get would fail if no earlier row has written the key. A count does not.
                         store.count(&Bytes::from_static(b"k/00000000")).await?;
                         Ok(())
                     }
@@ -549,7 +549,10 @@ impl Agent {
         self.tell(&Job::Leads).await?;
         match self.reply(PATIENCE).await? {
             Reply::Leads(leads) => Ok(leads),
-            other => Err(format!("an agent was asked who leads, and says {other:?}").into()),
+            other => {
+                Err(format!("an agent was asked whether its member leads, and replied {other:?}")
+                    .into())
+            }
         }
     }
 

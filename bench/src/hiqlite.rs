@@ -30,7 +30,7 @@
 //!   its idle members have less to do than those of the other sides.
 //! - Each put creates a `String` and a `Vec`, because the API of hiqlite needs them.
 
-use crate::agent::{HiqliteMember, Part};
+use crate::role::{HiqliteMember, Part};
 use crate::store::{self, Change, Fresh, Result, Store};
 use ::hiqlite::{CacheVariants, Client, Lock, LogSync, NodeConfig, Param, Row};
 use bytes::Bytes;
@@ -42,7 +42,7 @@ pub(crate) const VERSION: &str = "0.15.3";
 
 /// The time limit until the members have found each other.
 const PATIENCE: Duration = Duration::from_secs(45);
-/// Both secrets. The members only listen on loopback, and only for the time of a station.
+/// The secret for both Raft and requests. A fixed one is enough, because the members listen on loopback only.
 const SECRET: &str = "nobody-else-is-there";
 
 const CREATE: &str =

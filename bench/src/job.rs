@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_with_as_many_names_use_different_locks() {
+    fn callers_use_different_locks_if_there_is_a_name_for_each() {
         for (callers, parts) in splits() {
             let job = Job::Lock { first: 0, callers, names: callers, run_ms: 1 };
             let numbers = job.split(parts).into_iter().flat_map(|share| {

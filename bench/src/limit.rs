@@ -174,7 +174,7 @@ fn sample(time: Duration, mut turn: impl FnMut() -> Result) -> Result<Vec<f64>> 
     Ok(times)
 }
 
-/// The smallest time that is not less than the given share of them.
+/// A percentile of sorted times: the smallest time that the given share of all times does not exceed.
 fn percentile(rising: &[f64], share: f64) -> f64 {
     let rank = (rising.len() as f64 * share).ceil() as usize;
     rising.get(rank.saturating_sub(1)).copied().unwrap_or_default()

@@ -4,12 +4,14 @@
 //! ```text
 //! compare ─▶ plan (rows) ─▶ group (processes) ─▶ agent (a process of callers) ─▶ work ─▶ Store: quorate, etcd, hiqlite
 //!    │                        └─ proc: memory, processor, disk
-//!    └─▶ report (JSON) ─▶ table, plots
+//!    └─▶ report (JSON) ─▶ table, chart
 //! ```
 
 mod agent;
 mod allocations;
 mod calm;
+mod chart;
+mod common;
 mod compare;
 mod etcd;
 mod group;
@@ -22,11 +24,11 @@ mod meter;
 mod ours;
 mod pair;
 mod plan;
-mod plots;
 #[path = "../../src/testing/ports.rs"]
 mod ports;
 mod proc;
 mod report;
+mod role;
 mod scale;
 mod soak;
 mod store;
@@ -34,13 +36,14 @@ mod table;
 mod work;
 
 use clap::{Args, Parser, Subcommand};
+use common::{Common, settings};
 use compare::Run;
-use group::{Column, Group, Settings, Side};
+use group::{Column, Group, Side};
 use job::{Job, Load};
 use plan::{Scale, Task};
 use report::Report;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 use store::Result;
@@ -77,6 +80,9 @@ enum Command {
         /// As Markdown.
         #[arg(long)]
         markdown: bool,
+        /// Also write the chart of the ratios, `ratios.svg`, into this folder.
+        #[arg(long)]
+        plots: Option<PathBuf>,
     },
     /// Print the ratios of two reports whose spreads do not overlap, and fail if there are any.
     Agree { one: PathBuf, other: PathBuf },
@@ -90,22 +96,6 @@ enum Command {
 const HIQLITE: Option<&str> = Some(hiqlite::VERSION);
 #[cfg(not(feature = "hiqlite"))]
 const HIQLITE: Option<&str> = None;
-
-/// Options for all groups.
-#[derive(Args)]
-struct Common {
-    /// The folder for the files of the groups. It must be on the disk that you want to measure.
-    #[arg(long, default_value = "target/bench")]
-    data: PathBuf,
-    #[arg(long, default_value_t = 3)]
-    members: usize,
-    /// The heartbeat of all sides.
-    #[arg(long, default_value_t = 100)]
-    heartbeat_ms: u64,
-    /// Connections of remote callers to each member.
-    #[arg(long, default_value_t = 2)]
-    connections: usize,
-}
 
 #[derive(Args)]
 struct Compare {
@@ -132,7 +122,7 @@ struct Compare {
     /// The file for the report.
     #[arg(long, default_value = "target/bench/report.json")]
     json: PathBuf,
-    /// The folder for the plots.
+    /// The folder for the chart of the ratios, `ratios.svg`.
     #[arg(long, default_value = "target/bench/plots")]
     plots: PathBuf,
 }
@@ -159,7 +149,7 @@ fn main() -> ExitCode {
         Command::Pair(options) => in_runtime(pair::pair(options)),
         Command::Profile(options) => in_runtime(profile(options)),
         Command::Limit { data } => limits(&data),
-        Command::Show { report, markdown } => show(&report, markdown),
+        Command::Show { report, markdown, plots } => show(&report, markdown, plots.as_deref()),
         Command::Agree { one, other } => agree(&one, &other),
         Command::Agent { role } => agent::run(&role),
     };
@@ -181,22 +171,6 @@ fn in_runtime(work: impl Future<Output = Result>) -> Result {
             _ = tokio::signal::ctrl_c() => Err("interrupted".into()),
         }
     })
-}
-
-fn settings(common: &Common, etcd: Option<PathBuf>) -> Settings {
-    Settings {
-        members: common.members,
-        heartbeat_ms: common.heartbeat_ms,
-        // quorate derives its election timeout from the heartbeat: a random time of five to ten heartbeats. etcd draws
-        // a time between this setting and twice as much.
-        election_ms: common.heartbeat_ms * 5,
-        data: common.data.clone(),
-        agent: None,
-        etcd,
-        quorate_etcd: etcd::server::find_quorate_etcd().ok(),
-        connections: common.connections,
-        history: None,
-    }
 }
 
 async fn compare(options: Compare) -> Result {
@@ -270,9 +244,15 @@ async fn compare(options: Compare) -> Result {
         std::fs::create_dir_all(folder)?;
     }
     std::fs::write(&options.json, serde_json::to_vec_pretty(&report)?)?;
-    let plots = plots::draw(&report, &options.plots)?;
     eprintln!("the report is in {}", options.json.display());
-    eprintln!("{} plots are in {}", plots.len(), options.plots.display());
+    draw(&report, &options.plots)
+}
+
+fn draw(report: &Report, folder: &Path) -> Result {
+    match chart::write(report, folder)? {
+        Some(file) => eprintln!("the chart is in {}", file.display()),
+        None => eprintln!("there is no chart: ratios need etcd as a peer, and two rounds or more"),
+    }
     Ok(())
 }
 
@@ -331,10 +311,10 @@ fn read(path: &PathBuf) -> Result<Report> {
     Ok(report)
 }
 
-fn show(path: &PathBuf, markdown: bool) -> Result {
+fn show(path: &PathBuf, markdown: bool, plots: Option<&Path>) -> Result {
     let report = read(path)?;
     print!("{}", if markdown { table::markdown(&report)? } else { table::text(&report)? });
-    Ok(())
+    plots.map_or(Ok(()), |folder| draw(&report, folder))
 }
 
 fn agree(one: &PathBuf, other: &PathBuf) -> Result {

@@ -109,8 +109,8 @@ impl Session for quorate::Session {
         Ok(Place::Lock(quorate::Session::lock(self, name).await?))
     }
 
-    async fn campaign(&self, name: &str, who: &str) -> Result<Place> {
-        Ok(Place::Lead(self.election(name).campaign(who).await?))
+    async fn campaign(&self, name: &str, value: &str) -> Result<Place> {
+        Ok(Place::Lead(self.election(name).campaign(value).await?))
     }
 
     async fn close(self) -> Result {

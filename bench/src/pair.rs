@@ -3,11 +3,11 @@
 //! The speed of a shared machine drifts by more than most changes gain. So one group of each build runs all the time,
 //! and the two take turns in short phases. Each ratio is that of two neighbouring phases.
 
+use crate::common::{Common, settings};
 use crate::group::{Column, Group, Settings, Side};
 use crate::measure::{measure, prepare};
 use crate::plan::{Scale, Station, plans};
 use crate::store::Result;
-use crate::{Common, settings};
 use clap::Args;
 use std::path::PathBuf;
 

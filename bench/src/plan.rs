@@ -99,7 +99,7 @@ pub(crate) enum Task {
     },
     /// What a put of 256 callers costs all members and callers together.
     Cost(Cost),
-    /// Puts each of so many new keys once. Remote callers use other keys than embedded ones.
+    /// Puts `keys` new keys, each once. Remote callers use other keys than embedded ones.
     Distinct {
         keys: u64,
         callers: usize,
@@ -288,7 +288,7 @@ fn keys() -> Vec<Plan> {
         plans.push(Plan {
             station: Station::Keys,
             name: format!("disk/{callers}"),
-            title: format!("the machine's disk bytes per byte put and member, {callers} at once"),
+            title: format!("disk bytes per byte put and member, {callers} at once"),
             figure: Figure::Factor,
             columns: GROUP.to_vec(),
             task: Task::Written { callers },

@@ -123,7 +123,7 @@ pub(crate) struct Latency {
     pub(crate) p99: Option<f64>,
     pub(crate) p999: Option<f64>,
     pub(crate) max: f64,
-    /// Pairs of quantile and milliseconds for drawing, in increasing order.
+    /// Pairs of quantile and milliseconds, in increasing order.
     pub(crate) curve: Vec<(f64, f64)>,
 }
 

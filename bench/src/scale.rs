@@ -14,19 +14,20 @@
 //!
 //! If a side cannot handle a size, its line ends there with a message on standard error. The other lines continue.
 
+mod results;
 mod show;
 
+use crate::common::{Common, settings};
 use crate::etcd::server as etcd;
 use crate::group::{Column, Group, Settings, load};
 use crate::job::{Act, Job, Load, Sample};
+use crate::limit;
 use crate::measure::p50_ms;
 use crate::plan::KEYS;
-use crate::plots::draw_scale;
 use crate::report::{Machine, SCHEMA};
 use crate::store::{Fresh, Result};
-use crate::{Common, limit, settings};
 use clap::{Args, ValueEnum};
-use serde::{Deserialize, Serialize};
+use results::{Curves, Point, Scaled};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use tokio::time::Instant;
@@ -60,9 +61,9 @@ pub(crate) struct Options {
     /// The file for the results, if any.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// The folder for the plots.
-    #[arg(long, default_value = "target/bench/plots")]
-    plots: PathBuf,
+    /// Ignored. Scripts from the time when this command drew a plot still pass it.
+    #[arg(long = "plots", hide = true)]
+    _plots: Option<PathBuf>,
 }
 
 /// The operation to measure.
@@ -92,52 +93,6 @@ struct Shape {
     value_bytes: u64,
     /// The number of watches. None of them gets an event.
     watchers: u64,
-}
-
-/// The results of a run, as written to the JSON file.
-#[derive(Debug, Serialize, Deserialize)]
-struct Scaled {
-    /// The format version, shared with the reports of `compare`.
-    schema: u32,
-    command: String,
-    date: String,
-    seconds: f64,
-    machine: Machine,
-    versions: BTreeMap<String, String>,
-    /// Peers that were requested and are missing, with the reason.
-    absent: BTreeMap<String, String>,
-    /// `put`, `get-serializable`, `get-linearizable` or `txn`.
-    workload: String,
-    /// The number of callers for `cost_us`.
-    callers: usize,
-    axes: Vec<Curves>,
-}
-
-/// The results of one axis.
-#[derive(Debug, Serialize, Deserialize)]
-struct Curves {
-    /// The size that grows: `keys`, `watchers`, `value` (in bytes) or `members`.
-    by: String,
-    /// The sizes that stay the same: `members`, `keys`, `value_bytes` and `watchers`, without the one that grows.
-    fixed: BTreeMap<String, u64>,
-    /// `embedded`, `etcd`: points with increasing sizes. A shorter line means that the side failed at the next size.
-    columns: BTreeMap<String, Vec<Point>>,
-}
-
-/// The results at one size.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Point {
-    size: u64,
-    /// The wall time per operation with all callers, in microseconds: the median of the windows.
-    cost_us: f64,
-    cost_us_windows: Vec<f64>,
-    /// The median latency with one caller, in microseconds: the median of the windows.
-    p50_us: f64,
-    p50_us_windows: Vec<f64>,
-    /// The numbers of measured and of failed operations. Failed ones are not part of any other figure.
-    operations: u64,
-    errors: u64,
-    first_error: Option<String>,
 }
 
 pub(crate) async fn run(options: Options) -> Result {
@@ -170,11 +125,6 @@ pub(crate) async fn run(options: Options) -> Result {
             curves.columns.insert(column.name().to_owned(), line);
         }
         print!("{}", show::table(&curves, &scaled)?);
-        match draw_scale(&show::plot(&curves, &scaled), &options.plots) {
-            Ok(plot) => eprintln!("drawn in {}", plot.display()),
-            // No size could be measured. Continue with the other axes.
-            Err(error) => eprintln!("{error}"),
-        }
         scaled.axes.push(curves);
     }
     scaled.seconds = began.elapsed().as_secs_f64();

@@ -11,10 +11,9 @@
 //!
 //! The first quarter does not count, because the tables and allocators still grow to their normal size.
 
+use crate::common::{Common, settings};
 use crate::group::{Group, Settings, Side};
-use crate::plots::{ScalePlot, draw_scale};
 use crate::store::Result;
-use crate::{Common, settings};
 use clap::Args;
 use futures::TryStreamExt;
 use quorate::{Client, KeyRange, Op};
@@ -53,15 +52,15 @@ pub(crate) struct Options {
     /// The CSV file for the samples.
     #[arg(long, default_value = "target/bench/soak.csv")]
     csv: PathBuf,
-    /// The folder for the plot.
-    #[arg(long, default_value = "target/bench/plots")]
-    plots: PathBuf,
+    /// Ignored. Scripts from the time when this command drew a plot still pass it.
+    #[arg(long = "plots", hide = true)]
+    _plots: Option<PathBuf>,
 }
 
 /// Counts of the operations and events so far.
 #[derive(Debug, Default)]
 struct Tally {
-    acts: AtomicU64,
+    operations: AtomicU64,
     failed: AtomicU64,
     events: AtomicU64,
     /// The latencies of puts since the last sample, in nanoseconds.
@@ -99,10 +98,13 @@ pub(crate) async fn soak(options: Options) -> Result {
         write_csv(&options.csv, &samples)?;
     }
     tasks.shutdown().await;
-    let plot = draw_scale(&plot(&options, &samples), &options.plots)?;
-    eprintln!("the samples are in {}, and the plot in {}", options.csv.display(), plot.display());
-    let (acts, failed) = (tally.acts.load(Ordering::Relaxed), tally.failed.load(Ordering::Relaxed));
-    println!("{acts} acts, {failed} failed, {} events", tally.events.load(Ordering::Relaxed));
+    eprintln!("the samples are in {}", options.csv.display());
+    let (operations, failed) =
+        (tally.operations.load(Ordering::Relaxed), tally.failed.load(Ordering::Relaxed));
+    println!(
+        "{operations} operations, {failed} failed, {} events",
+        tally.events.load(Ordering::Relaxed)
+    );
     let grown = report(&samples);
     group.end().await?;
     match grown.is_empty() {
@@ -134,7 +136,7 @@ async fn write(client: Client, writer: u64, pause: Duration, tally: Arc<Tally>) 
                 put
             }
         };
-        tally.acts.fetch_add(1, Ordering::Relaxed);
+        tally.operations.fetch_add(1, Ordering::Relaxed);
         if let Err(error) = done {
             tally.failed.fetch_add(1, Ordering::Relaxed);
             eprintln!("{error}");
@@ -194,23 +196,6 @@ fn write_csv(path: &PathBuf, samples: &[(f64, Sample)]) -> Result {
         std::fs::create_dir_all(folder)?;
     }
     Ok(std::fs::write(path, text)?)
-}
-
-fn plot(options: &Options, samples: &[(f64, Sample)]) -> ScalePlot {
-    let mut lines: BTreeMap<&str, Vec<(f64, f64)>> = BTreeMap::new();
-    for (minutes, sample) in samples {
-        for (name, value) in sample {
-            lines.entry(name).or_default().push((*minutes, *value));
-        }
-    }
-    let Options { minutes, rate, .. } = options;
-    ScalePlot {
-        title: format!("A group at work for {minutes} minutes"),
-        x_label: "minutes".into(),
-        y_label: "of a member".into(),
-        note: format!("{rate} acts a second; history is kept for {} s", HISTORY.as_secs()),
-        lines: lines.into_iter().map(|(name, line)| (name.to_owned(), line)).collect(),
-    }
 }
 
 /// Prints the growth of each value. Returns those that have grown too much, except latencies, which also depend on the

@@ -97,8 +97,8 @@ pub(crate) trait Session: Send + Sync + 'static {
     /// Waits for the lock.
     fn lock(&self, name: &str) -> impl Future<Output = Result<Self::Held>> + Send;
 
-    /// Waits for the leadership, with `who` as its value.
-    fn campaign(&self, name: &str, who: &str) -> impl Future<Output = Result<Self::Held>> + Send;
+    /// Waits for the leadership. The leader publishes `value`.
+    fn campaign(&self, name: &str, value: &str) -> impl Future<Output = Result<Self::Held>> + Send;
 
     /// Ends the session, and revokes its lease.
     fn close(self) -> impl Future<Output = Result> + Send;

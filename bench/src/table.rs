@@ -145,12 +145,12 @@ fn figure(kind: Figure, column: Option<&Column>) -> String {
     let Some(column) = column.filter(|it| it.rounds.iter().any(Option::is_some)) else {
         return "-".to_owned();
     };
-    let value = column.value;
+    let value = rounded(column.value);
     match kind {
         Figure::PerSecond => format!("{}/s", short(value)),
         Figure::Milliseconds => format!("{} ms", digits(value)),
         Figure::Bytes if value >= 1e6 => format!("{} MB", digits(value / 1e6)),
-        Figure::Bytes => format!("{} B", value.round()),
+        Figure::Bytes => format!("{} B", digits(value)),
         Figure::CorePercent => format!("{} %", digits(value)),
         Figure::Microseconds => format!("{} µs", digits(value)),
         Figure::Count => digits(value),
@@ -179,20 +179,23 @@ fn faults(own: &Column, beside: Option<&Column>) -> String {
     }
 }
 
-/// Formats a number with three significant digits, or all digits before the decimal point.
+/// Formats a number with two significant digits. Runs differ by so much that a third digit would be noise.
 pub(crate) fn digits(value: f64) -> String {
-    match value.abs() {
-        size if size >= 99.95 => format!("{value:.0}"),
-        size if size >= 9.995 => format!("{value:.1}"),
-        size if size >= 0.9995 => format!("{value:.2}"),
-        0.0 => "0".to_owned(),
-        size if size >= 0.01 => format!("{value:.3}"),
-        _ => format!("{value:.4}"),
+    let value = rounded(value);
+    if !value.is_normal() {
+        return value.to_string();
     }
+    let decimals = (1.0 - value.abs().log10().floor()).max(0.0) as usize;
+    format!("{value:.decimals$}")
+}
+
+/// Rounds to two significant digits. It comes before the choice of a unit, because 999 becomes 1.0k.
+fn rounded(value: f64) -> f64 {
+    format!("{value:.1e}").parse().expect("a printed number can be parsed")
 }
 
 fn short(value: f64) -> String {
-    match value {
+    match rounded(value) {
         value if value >= 1e6 => format!("{}M", digits(value / 1e6)),
         value if value >= 1e3 => format!("{}k", digits(value / 1e3)),
         value => digits(value),
@@ -205,11 +208,13 @@ mod tests {
     use crate::report::{Ratios, Row};
 
     #[test]
-    fn figures_have_three_digits() {
-        let shown: Vec<String> =
-            [0.0, 0.001_23, 0.0123, 0.123, 1.23, 12.34, 123.4, 9999.0].map(digits).into();
-        assert_eq!(shown, ["0", "0.0012", "0.012", "0.123", "1.23", "12.3", "123", "9999"]);
-        assert_eq!([short(12.0), short(43_210.0), short(1.5e6)], ["12.0", "43.2k", "1.50M"]);
+    fn figures_have_two_significant_digits() {
+        let small = [0.0, 0.000_012_3, 0.001, 0.0123, 0.0996, 0.999].map(digits);
+        assert_eq!(small, ["0", "0.000012", "0.0010", "0.012", "0.10", "1.0"]);
+        let large = [1.26, -1.26, 9.96, 12.34, 123.4, 9999.0, f64::INFINITY].map(digits);
+        assert_eq!(large, ["1.3", "-1.3", "10", "12", "120", "10000", "inf"]);
+        let with_unit = [12.0, 999.0, 43_210.0, 999_000.0, 1.5e6].map(short);
+        assert_eq!(with_unit, ["12", "1.0k", "43k", "1.0M", "1.5M"]);
     }
 
     fn ratios(low: f64, high: f64) -> Ratios {
@@ -235,10 +240,7 @@ mod tests {
         let other = report(&[("put/1", &[("embedded", 2.0, 3.0), ("remote", 0.9, 1.0)])]);
         let (compared, lines) = disagreements(&one, &other);
         assert_eq!((compared, lines.len()), (2, 1));
-        assert!(
-            lines[0].starts_with("put/1, remote: 0.650x (0.500 - 0.800) and 0.95"),
-            "{lines:?}"
-        );
+        assert!(lines[0].starts_with("put/1, remote: 0.65x (0.50 - 0.80) and 0.95"), "{lines:?}");
         assert_eq!(disagreements(&other, &one).1.len(), 1);
         assert_eq!(disagreements(&one, &one), (2, Vec::new()));
     }
@@ -254,10 +256,10 @@ mod tests {
     fn both_tables_show_each_row() {
         let report = report(&[("put/1", &[("embedded", 1.0, 2.0)])]);
         let text = text(&report).unwrap();
-        assert!(text.contains("put, 16 callers") && text.contains("1.50x (1.00 - 2.00)"), "{text}");
+        assert!(text.contains("put, 16 callers") && text.contains("1.5x (1.0 - 2.0)"), "{text}");
         // One round and three operations of etcd failed.
         assert!(text.contains("[4 of etcd]") || text.contains("[0 failed, 4 of etcd]"), "{text}");
         let markdown = markdown(&report).unwrap();
-        assert!(markdown.contains("| put, 16 callers | 1.00k/s | 2.00k/s | 1.50x"), "{markdown}");
+        assert!(markdown.contains("| put, 16 callers | 1.0k/s | 2.0k/s | 1.5x"), "{markdown}");
     }
 }

@@ -38,7 +38,7 @@ fn a_comparison_without_peers_gives_a_complete_report() {
                 --data data --json report.json --plots plots";
     let output = run(folder.path(), &line.split_whitespace().collect::<Vec<_>>());
     assert!(String::from_utf8_lossy(&output.stdout).contains("put, 64 callers"));
-    assert!(folder.path().join("plots/put-64-latency.svg").is_file());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("there is no chart"));
     assert_eq!(
         std::fs::read_dir(folder.path().join("data")).unwrap().count(),
         0,
@@ -69,6 +69,17 @@ fn a_comparison_without_peers_gives_a_complete_report() {
     let shown = run(folder.path(), &["show", "report.json", "--markdown"]);
     assert!(String::from_utf8_lossy(&shown.stdout).contains("| put, 64 callers | - |"));
     run(folder.path(), &["agree", "report.json", "report.json"]);
+    assert_show_draws_a_chart(folder.path(), report);
+}
+
+/// Adds a column of etcd to a report, so that it has ratios, and lets `show` draw them.
+fn assert_show_draws_a_chart(folder: &Path, mut report: Value) {
+    let columns = &mut report["rows"][0]["columns"];
+    columns["etcd"] = columns["embedded"].clone();
+    std::fs::write(folder.join("with-etcd.json"), report.to_string()).unwrap();
+    run(folder, &["show", "with-etcd.json", "--plots", "plots"]);
+    let chart = std::fs::read_to_string(folder.join("plots/ratios.svg")).unwrap();
+    assert!(chart.contains(">put, 64 callers<") && chart.contains(">1.0x<"), "{chart}");
 }
 
 fn assert_head(report: &Value) {
@@ -155,7 +166,6 @@ fn scale_reports_a_point_for_each_size() {
                 --plots plots";
     let output = run(folder.path(), &line.split_whitespace().collect::<Vec<_>>());
     assert!(String::from_utf8_lossy(&output.stdout).contains("put by watchers"));
-    assert!(folder.path().join("plots/put-by-watchers.svg").is_file());
     let scaled = json(&folder.path().join("scale.json"));
     let points = scaled["axes"][0]["columns"]["embedded"].as_array().unwrap();
     assert_eq!(points.iter().map(|point| &point["size"]).collect::<Vec<_>>(), [1, 10]);

@@ -1,8 +1,8 @@
 //! Tests the operations that the rows use with three members of hiqlite in this process.
 
 use super::{Hiqlite, VERSION};
-use crate::agent::{HiqliteMember, Part};
 use crate::ports::free_port;
+use crate::role::{HiqliteMember, Part};
 use crate::store::{Fresh, Held, Session, Store};
 use bytes::Bytes;
 use futures::future::try_join_all;

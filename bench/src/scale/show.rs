@@ -1,9 +1,8 @@
-//! Shows the results of `scale`: a table for the terminal, and the data of a plot.
+//! Shows the results of `scale` as a table for the terminal.
 //!
 //! The table shows the increase from each size to the next, and names steep ones. The JSON file has the complete data.
 
-use super::{Curves, Point, Scaled};
-use crate::plots::{ScalePlot, note, short_cpu};
+use super::results::{Curves, Point, Scaled};
 use crate::store::Result;
 use crate::table::digits;
 use std::fmt::Write;
@@ -62,30 +61,6 @@ fn knee(points: &[Point], of: fn(&Point) -> f64) -> Option<(u64, f64)> {
         let stays = points[at..].iter().all(|point| of(point) > KNEE * before);
         stays.then(|| (points[at].size, of(&points[at]) / before))
     })
-}
-
-pub(super) fn plot(curves: &Curves, scaled: &Scaled) -> ScalePlot {
-    let mut lines = Vec::new();
-    let line = |points: &[Point], of: fn(&Point) -> f64| {
-        points.iter().map(|point| (point.size as f64, of(point))).collect::<Vec<_>>()
-    };
-    for (column, points) in &curves.columns {
-        lines.push((column.clone(), line(points, |point| point.cost_us)));
-        lines.push((format!("{column}, 1 caller"), line(points, |point| point.p50_us)));
-    }
-    let parts = vec![
-        format!("{} callers: wall time each; 1: median", scaled.callers),
-        fixed(curves),
-        format!("{} × {}", scaled.machine.cores, short_cpu(&scaled.machine.cpu)),
-        scaled.date.get(..10).unwrap_or_default().to_owned(),
-    ];
-    ScalePlot {
-        title: format!("{} by {}", scaled.workload, curves.by),
-        x_label: if curves.by == "value" { "bytes of a value".into() } else { curves.by.clone() },
-        y_label: "time for one operation (µs)".into(),
-        note: note(parts),
-        lines,
-    }
 }
 
 /// The sizes that stay the same, as text.
@@ -163,11 +138,10 @@ mod tests {
             axes: Vec::new(),
         };
         let table = table(&curves, &scaled).unwrap();
-        assert!(table.contains("embedded, 64 callers, µs each: a knee at 100, ×3.00"), "{table}");
-        assert!(table.contains("×1.10") && table.contains("3 members"), "{table}");
+        assert!(table.contains("embedded, 64 callers, µs each: a knee at 100, ×3.0"), "{table}");
+        assert!(table.contains("×1.1") && table.contains("3 members"), "{table}");
         assert_eq!(table.matches(" - ").count(), 4, "{table}");
         assert!(!table.contains("etcd, 64"), "{table}");
-        assert_eq!(plot(&curves, &scaled).lines.len(), 4);
     }
 
     #[test]

@@ -3,6 +3,9 @@
 //! Imports are read from the text: `use` statements, and paths in the code that begin with `crate`, `super`, `self`, a child module or an
 //! imported one. A name that a module only passes on (`pub use`) leads to the file that defines it.
 
+#[path = "other_crates.rs"]
+mod other_crates;
+
 use crate::{Source, is_name};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +91,10 @@ fn reachable<'a>(
 
 fn module_of(path: &str) -> Module {
     let path = path.trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
-    path.split('/').map(str::to_owned).collect()
+    match path {
+        "lib" | "main" => Module::new(),
+        path => path.split('/').map(str::to_owned).collect(),
+    }
 }
 
 fn read(source: &Source, known: &BTreeSet<Module>) -> File {
@@ -202,7 +208,7 @@ fn defined_in<'a>(
     files: &'a BTreeMap<Module, File>,
     depth: u8,
 ) -> Option<&'a Module> {
-    let longest = (1..=name.len()).rev().find(|end| files.contains_key(&name[..*end]))?;
+    let longest = (0..=name.len()).rev().find(|end| files.contains_key(&name[..*end]))?;
     let (module, file) = files.get_key_value(&name[..longest])?;
     let Some(item) = name.get(longest).filter(|item| depth < 8 && !file.items.contains(*item))
     else {
@@ -215,5 +221,6 @@ fn defined_in<'a>(
         let name = [glob, &name[longest..]].concat();
         defined_in(&name, files, depth + 1).filter(|it| files[*it].items.contains(item))
     });
-    through.chain([module]).next()
+    // A name that the root neither defines nor imports is a module whose file is outside of the crate.
+    through.chain((longest > 0).then_some(module)).next()
 }

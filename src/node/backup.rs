@@ -13,8 +13,8 @@
 use super::{Node, map_size, unless_failed};
 use crate::error::{Error, Fault, Result};
 use crate::lmdb;
-use crate::raft::member::backup::{self, Piece};
-use crate::raft::member::folder_backup::StoppedMember;
+use crate::raft::backup::running_member::{self, Piece};
+use crate::raft::backup::stopped_member::StoppedMember;
 use crate::raft::run_blocking;
 use crate::types::{BackupInfo, Restored};
 use futures::future::join;
@@ -295,7 +295,7 @@ impl Backup {
     /// ```
     pub async fn inspect(path: impl AsRef<Path>) -> Result<BackupInfo> {
         let path = path.as_ref().to_owned();
-        on_a_thread(move |go_on| backup::inspect(&path, go_on)).await
+        on_a_thread(move |go_on| running_member::inspect(&path, go_on)).await
     }
 
     /// Restores a backup into the data folder of a founder. The revisions of the new group begin
@@ -374,7 +374,8 @@ impl Backup {
     ) -> Result<Restored> {
         let (path, folder) = (path.as_ref().to_owned(), folder.as_ref().to_owned());
         let map_bytes = map_size::to_reserve(map_size::DEFAULT);
-        on_a_thread(move |go_on| backup::restore(&path, &folder, bump, map_bytes, go_on)).await
+        on_a_thread(move |go_on| running_member::restore(&path, &folder, bump, map_bytes, go_on))
+            .await
     }
 }
 

@@ -11,10 +11,10 @@ use crate::api::{Call, Request, Response};
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::raft::bootstrap::BootstrapState;
-use crate::raft::consensus::context::MemberContext;
-use crate::raft::consensus::process_exits::ProcessExits;
+use crate::raft::context::MemberContext;
+use crate::raft::exits::processes::ProcessExits;
+use crate::raft::replication::peer_server::PeerServer;
 use crate::raft::requests::gateway::Gateway;
-use crate::raft::requests::peer_server::PeerServer;
 use crate::wire::{
     ConnectionKind, Endpoint, Handler, Hello, PeerKind, Preamble, PreambleStatus, SilentEnd,
     Traffic, Welcome,

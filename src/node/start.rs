@@ -17,13 +17,13 @@ use crate::raft;
 use crate::raft::bootstrap::identity::{Base, BootstrapRecord, Identity, Records};
 use crate::raft::bootstrap::join;
 use crate::raft::bootstrap::{BootstrapState, Founders};
+use crate::raft::folders::MemberFolders;
 use crate::raft::integrity::repair::{RepairClient, StateRepair, distrust_damaged};
 use crate::raft::log::LogStore;
-use crate::raft::member::folders::MemberFolders;
 use crate::raft::member::{MemberParts, RaftMember};
+use crate::raft::replication::rate_limit::RATE_MIN;
 use crate::raft::requests::gateway::Gateway;
 use crate::raft::state::State;
-use crate::raft::state::rate_limit::RATE_MIN;
 use crate::wire::{self, Endpoint, Listener, RpcClient};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -106,7 +106,7 @@ impl NodeBuilder {
         folders.check()?;
         let lock = Arc::new(lock_folder(&self.folder).await?);
         point(Point::StartLocked);
-        raft::member::backup::check_restored(&self.folder)?;
+        raft::backup::running_member::check_restored(&self.folder)?;
         // The application may change its working directory while the node runs.
         self.folder = std::path::absolute(&self.folder).unwrap_or(self.folder);
         let listener = self.bind(&awaited).await?;

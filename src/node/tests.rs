@@ -19,7 +19,7 @@ use crate::client::Session;
 use crate::error::ErrorKind;
 use crate::raft::bootstrap::identity::Identity;
 use crate::raft::log::tests::seam::{self, Disk};
-use crate::raft::requests::peer_server::PeerServer;
+use crate::raft::replication::peer_server::PeerServer;
 use crate::types::{Consistency, KeyRange, Op, Revision};
 use crate::wire::ports::{free_address, free_addresses};
 use bytes::Bytes;
@@ -471,7 +471,7 @@ async fn a_member_is_identified_by_the_committed_membership_only() {
     let joining = Identity { group: 1, node: 2000, incarnation: 7 };
     let own = shared.identity;
     let hello =
-        crate::raft::consensus::network::hello(joining, shared.timing, own.node, own.incarnation);
+        crate::raft::replication::network::hello(joining, shared.timing, own.node, own.incarnation);
     assert_eq!(PeerServer::new(shared).hello(&hello), crate::wire::PreambleStatus::Ok);
 }
 

@@ -8,7 +8,7 @@
 //! The first part needs a thread, because a start reads its files on the node's runtime, where no timer fires meanwhile.
 
 use crate::logging::{Awaited, IF_NO_MAJORITY, REMIND_EVERY};
-use crate::raft::consensus::context::MemberContext;
+use crate::raft::context::MemberContext;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;

@@ -1,72 +1,91 @@
 //! Consensus: the group agrees on a log of commands, and each member applies it to its own copy of the state.
 //!
 //! ```text
-//! client's request ─▶ requests/gateway ── write ──▶ openraft ──▶ log ⇄ consensus/network ⇄ the other members
+//! client's request ─▶ requests/gateway ── write ──▶ openraft ──▶ log ⇄ replication ⇄ the other members
 //!                        │                             │ committed
 //!                        │                             ▼
-//!                        │                          consensus/state_machine ─▶ state/threads: applied in memory ─▶ answer
-//!                        │                                                        └─▶ written to the tables later
-//!                        └── read ──▶ consensus/read_index ──▶ state
+//!                        │                          state/state_machine ─▶ state/threads: applied in memory ─▶ answer
+//!                        │                                                    └─▶ written to the tables later
+//!                        └── read ──▶ requests/read_index ──▶ state
 //! ```
 //!
-//! | folder | what is in it |
-//! |---|---|
-//! | [`meters`], [`trace`] | the metrics of a member, and the spans and times of a write |
-//! | [`log`] | the Raft log and the vote, in files |
-//! | [`bootstrap`] | how a node gets its identity: it founds a group, or joins one |
-//! | [`state`] | the applied state, the two threads that change it, and what reads from it: watches, leases, backups |
-//! | [`consensus`] | everything between openraft and the rest: settings, network, state machine, leader |
-//! | [`integrity`] | finds a state that differs from the group's or is damaged, and replaces it |
-//! | [`member`] | start and end of a running member, and the tasks that it carries out by itself |
-//! | [`requests`] | answers the requests of clients, and the messages of other members |
+//! Each subject has a folder, whose `mod.rs` explains it and lists its files.
 //!
-//! A folder imports only those above it in this table.
+//! | folder | subject |
+//! |---|---|
+//! | [`requests`] | the writes and reads of clients |
+//! | [`log`] | the Raft log and the vote, in files |
+//! | [`replication`] | the messages between members: votes, entries, snapshots |
+//! | [`state`] | the applied state, the two threads that change it, and watches |
+//! | [`leadership`] | which member leads, early elections, and the hand-over |
+//! | [`leases`] | deadlines, renewals and expiry |
+//! | [`exits`] | ends the sessions of processes that have exited |
+//! | [`bootstrap`] | how a node gets its identity: it founds a group, or joins one |
+//! | [`membership`] | changes of the members |
+//! | [`levels`] | the format level of the group |
+//! | [`space`] | the quota, and the limits of the history and of the log |
+//! | [`integrity`] | finds a state that differs from the group's or is damaged, and replaces it |
+//! | [`backup`] | makes and restores backups |
+//! | [`folders`] | the data folder and the log folder |
+//! | [`observation`] | status, health, events, metrics and traces |
+//!
+//! [`member`] builds these parts from the [`mod@config`], starts their tasks, and ends them. [`context`] holds the parts.
 //!
 //! openraft is hidden inside this module. Its types are converted to our own versioned ones ([`mod@format`]) before
 //! they reach a disk or a socket, and never appear in the public API. So a new version of openraft is not a breaking
 //! change.
 //!
 //! Invariants
-//! - A leader that restarts never resumes its term ([`consensus::config`]). It may have replicated entries that had not
+//! - A leader that restarts never resumes its term ([`mod@config`]). It may have replicated entries that had not
 //!   reached its own disk, and in the same term it would reuse their log ids for different entries. Followers compare
 //!   only ids, and would not notice the difference.
-//! - The state never becomes durable ahead of the log ([`consensus::state_machine`]).
+//! - The state never becomes durable ahead of the log ([`state::state_machine`]).
 //! - No function here returns `Err` to openraft unless this node must stop.
 
+pub(crate) mod backup;
 pub(crate) mod bootstrap;
+pub(crate) mod config;
 #[cfg(test)]
 #[path = "../testing/conformance.rs"]
 mod conformance;
-pub(crate) mod consensus;
+pub(crate) mod context;
 mod entry;
+pub(crate) mod exits;
+pub(crate) mod folders;
 pub(crate) mod format;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../testing/fuzz/raft.rs"]
 pub(crate) mod fuzz;
 pub(crate) mod integrity;
+pub(crate) mod leadership;
+mod leases;
+pub(crate) mod levels;
 pub(crate) mod log;
 pub(crate) mod member;
-pub(crate) mod meters;
+mod membership;
+pub(crate) mod observation;
 #[cfg(feature = "sim")]
 #[path = "../testing/peek.rs"]
 pub(crate) mod peek;
+pub(crate) mod replication;
 pub(crate) mod requests;
+mod runtime;
 mod shortage;
+mod space;
 pub(crate) mod state;
-pub(crate) mod trace;
 
 use crate::api::{Applied, EncodedProposal, Proposal};
 use crate::error::{Error, Fault, Reason};
-use consensus::runtime::{Panic, Runtime};
 use entry::SharedEntry;
+use observation::trace::{PortableSpan, WriteTrace};
 use openraft::StorageError;
 use openraft::errors::{ErrorSource, Fatal};
 use openraft::vote::RaftLeaderId;
+use runtime::{Panic, Runtime};
 use std::error::Error as _;
 use std::panic::resume_unwind;
 use std::time::Duration;
 use std::{fmt, io};
-use trace::WriteTrace;
 
 openraft::declare_raft_types!(
     /// The type parameters of openraft.
@@ -235,7 +254,7 @@ impl PartialEq for Payload {
 pub(crate) fn trace_entry(
     entry: &Entry,
     span: impl Fn(tracing::Id, u64) -> tracing::Span,
-) -> Option<trace::PortableSpan> {
+) -> Option<PortableSpan> {
     let EntryPayload::Normal(payload) = &entry.payload else { return None };
     payload.trace.begin(|parent| span(parent, entry.log_id.index))
 }

@@ -1,9 +1,9 @@
 //! Runs openraft's conformance suite on our log and state machine.
 
 use super::Types;
-use super::consensus::state_machine::StateMachine;
 use super::log::LogStore;
 use super::state::State;
+use super::state::state_machine::StateMachine;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;

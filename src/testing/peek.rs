@@ -4,7 +4,7 @@
 //! member.
 
 use super::LogId;
-use super::consensus::context::MemberContext;
+use super::context::MemberContext;
 use super::log::LogStore;
 use crate::api::{Cursor, Position};
 use crate::error::{Error, Result};

@@ -1,5 +1,5 @@
 //! The log in a folder of its own: folders that do not belong together are refused and stay as they are, and the log
-//! can be moved. `src/raft/member/folders.rs` has the steps whose interruption these tests build by hand.
+//! can be moved. `src/raft/folders/mod.rs` has the steps whose interruption these tests build by hand.
 
 use crate::bad_input::{builder, refused};
 use crate::kit::addresses;

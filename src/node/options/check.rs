@@ -6,8 +6,8 @@ use super::{NodeOptions, bad_option, fields};
 use crate::api::address;
 use crate::error::{Error, Result};
 use crate::node::map_size;
-use crate::raft::consensus::config::{History, Quota, Timing};
-use crate::raft::state::rate_limit::RATE_MIN;
+use crate::raft::config::{History, Quota, Timing};
+use crate::raft::replication::rate_limit::RATE_MIN;
 
 /// Sets of options of which at most one may be set.
 const EXCLUSIVE: [&[&str]; 2] =

@@ -4,7 +4,7 @@
 use super::free_space::{is_leader, three, until};
 use super::reports::{free_addresses, is_alone};
 use super::*;
-use crate::raft::meters::names::{RequestKind, RequestOutcome};
+use crate::raft::observation::meters::names::{RequestKind, RequestOutcome};
 use metrics::{
     Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit,
 };

@@ -24,13 +24,13 @@
 //!   not answer, it fails without the mark.
 //! - A member that differs fails as after any other fault: it applies no more entries, refuses reads, and leaves Raft.
 
+use super::hash_checkpoints::{HashReport, Verdict, judge};
 use super::repair::DistrustReason;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
-use crate::raft::consensus::context::MemberContext;
-use crate::raft::consensus::network::{client, method, read_answer};
-use crate::raft::meters::names::Labelled;
-use crate::raft::state::hash_checkpoints::{HashReport, Verdict, judge};
+use crate::raft::context::MemberContext;
+use crate::raft::observation::meters::names::Labelled;
+use crate::raft::replication::network::{client, method, read_answer};
 use crate::raft::{Membership, Peer, random_part_of};
 use crate::wire::{PeerClient, PeerKind};
 use bytes::Bytes;

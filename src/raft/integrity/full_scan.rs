@@ -23,9 +23,9 @@
 use crate::error::{Fault, Reason};
 use crate::lmdb::ScanMarker;
 use crate::mvcc::{FullScan, View};
-use crate::raft::consensus::context::MemberContext;
+use crate::raft::context::MemberContext;
+use crate::raft::replication::rate_limit::RateLimiter;
 use crate::raft::state::State;
-use crate::raft::state::rate_limit::RateLimiter;
 use crate::raft::{drop_in_background, random_part_of, run_blocking};
 use std::num::NonZeroU64;
 use std::sync::Arc;

@@ -57,12 +57,12 @@ use crate::fault::{Bug, Point, bug, point};
 use crate::logging::Awaited;
 use crate::mvcc::{Generations, LoadError, Store};
 use crate::raft::bootstrap::identity::{Identity, Records};
-use crate::raft::consensus::config::Timing;
-use crate::raft::consensus::network::{
-    CHUNK_TIMEOUT, client, method, new_transfer_id, read_answer,
-};
+use crate::raft::config::Timing;
 use crate::raft::format::log_id;
 use crate::raft::log::LogStore;
+use crate::raft::replication::network::{
+    CHUNK_TIMEOUT, client, method, new_transfer_id, read_answer,
+};
 use crate::raft::state::draft::{Draft, Loaded};
 use crate::raft::{EntryPayload, LogId, Membership, Peer, Vote, run_blocking};
 use crate::wire::{Endpoint, PeerClient, PeerKind, RpcClient, Security};

@@ -35,8 +35,8 @@ pub(crate) mod tests;
 mod writer;
 
 use super::format::{entry_bytes, memory_bytes};
-use super::meters::Meters;
-use super::trace::Timeline;
+use super::observation::meters::Meters;
+use super::observation::trace::Timeline;
 use super::{Entry, LogId, Types, Vote, trace_entry};
 use crate::api::level::Level;
 use crate::error::Fault;

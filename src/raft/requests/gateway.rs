@@ -18,27 +18,28 @@
 //!   repeats a write that no leader has taken, until the deadline. Other requests for the leader (`on_leader`) are
 //!   idempotent, so the gateway repeats them even if their outcome is unknown.
 //! - A forwarded request is not forwarded again.
-//! - No request is kept after its deadline, and [`Admission`](crate::raft::consensus::forwarding::Admission) limits the
+//! - No request is kept after its deadline, and [`Admission`](super::forwarding::Admission) limits the
 //!   bytes of all running writes.
 //! - If a caller in this process stops polling a request, no other request is blocked.
 
-use super::record::{
-    RequestRecord, RequestTimes, WriteProgress, WriteRecord, kind_at_leader, kind_of_txn,
-    record_immediate, record_invalid,
-};
+use super::forwarding::{self, Attempt, run_in_task};
 use crate::api::{
     self, Applied, Call, CommandKind, EncodedProposal, Request, Response, WatchRequest,
 };
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::Payload;
-use crate::raft::consensus::client_exits::ClientConnection;
-use crate::raft::consensus::context::MemberContext;
-use crate::raft::consensus::forwarding::{self, Attempt, run_in_task};
-use crate::raft::consensus::leadership::LeadershipTerm;
-use crate::raft::member::raise_level::wait_for_large_values;
-use crate::raft::member::{hand_over, membership};
-use crate::raft::meters::names::RequestKind;
+use crate::raft::context::MemberContext;
+use crate::raft::exits::connections::ClientConnection;
+use crate::raft::leadership::hand_over;
+use crate::raft::leadership::tracker::LeadershipTerm;
+use crate::raft::levels::raise_level::wait_for_large_values;
+use crate::raft::membership::changes;
+use crate::raft::observation::meters::names::RequestKind;
+use crate::raft::observation::record::{
+    RequestRecord, RequestTimes, WriteProgress, WriteRecord, kind_at_leader, kind_of_txn,
+    record_immediate, record_invalid,
+};
 use crate::raft::state::watches::WatchStreams;
 use crate::types::{Consistency, LeaseId, NodeId, limits};
 use crate::wire::SilentEnd;
@@ -62,15 +63,15 @@ const ANSWER_AHEAD_MAX: Duration = Duration::from_millis(200);
 /// The gateway for one caller: a connection, or a client in this process. Clones share their watch streams.
 #[derive(Clone, Debug)]
 pub(crate) struct Gateway {
-    pub(super) context: Arc<MemberContext>,
+    pub(crate) context: Arc<MemberContext>,
     watch_streams: Arc<WatchStreams>,
     /// Limits how many long reads (of ranges or of many keys) of this caller run at a time.
     pub(super) own_reads: Arc<Semaphore>,
     /// The connection, if the caller is remote. A remote caller's requests run on the node's runtime, whereas those of
     /// a caller in this process run on the application's runtime.
-    pub(super) connection: Option<Arc<ClientConnection>>,
+    pub(crate) connection: Option<Arc<ClientConnection>>,
     /// Whether the caller is another member.
-    pub(super) is_of_member: bool,
+    pub(crate) is_of_member: bool,
     /// Whether writes that would have to wait for a leader or for capacity are returned instead, with an error.
     returns_writes: bool,
     /// How long before its deadline the current request stops waiting for a leader.
@@ -212,17 +213,17 @@ impl Gateway {
             }
             Request::Join { join, forwarded } => Box::pin(async move {
                 let to_leader = Request::Join { join: join.clone(), forwarded: true };
-                let own = || within(deadline, membership::admit(&self.context, &join));
+                let own = || within(deadline, changes::admit(&self.context, &join));
                 self.on_leader(own, to_leader, forwarded, deadline).await
             }),
             Request::Members { forwarded } => Box::pin(async move {
                 let to_leader = Request::Members { forwarded: true };
-                let own = || within(deadline, membership::list(&self.context));
+                let own = || within(deadline, changes::list(&self.context));
                 self.on_leader(own, to_leader, forwarded, deadline).await
             }),
             Request::ChangeMembers { change, forwarded } => Box::pin(async move {
                 let to_leader = Request::ChangeMembers { change, forwarded: true };
-                let own = || within(deadline, membership::change(&self.context, change));
+                let own = || within(deadline, changes::change(&self.context, change));
                 self.on_leader(own, to_leader, forwarded, deadline).await
             }),
             Request::MoveLeader { to, forwarded } => Box::pin(async move {
@@ -505,7 +506,7 @@ impl Gateway {
     // -------------------------------------------------------------------------------- requests that only the leader answers
 
     /// Handles a request on the leader: with `own` if this member leads, else by sending `to_leader` to it.
-    pub(super) async fn on_leader<F: Future<Output = Result<Response, Error>>>(
+    pub(crate) async fn on_leader<F: Future<Output = Result<Response, Error>>>(
         &self,
         own: impl Fn() -> F,
         to_leader: Request,

@@ -1,11 +1,18 @@
-//! Answers what comes in: requests of clients ([`gateway`], [`reads`]), and messages of other members
-//! ([`peer_server`]).
+//! The requests of clients: writes and reads. Any member accepts them, and involves the leader where Raft needs it.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`gateway`] | checks each request, and passes it to its handler |
+//! | [`forwarding`] | limits the bytes of writes in progress, and sends a follower's writes to the leader |
+//! | [`group_commit`] | on the leader: joins the writes of several calls into one round of replication |
+//! | [`reads`] | answers reads from this member's state |
+//! | [`read_index`] | finds the log index that a linearizable read must wait for |
+//!
+//! The handlers of other requests are in the folders of their subjects, such as [leases](super::leases) and
+//! [backups](super::backup).
 
-mod backups;
-pub(crate) mod client_exits;
+pub(super) mod forwarding;
 pub(crate) mod gateway;
-mod incoming_snapshots;
-pub(crate) mod peer_server;
+pub(super) mod group_commit;
+pub(super) mod read_index;
 mod reads;
-mod record;
-mod renewals;

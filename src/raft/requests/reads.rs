@@ -1,17 +1,17 @@
 //! Answers reads: queries of this member's state, and of the leases that the leader keeps in memory.
 //!
 //! A linearizable read first asks for the index up to which this member must have applied the log
-//! ([`read_index`](crate::raft::consensus::read_index)). A serializable read skips this step. A *long read* covers a
+//! ([`read_index`](super::read_index)). A serializable read skips this step. A *long read* covers a
 //! range or many keys. Long reads of remote clients run on threads of their own, so that they do not delay heartbeats.
 
 use super::gateway::{Gateway, late, out_of_time};
-use super::record::RequestRecord;
 use crate::api::{Query, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{LISTED_KEY_BYTES, View};
+use crate::raft::leases::lessor::Remaining;
+use crate::raft::observation::record::RequestRecord;
 use crate::raft::run_blocking;
-use crate::raft::state::leases::Remaining;
 use crate::types::{
     Consistency, LeaseId, LeaseStatus, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome, limits,
 };
@@ -122,7 +122,7 @@ impl Gateway {
     }
 
     /// Confirms the leader with a quorum, and retries until the deadline.
-    pub(super) async fn confirm_leader(
+    pub(crate) async fn confirm_leader(
         &self,
         deadline: Instant,
     ) -> Result<crate::mvcc::LogPosition, Error> {
@@ -142,7 +142,7 @@ impl Gateway {
         }
     }
 
-    pub(super) async fn applied(&self, index: u64, deadline: Instant) -> Result<(), Error> {
+    pub(crate) async fn applied(&self, index: u64, deadline: Instant) -> Result<(), Error> {
         let started = Instant::now();
         timeout_at(deadline, self.context.applied(index)).await.map_err(|_| late(started))?
     }

@@ -42,12 +42,12 @@
 use super::State;
 use super::draft::{Draft, DraftFolder, Loaded};
 use super::flush_recorder::{DefragmentError, RecordedFlushes};
-use super::rate_limit::RateLimiter;
 use super::threads::{ApplyJob, FlushJob, TablesCopy, replying};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::ScanMarker;
 use crate::mvcc::{Flush, Generations, LoadError, SnapshotLoader, SnapshotReader, Store, View};
+use crate::raft::replication::rate_limit::RateLimiter;
 use crate::raft::{random_part_of, run_blocking};
 use std::num::NonZeroU64;
 use std::sync::Arc;

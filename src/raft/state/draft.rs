@@ -8,10 +8,10 @@
 //!
 //! Invariant: `CURRENT` never names a state that is not complete and on the disk.
 
-use super::rate_limit::CountGuard;
 use crate::error::Fault;
 use crate::lmdb;
 use crate::mvcc::{Generations, LoadError, SnapshotLoader, Store, View};
+use crate::raft::replication::rate_limit::CountGuard;
 use bytes::Bytes;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -2,11 +2,11 @@
 //! ([`super::defragmentation`]). The defragmentation copies the tables into a new file, and has to write these flushes
 //! into the copy as well.
 
-use super::rate_limit::{CountGuard, Counter};
 use crate::error::{Error, Fault};
 use crate::fault::{Bug, bug};
 use crate::mvcc::{Flush, LoadError, Store};
 use crate::poison::IgnorePoison;
+use crate::raft::replication::rate_limit::{CountGuard, Counter};
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Mutex;

@@ -25,18 +25,13 @@
 //! - After a failure nothing more is applied, and the cause is stored before any waiting caller gets an error.
 //! - The queue holds at most [`QUEUE_UNITS`] kilobytes of entries, or one batch that is larger than that.
 
-pub(crate) mod client_backups;
 pub(crate) mod compaction;
-mod damage;
 pub(crate) mod defragmentation;
 pub(crate) mod draft;
-pub(crate) mod exports;
 mod files;
 mod flush_recorder;
-pub(crate) mod hash_checkpoints;
-mod lease_clock;
-pub(crate) mod leases;
-pub(crate) mod rate_limit;
+pub(super) mod flushes;
+pub(crate) mod state_machine;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -45,9 +40,13 @@ pub(crate) mod watches;
 use super::LogId;
 use super::bootstrap::identity::Base;
 use super::format::log_id;
+use super::integrity::hash_checkpoints::{HashCheckpoints, HashReport};
+use super::integrity::repair_sources::{Backups, RepairSources};
+use super::leases::lessor::Lessor;
 use super::log::LogStore;
-use super::meters::Meters;
-use super::trace::Timeline;
+use super::observation::meters::Meters;
+use super::observation::trace::Timeline;
+use super::replication::rate_limit::{CountGuard, Counter, TransferLimit};
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock, ScanMarker, Worker};
@@ -60,11 +59,7 @@ use crate::types::{Revision, TxnOp, TxnOutcome};
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use draft::{Draft, DraftFolder, Loaded};
-use exports::{Backups, RepairSources};
 use flush_recorder::FlushRecorder;
-use hash_checkpoints::{HashCheckpoints, HashReport};
-use leases::Lessor;
-use rate_limit::{CountGuard, Counter, TransferLimit};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};

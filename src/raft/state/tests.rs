@@ -5,11 +5,11 @@
 
 use super::compaction::compact_in_steps;
 use super::draft::CLOSING;
+use super::state_machine::copy;
 use super::threads::FLUSH_BYTES;
 use super::*;
 use crate::api::Command;
 use crate::mvcc::{EntryBody, Generations};
-use crate::raft::consensus::state_machine::copy;
 use crate::raft::integrity::repair::DistrustReason;
 use crate::types::{Op, OpResult, TxnOp};
 use futures::FutureExt;

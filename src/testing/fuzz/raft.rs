@@ -12,10 +12,10 @@
 
 use super::bootstrap::identity::{BootstrapRecord, Joined};
 use super::bootstrap::{BootstrapAnswer, BootstrapRequest};
-use super::consensus::network::method;
 use super::format::{entry_bytes, log_id, position};
-use super::requests::peer_server::speaks_for;
-use super::state::hash_checkpoints::{HashReport, Verdict, judge};
+use super::integrity::hash_checkpoints::{HashReport, Verdict, judge};
+use super::replication::network::method;
+use super::replication::peer_server::speaks_for;
 use super::{Entry, LogId, Membership, StoredMembership, Types, Vote};
 use crate::codec;
 use crate::codec::layout::{Input, Layout};
@@ -141,7 +141,7 @@ pub(crate) fn founding(input: &[u8]) {
         5 => {
             // Put the correct checksum in front. Otherwise the decoder would refuse nearly every input at once.
             let head = format!("crc32c {:08x}\n", crc32c::crc32c(bytes));
-            drop(super::member::log_link::LogLink::decode(&[head.as_bytes(), bytes].concat()));
+            drop(super::folders::log_link::LogLink::decode(&[head.as_bytes(), bytes].concat()));
         }
         _ => {}
     }

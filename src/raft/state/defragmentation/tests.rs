@@ -6,7 +6,7 @@
 use super::*;
 use crate::api::Command;
 use crate::mvcc::{self, EntryBody, Generations};
-use crate::raft::consensus::state_machine::copy;
+use crate::raft::state::state_machine::copy;
 use crate::raft::state::threads::StateCallback;
 use crate::types::{Changes, Op, Revision, TxnOp};
 use bytes::Bytes;

@@ -1,0 +1,197 @@
+//! For `detect_exits(true)`: detects that the process of another member has ended, and ends its sessions.
+//!
+//! ```text
+//! its port refuses connections ─▶ two heartbeats without a sign of life ─▶ a majority confirms this leader
+//!                              ─▶ its port still refuses ─▶ its sessions end
+//! ```
+//!
+//! A *session* is a lease that a process keeps renewing, and under which it holds locks. When the process ends, the
+//! leader releases the locks by ending its sessions, without waiting for their leases to expire.
+//!
+//! Sessions of a running process must not end early, so the leader first waits two heartbeats for a sign of life. Even
+//! if a firewall or a proxy refuses connections to its port, a running process gives such a sign: it connects to all
+//! members when the leader is silent or changes, and as the leader when no majority answers it.
+//!
+//! Invariants
+//! - A new leader waits the full two heartbeats after its election, even if it noticed the exit earlier.
+//! - A leader that reaches no majority drops its suspicions. The fault is then probably on its own side: if its sidecar
+//!   proxy is down, for example, all other members seem to refuse connections.
+
+use crate::api::member_leases::MemberLeases;
+use crate::fault::{Bug, Point, bug, point};
+use crate::raft::context::MemberContext;
+use crate::raft::leadership::tracker::LeadershipTerm;
+use crate::raft::leases::lessor::log_early_end;
+use crate::wire::refuses_connections;
+use futures::future::{Either, select};
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+/// The number of heartbeats without a sign of life after which the sessions of a process end.
+const GRACE_HEARTBEATS: u32 = 2;
+
+/// Checks whether the process of a member has ended, whenever its last connection closes or a call to it fails.
+pub(crate) async fn watch_exits(context: Arc<MemberContext>) {
+    let mut checks = FuturesUnordered::new();
+    // The members that are being checked. The value is true if the member was suspected again during its check.
+    let mut checked = BTreeMap::<u64, bool>::new();
+    loop {
+        let one_ended = async {
+            match checks.next().await {
+                Some(member) => member,
+                None => pending().await,
+            }
+        };
+        let event = match select(pin!(context.exits.suspects()), pin!(one_ended)).await {
+            Either::Left((suspects, _)) => Ok(suspects),
+            Either::Right((member, _)) => Err(member),
+        };
+        match event {
+            Ok(suspects) => {
+                for member in suspects {
+                    match checked.entry(member) {
+                        Entry::Occupied(mut again) => drop(again.insert(true)),
+                        Entry::Vacant(first) => {
+                            first.insert(false);
+                            checks.push(check(&context, member));
+                        }
+                    }
+                }
+            }
+            Err(member) if checked.insert(member, false) == Some(true) => {
+                checks.push(check(&context, member));
+            }
+            Err(member) => drop(checked.remove(&member)),
+        }
+    }
+}
+
+/// Probes the port of `member` to see whether its process has ended. Returns `member`.
+///
+/// One probe can miss an exit, because a process may close its port some time after its connections. But the leader
+/// keeps calling the member, and each failed call causes another probe.
+async fn check(context: &MemberContext, member: u64) -> u64 {
+    let began = Instant::now();
+    if context.membership().get_node(&member).is_some() && refuses(context, member).await {
+        context.exits.note_ended(member);
+    } else {
+        // Begin at most four probes per heartbeat. Add no pause after a slow probe, because an exit during a pause is
+        // noticed only afterwards.
+        sleep_until(began + context.timing.heartbeat / 4).await;
+    }
+    member
+}
+
+/// Whether the port of a member refuses connections.
+async fn refuses(context: &MemberContext, member: u64) -> bool {
+    if bug(Bug::ExitWithoutProof) {
+        return true;
+    }
+    let address = context.membership().get_node(&member).map(|peer| peer.address.clone());
+    let Some(address) = address else { return false };
+    let refuses = refuses_connections(&address, &context.security);
+    timeout(context.timing.patience(), refuses).await == Ok(true)
+}
+
+/// Ends the sessions of processes that have ended, while this member leads.
+pub(crate) async fn end_sessions(context: Arc<MemberContext>) {
+    let (mut ended, mut leadership) = (context.exits.ended(), context.leader.changes());
+    let heartbeat = context.timing.heartbeat;
+    let grace = if bug(Bug::ExitWithoutGrace) { 0 } else { GRACE_HEARTBEATS } * heartbeat;
+    let mut led = LedSince::default();
+    // The members whose sessions were ended in this term, each with the time since which its process counts as ended.
+    let mut done = BTreeMap::new();
+    loop {
+        let (leader, all) =
+            (leadership.borrow_and_update().clone(), ended.borrow_and_update().clone());
+        if led.update(&leader) {
+            done.clear();
+        }
+        done.retain(|member, since| all.get(member) == Some(since));
+        let mut next = None;
+        for (member, since) in all {
+            let Some((_, elected)) = led.0 else { break };
+            let due = since.max(elected) + grace;
+            if done.contains_key(&member) {
+                continue;
+            }
+            if due <= Instant::now() && end_sessions_of(&context, leader.term, member, since).await
+            {
+                done.insert(member, since);
+                continue;
+            }
+            let again = due.max(Instant::now() + heartbeat / 4);
+            next = Some(next.map_or(again, |next: Instant| next.min(again)));
+        }
+        let changed = async {
+            let _ = select(pin!(ended.changed()), pin!(leadership.changed())).await;
+        };
+        match next {
+            Some(next) => drop(timeout_at(next, changed).await),
+            None => changed.await,
+        }
+    }
+}
+
+/// Ends the sessions of a member. Returns `false` if that member gives a sign of life, if no majority answers, or if
+/// this leader has not loaded the leases for `term` yet.
+async fn end_sessions_of(context: &MemberContext, term: u64, member: u64, since: Instant) -> bool {
+    // Confirm before the probe. A refusal from before the majority's answer may have come from a fault that is over.
+    let confirmed =
+        timeout(context.timing.heartbeat * GRACE_HEARTBEATS, context.read_index.confirm());
+    if !matches!(confirmed.await, Ok(Ok(_))) {
+        context.exits.forget_ended();
+        return false;
+    }
+    if !refuses(context, member).await {
+        context.exits.lives(member);
+    }
+    if !context.exits.has_ended(member, since) {
+        return false;
+    }
+    point(Point::SessionsEnd);
+    let leases = MemberLeases::new(context.identity.group, member);
+    let Some(ended) = context.state.lessor.end_early(term, |lease| leases.is_watched(lease)) else {
+        return false;
+    };
+    let why = format!("the port of member {member} refuses connections, and the member is silent");
+    log_early_end(context.identity.node, &ended, &why);
+    true
+}
+
+/// The term in which this member leads, and when the member was elected.
+#[derive(Default)]
+struct LedSince(Option<(u64, Instant)>);
+
+impl LedSince {
+    /// Returns whether a leadership of this member has begun or ended.
+    fn update(&mut self, leader: &LeadershipTerm) -> bool {
+        let term = leader.is_me.then_some(leader.term);
+        let has_changed = term != self.0.map(|(term, _)| term);
+        if has_changed {
+            self.0 = term.map(|term| (term, Instant::now()));
+        }
+        has_changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_grace_counts_from_the_election_and_not_from_the_candidacy() {
+        let candidate = LeadershipTerm { term: 7, ..LeadershipTerm::default() };
+        let leader = LeadershipTerm { is_me: true, ..candidate.clone() };
+        let mut led = LedSince::default();
+        assert!(!led.update(&candidate));
+        tokio::time::advance(std::time::Duration::from_secs(1)).await;
+        assert!(led.update(&leader) && !led.update(&leader));
+        assert_eq!(led.0, Some((7, Instant::now())));
+    }
+}

@@ -1,0 +1,19 @@
+//! Exit detection: ends the *sessions* of a process that has exited, without waiting for their time to live. A session
+//! is a lease that a process keeps renewing, and under which it holds locks.
+//!
+//! When a process exits, the operating system closes its connections, and its port refuses new ones. A network can
+//! imitate both. So sessions end early only with `detect_exits(true)`, and only after a grace period in which a running
+//! process would have given a sign of life.
+//!
+//! | the process is | what is noticed | what follows |
+//! |---|---|---|
+//! | a member | [`processes`]: its connections have closed | [`member_sessions`]: the leader probes its port, and ends its sessions |
+//! | a remote client | [`connections`]: its connection has closed | [`client_sessions`]: the leader ends the sessions that were last renewed over it |
+//!
+//! The listener (`node/handler`) and the [network](super::replication) report connections and signs of life. To end a
+//! session, the [lessor](super::leases::lessor) makes its lease due. The remote client's part is `wire/rpc/renewals`.
+
+pub(crate) mod client_sessions;
+pub(crate) mod connections;
+pub(super) mod member_sessions;
+pub(crate) mod processes;

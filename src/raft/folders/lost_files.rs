@@ -1,0 +1,49 @@
+//! Stops a member whose files were deleted, moved or replaced while it runs.
+//!
+//! The log checks its newest file after each sync, so it acknowledges nothing that went into a lost file. This task
+//! checks all files that a start needs, also while the group writes nothing.
+//!
+//! Invariant: the member takes a file off its list before it removes the file. So a file that is gone, and is still on
+//! the list afterwards, was not removed by the member.
+
+use super::known_files;
+use crate::error::Fault;
+use crate::lmdb::KnownFile;
+use crate::raft::context::MemberContext;
+use crate::raft::log::LogStore;
+use crate::raft::run_blocking;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+pub(crate) async fn watch_files(context: Arc<MemberContext>, log: LogStore) {
+    // A simulation has a disk of its own.
+    #[cfg(feature = "sim")]
+    if crate::sim::world().is_some() {
+        return;
+    }
+    // All calls of the file system run on a blocking thread, because the disk may stall.
+    let (data, log_dir) = (context.state.folder().to_owned(), context.log_dir.clone());
+    let of_log_dir = move || log_dir.map(|log_dir| known_files(&data, &log_dir));
+    let Ok(of_log_dir) = run_blocking(of_log_dir).await else { return };
+    let list = || {
+        let mut files = log.known_files();
+        files.extend(context.state.known_files());
+        files.extend(of_log_dir.iter().flatten().cloned());
+        files
+    };
+    while context.state.check().is_ok() {
+        let files = list();
+        let Ok(lost) = run_blocking(move || lost_among(files)).await else { return };
+        if let Some((_, fault)) = lost.into_iter().find(|(file, _)| list().contains(file)) {
+            context.state.fail(fault);
+        }
+        sleep(CHECK_EVERY).await;
+    }
+}
+
+fn lost_among(files: Vec<KnownFile>) -> Vec<(KnownFile, Fault)> {
+    files.into_iter().filter_map(|file| file.check().err().map(|fault| (file, fault))).collect()
+}

@@ -1,0 +1,199 @@
+//! The leader hands the leadership over to another voter: for a shutdown, on request, or because its disk has stalled.
+//!
+//! ```text
+//! the leader stops accepting writes ─▶ tells all voters ─▶ the successor waits for the last entry ─▶ starts an election
+//! ```
+//!
+//! A hand-over cannot be cancelled. If the successor does not start its election, writes wait for an election timeout.
+//! So the leader chooses only a voter that answers and has caught up. No data is at risk either way, because the
+//! successor still needs the votes of a majority.
+
+use crate::api::Response;
+use crate::error::{Error, Reason};
+use crate::fault::{Point, point};
+use crate::logging::{Library, quietly};
+use crate::raft::Types;
+use crate::raft::context::MemberContext;
+use crate::types::NodeId;
+use openraft::async_runtime::WatchReceiver;
+use openraft::{Instant as _, RaftMetrics};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How many times per heartbeat the leader checks whether a successor has caught up. The checks are frequent because a
+/// follower usually needs only a round trip, and because during a shutdown all writes wait for the hand-over.
+const LOOKS_PER_HEARTBEAT: u32 = 50;
+/// After a hand-over because of its disk, a member makes no second one for this many heartbeats. Otherwise the
+/// leadership could circulate among members whose disks all stall now and then.
+const STALL_PAUSE_HEARTBEATS: u32 = 100;
+
+fn metrics(context: &MemberContext) -> RaftMetrics<Types> {
+    context.raft.metrics().borrow_watched().clone()
+}
+
+/// The other voters that have answered this leader within the last `within`. Each comes with the last log index that
+/// it has on its disk.
+fn answering(
+    context: &MemberContext,
+    metrics: &RaftMetrics<Types>,
+    within: Duration,
+) -> Vec<(u64, Option<u64>)> {
+    let voters = metrics.membership_config.membership().voter_ids();
+    let progress = |voter: u64| {
+        let heard = metrics.heartbeat.as_ref()?.get(&voter)?.as_ref()?;
+        let matched = metrics.replication.as_ref()?.get(&voter)?.map(|id| id.index);
+        (heard.elapsed() <= within).then_some((voter, matched))
+    };
+    voters.filter(|voter| *voter != context.identity.node).filter_map(progress).collect()
+}
+
+/// Tells openraft to hand the leadership over. Returns `false` if openraft has ended.
+async fn begin(context: &MemberContext, successor: u64) -> bool {
+    let term = context.leader.current().term;
+    point(Point::HandOverBegins);
+    let trigger = context.raft.trigger();
+    let has_begun = quietly(Library::Openraft, trigger.transfer_leader(successor)).await.is_ok();
+    context.vitals.note_hand_over(term);
+    has_begun
+}
+
+/// Hands the leadership over before a shutdown. Does nothing if this member does not lead, or if no other voter
+/// answers.
+///
+/// First refuses new writes, and waits for the running ones. An entry that is not committed before the hand-over would
+/// have an unknown outcome.
+pub(crate) async fn before_shutdown(context: &MemberContext) {
+    let limit = context.timing.patience();
+    context.admission.end(limit).await;
+    let mut leadership = context.leader.changes();
+    let until = Instant::now() + limit;
+    while context.leader.current().is_me && Instant::now() < until {
+        let metrics = metrics(context);
+        let voters = answering(context, &metrics, limit);
+        match voters.iter().find(|(_, matched)| *matched >= metrics.last_log_index) {
+            Some((successor, _)) => {
+                if begin(context, *successor).await {
+                    let _ = timeout(limit, leadership.wait_for(|now| !now.is_me)).await;
+                }
+                return;
+            }
+            None if voters.is_empty() => return,
+            None => sleep(context.timing.heartbeat / LOOKS_PER_HEARTBEAT).await,
+        }
+    }
+}
+
+/// Hands the leadership to the member `to`, and waits until that member leads. Only on the leader.
+pub(crate) async fn move_leader(context: &MemberContext, to: NodeId) -> Result<Response, Error> {
+    let (own, asked, successor) = (context.identity.node, Instant::now(), to.get());
+    if context.read_index.confirm().await?.node != own {
+        return Err(Reason::LeaderChanged.into());
+    }
+    if successor == own {
+        return Ok(Response::MoveLeader);
+    }
+    let members = context.membership();
+    if members.get_node(&successor).is_none() {
+        return Err(Reason::MemberNotFound { node: to }.into());
+    }
+    if members.get_joint_config().len() > 1 {
+        return Err(Reason::MembersAreChanging.into());
+    }
+    if !members.voter_ids().any(|voter| voter == successor) {
+        let detail = format!("member {to} is a learner, and cannot lead: choose a voter");
+        return Err(Reason::BadMembers { detail }.into());
+    }
+    wait_for_successor(context, successor, asked).await?;
+    let mut leadership = context.leader.changes();
+    tracing::info!(node = own, successor, "handing the leadership over on request");
+    if !begin(context, successor).await {
+        return Err(context.stopped());
+    }
+    let replaced = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != own));
+    match timeout(context.timing.patience(), replaced).await {
+        Ok(Ok(now)) if now.leader == Some(successor) => Ok(Response::MoveLeader),
+        // This error is retryable, so the gateway repeats the request at the next leader.
+        _ => Err(Reason::LeaderChanged.into()),
+    }
+}
+
+/// Waits until `successor` has all entries that the leader's log has now, and has answered a message that was sent
+/// after `asked`, the start of the request. An older answer does not count, because `successor` may have crashed since.
+async fn wait_for_successor(
+    context: &MemberContext,
+    successor: u64,
+    asked: Instant,
+) -> Result<(), Error> {
+    let last = metrics(context).last_log_index;
+    loop {
+        let voters = answering(context, &metrics(context), asked.elapsed());
+        let matched = voters.into_iter().find(|(voter, _)| *voter == successor).map(|it| it.1);
+        if matched.is_some_and(|matched| matched >= last) {
+            return Ok(());
+        }
+        if !context.leader.current().is_me {
+            return Err(Reason::LeaderChanged.into());
+        }
+        if asked.elapsed() > context.timing.election_max() {
+            let Some(matched) = matched else {
+                let detail = format!(
+                    "member {successor} does not answer the leader: start it, or choose another voter"
+                );
+                return Err(Reason::BadMembers { detail }.into());
+            };
+            let behind = Some(last.unwrap_or(0).saturating_sub(matched.unwrap_or(0)));
+            return Err(Reason::NotCaughtUp { node: successor.into(), behind }.into());
+        }
+        sleep(context.timing.heartbeat / LOOKS_PER_HEARTBEAT).await;
+    }
+}
+
+/// Hands the leadership over if the disk of this leader has stalled and those of the others have not.
+#[derive(Debug, Default)]
+pub(crate) struct StallGuard {
+    /// The leader's last log index when it noticed the stall. If another voter has synced this entry, that voter's disk
+    /// is assumed to work.
+    last_index: Option<u64>,
+    handed_over: Option<Instant>,
+}
+
+impl StallGuard {
+    /// Call this with every heartbeat.
+    pub(crate) async fn check(&mut self, context: &MemberContext) {
+        let heartbeat = context.timing.heartbeat;
+        let pause = heartbeat * STALL_PAUSE_HEARTBEATS;
+        let may_hand_over = context.leader.current().is_me
+            && self.handed_over.is_none_or(|at| at.elapsed() >= pause);
+        let Some(lasted) = context.disk_stall().filter(|_| may_hand_over) else {
+            self.last_index = None;
+            return;
+        };
+        let metrics = metrics(context);
+        self.last_index = self.last_index.or(metrics.last_log_index);
+        let mut voters = answering(context, &metrics, heartbeat * 2);
+        voters.retain(|(_, matched)| *matched >= self.last_index);
+        // This member cannot vote for the successor, because it would have to write the vote to its stalled disk. So
+        // the other working voters must be a majority without it.
+        let has_enough = |all: &BTreeSet<u64>| {
+            voters.iter().filter(|(voter, _)| all.contains(voter)).count() * 2 > all.len()
+        };
+        let members = metrics.membership_config.membership();
+        let successor = voters.iter().max_by_key(|(_, matched)| *matched).map(|(voter, _)| *voter);
+        let Some(successor) =
+            successor.filter(|_| members.get_joint_config().iter().all(has_enough))
+        else {
+            return;
+        };
+        let node = context.identity.node;
+        tracing::warn!(
+            node,
+            successor,
+            ?lasted,
+            "the disk has stalled: handing the leadership over"
+        );
+        self.handed_over = Some(Instant::now());
+        // Limit the wait, so that a full queue in openraft does not block the monitor task, which calls this method.
+        let _ = timeout(heartbeat, begin(context, successor)).await;
+    }
+}

@@ -1,0 +1,85 @@
+//! Finds the latest time at which an earlier leader may have renewed a lease. A *session* is a lease that a client
+//! keeps renewing. A new leader counts the time to live of sessions from that latest time, and not from its election.
+//!
+//! A leader acknowledges a renewal only after a quorum has confirmed its leadership. The new leader asks each member of
+//! a quorum when it last heard from an earlier leader. At least one of them was also in the quorum for the last
+//! renewal, and a member that has voted in the new term no longer confirms an earlier leader. So the last renewal is no
+//! later than the most recent time that they report:
+//!
+//! ```text
+//! host of the old leader cut off         this member leads              a session of 5 s ends
+//!  ├── the last member to hear from it ──── asks a quorum: 1.1 s ago ──── 3.9 s later ─┤
+//! ```
+//!
+//! So if a client is cut off together with the old leader, its sessions end after their time to live. If the new leader
+//! restarted their time to live instead, they could last twice as long.
+//!
+//! That holds only after an ordinary election. After a longer time without a leader, the group has had no majority, and
+//! running clients could not renew their sessions either. The new leader then subtracts nothing, so that they can
+//! replace their keys before these expire.
+
+use crate::api::level::Level;
+use crate::codec::layout::Layout;
+use crate::fault::{Bug, bug};
+use crate::raft::context::MemberContext;
+use crate::raft::replication::network::{client, method, read_answer};
+use crate::wire::PeerKind;
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// An election after the leader has fallen silent takes ten heartbeats and a few round trips. A time without a leader
+/// of more than this many heartbeats counts as an outage.
+const ELECTION_HEARTBEATS: u32 = 15;
+
+/// Counts the time to live of sessions from the last moment at which a leader before `term` can have renewed them. Call
+/// this only after a quorum has confirmed this member as the leader of `term`.
+pub(crate) async fn shorten_sessions(context: &Arc<MemberContext>, term: u64) {
+    let none_for = match none_for(context, term).await {
+        _ if bug(Bug::EarlierRenewalsIgnored) => Duration::MAX,
+        outage if outage > context.timing.heartbeat * ELECTION_HEARTBEATS => return,
+        election => election,
+    };
+    context.state.lessor.shorten_sessions(term, none_for, context.sessions());
+}
+
+/// Returns a time span, ending now, in which no leader before `term` has renewed a lease. Asks the other voters, and
+/// waits until those that have answered form a quorum with this member. Returns zero if the answers take longer than
+/// an election timeout.
+async fn none_for(context: &Arc<MemberContext>, term: u64) -> Duration {
+    let members = context.membership();
+    // During joint consensus a quorum needs majorities of two sets of voters. Return zero, which is always safe.
+    let [voters] = &members.get_joint_config()[..] else { return Duration::ZERO };
+    if context.level.current() == Level::FIRST {
+        return Duration::ZERO;
+    }
+    let (own, timing) = (context.identity, context.timing);
+    let mut shortest = context.leader.earlier_silent_for(term);
+    let mut missing = voters.len() / 2 + usize::from(!voters.contains(&own.node));
+    let until = Instant::now() + timing.election_max();
+    let others = members.nodes().filter(|(node, _)| **node != own.node && voters.contains(node));
+    let mut asked: FuturesUnordered<_> = others
+        .map(|(node, peer)| {
+            let level = context.level.clone();
+            let endpoint = (own, move || level.endpoint(own));
+            let security = context.security.clone();
+            let mut peer = client(PeerKind::Raft, endpoint, timing, security, (*node, peer));
+            async move {
+                let answer = peer.call(method::LAST_LEADER, term.to_bytes(), timing.election_max());
+                answer.await.and_then(read_answer::<Duration>)
+            }
+        })
+        .collect();
+    while missing > 0 {
+        match timeout_at(until, asked.next()).await {
+            Ok(Some(Ok(silence))) => {
+                shortest = shortest.min(silence);
+                missing -= 1;
+            }
+            Ok(Some(Err(_))) => {}
+            Ok(None) | Err(_) => return Duration::ZERO,
+        }
+    }
+    shortest
+}

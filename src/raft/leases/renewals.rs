@@ -1,0 +1,198 @@
+//! How the gateway, which handles client requests, checks and renews leases, and ends the sessions of remote clients.
+//!
+//! The leader keeps the deadlines of all leases, so every other member forwards these requests. If the leader does not
+//! answer a renewal soon, the member also *relays* it through the other voters, which may still reach the leader.
+//!
+//! A *session* is a lease that a client keeps renewing. With `detect_exits(true)` the leader *binds* a remote client's
+//! session to the connection that carried its latest renewal: soon after that connection closes, the session ends,
+//! without waiting for its time to live.
+
+use super::lessor::{Binding, log_early_end};
+use crate::api::level::Level;
+use crate::api::{Call, Command, CommandKind, Request, Response, SessionRenewal};
+use crate::error::{Error, Reason};
+use crate::fault::{Bug, Point, bug, point};
+use crate::raft::observation::meters::names::Count;
+use crate::raft::requests::gateway::Gateway;
+use crate::types::LeaseId;
+use futures::future::{Either, ready, select};
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::pin::pin;
+use tokio::time::{Instant, sleep};
+
+/// A renewal is relayed after a third of its timeout, or after this many heartbeats if that is sooner.
+const RELAY_HEARTBEATS: u32 = 3;
+/// A member stops relaying after this many heartbeats without a direct answer. It cannot write, so its clients can
+/// neither release their locks nor learn that they have got one. Their sessions would block other clients for ever.
+const RELAY_HEARTBEATS_MAX: u32 = 150;
+
+impl Gateway {
+    /// Refuses a request that grants a lease whose time to live is too short for the timing of the group.
+    pub(crate) fn check_grants(&self, request: &Request) -> Result<(), Reason> {
+        let Request::Propose { proposals, .. } = request else { return Ok(()) };
+        for grant in proposals.iter().filter(|it| it.summary.kind == CommandKind::Grant) {
+            let Ok(Command::Grant { id, ttl }) = grant.command() else { continue };
+            let floor = match id.is_some_and(self.context.sessions()) {
+                true => self.context.timing.session_ttl_floor(),
+                false => self.context.timing.ttl_floor(),
+            };
+            if ttl < floor {
+                return Err(Reason::TtlTooSmall { floor });
+            }
+        }
+        Ok(())
+    }
+
+    /// Renews leases for their whole time to live, whatever happens to the caller's connection.
+    pub(crate) async fn keep_alive(
+        &self,
+        leases: Vec<LeaseId>,
+        forwarded: bool,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        if bug(Bug::BoundWithoutPromise) && !forwarded && self.connection.is_some() {
+            let term = self.term_for_bindings();
+            return self
+                .bind(SessionRenewal { leases, term, ..Default::default() }, deadline)
+                .await;
+        }
+        let to_leader = Request::KeepAlive { leases: leases.clone(), forwarded: true };
+        let own = || self.renew_as_leader(&leases, None, deadline);
+        let direct = self.on_leader(own, to_leader, forwarded, deadline);
+        // A renewal from another member is not relayed. Otherwise it could circle among members that miss the leader.
+        if forwarded || self.is_of_member {
+            return direct.await;
+        }
+        let (answer, is_relayed) =
+            match select(pin!(direct), pin!(self.relay(&leases, deadline))).await {
+                Either::Left((answer, _)) => (answer?, false),
+                Either::Right((answer, _)) => (answer, true),
+            };
+        self.context.leader.note_renewal(is_relayed);
+        Ok(answer)
+    }
+
+    /// Gives the leader time to answer directly, and then has the other voters forward the renewal. Completes only with
+    /// the leader's answer.
+    async fn relay(&self, leases: &[LeaseId], deadline: Instant) -> Response {
+        let (tracker, heartbeat) = (&self.context.leader, self.context.timing.heartbeat);
+        let left = || deadline.saturating_duration_since(Instant::now());
+        sleep((left() / 3).min(heartbeat * RELAY_HEARTBEATS)).await;
+        loop {
+            tracker.request_probe();
+            let (leadership, members) = (tracker.current(), self.context.membership());
+            let may_relay =
+                !leadership.is_me && tracker.relayed_for() < heartbeat * RELAY_HEARTBEATS_MAX;
+            let is_other =
+                |id: &u64| *id != self.context.identity.node && Some(*id) != leadership.leader;
+            let others = members.voter_ids().filter(is_other).filter(|_| may_relay);
+            let calls: FuturesUnordered<_> = others
+                .filter_map(|id| Some(tracker.client_of(&members.get_node(&id)?.address)))
+                .map(|client| {
+                    let request = Request::KeepAlive { leases: leases.to_vec(), forwarded: false };
+                    async move { client.call(Call { request, timeout: left() }).await }
+                })
+                .collect();
+            if let Some(response) = calls.filter_map(|answer| ready(answer.ok())).next().await {
+                return response;
+            }
+            sleep(heartbeat).await;
+        }
+    }
+
+    /// Renews the sessions of a remote client. The response has the Raft term that the client must send in its next
+    /// renewal to have the sessions bound.
+    pub(crate) async fn renew_sessions(
+        &self,
+        renewal: SessionRenewal,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let answer = match renewal {
+            SessionRenewal { connection: Some(_), .. } => {
+                return self.bind(renewal, deadline).await;
+            }
+            SessionRenewal { leases, .. } if leases.is_empty() => Response::KeepAlive(Vec::new()),
+            // The client knows no term, so renew its sessions without binding them, as a plain `KeepAlive`. This is
+            // always the case while the group's format level (the version of its messages) is `Level::FIRST`, because
+            // the leader may then run a version that does not know `RenewSessions`.
+            SessionRenewal { leases, term: 0, .. } => {
+                self.keep_alive(leases, false, deadline).await?
+            }
+            renewal => self.bind(renewal, deadline).await?,
+        };
+        let Response::KeepAlive(renewed) = answer else {
+            return Err(Reason::Malformed { what: "answer of the leader".to_owned() }.into());
+        };
+        Ok(Response::RenewSessions { renewed, term: self.term_for_bindings() })
+    }
+
+    /// Asks the leader to renew sessions, and to bind them to the client's connection.
+    async fn bind(
+        &self,
+        mut renewal: SessionRenewal,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let forwarded = renewal.connection.is_some();
+        if !forwarded {
+            renewal.connection = self.connection.as_ref().map(|connection| connection.renews());
+        }
+        let SessionRenewal { number, term, connection, .. } = renewal;
+        let binding = connection.map(|connection| Binding { connection, number, term });
+        let own = || self.renew_as_leader(&renewal.leases, binding, deadline);
+        self.on_leader(own, Request::RenewSessions(renewal.clone()), forwarded, deadline).await
+    }
+
+    /// The term that clients must send to have their sessions bound, or 0 if sessions cannot be bound.
+    ///
+    /// The result is also 0 while the current term has no known leader. Until a leader is elected, the leader of an
+    /// earlier term can still acknowledge renewals. The new leader would not know of them, and could bind a session to
+    /// the connection of an older renewal.
+    fn term_for_bindings(&self) -> u64 {
+        let leadership = self.context.leader.current();
+        let binds =
+            self.context.level.current() > Level::FIRST && self.context.client_exits.is_on();
+        if binds && leadership.leader.is_some() { leadership.term } else { 0 }
+    }
+
+    /// Renews leases, after a quorum has confirmed that this member leads. Without that check, a leader that was just
+    /// replaced could acknowledge a renewal, and its successor, unaware of the renewal, would end the lease too early.
+    async fn renew_as_leader(
+        &self,
+        leases: &[LeaseId],
+        binding: Option<Binding>,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        point(Point::LeaseRenew);
+        self.context.exits.renewed(self.context.identity.group, leases);
+        let confirmed = self.confirm_leader(deadline).await?;
+        self.applied(confirmed.index, deadline).await?;
+        // If another member has become the leader meanwhile, the quorum has confirmed the new leader, and this member
+        // must not renew leases.
+        if confirmed.node != self.context.identity.node {
+            return Err(Reason::NoLeader.into());
+        }
+        point(Point::LeaseConfirmed);
+        // A new leader loads the leases in the same moment. An error would cost a forwarded renewal two round trips.
+        let renew = || self.context.state.lessor.renew(confirmed.term, leases, binding);
+        let until = deadline.min(Instant::now() + self.context.timing.heartbeat);
+        let mut renewed = renew();
+        while renewed.is_none() && self.context.leader.current().is_me && Instant::now() < until {
+            sleep(self.context.timing.heartbeat / 50).await;
+            renewed = renew();
+        }
+        point(Point::LeaseRenewed);
+        let accepted = renewed.iter().flatten().filter(|renewal| renewal.is_ok()).count();
+        self.context.state.meters.count(Count::LeasesRenewed, accepted as u64);
+        renewed.map(Response::KeepAlive).ok_or_else(|| Reason::NoLeader.into())
+    }
+
+    /// Ends the sessions that are bound to these connections.
+    pub(crate) fn end_sessions(&self, connections: &[u64]) -> Result<Response, Error> {
+        let connections = connections.iter().copied().collect();
+        let ended = self.context.state.lessor.end_bound_to(&connections).ok_or(Reason::NoLeader)?;
+        let why =
+            "the connection of their client has closed, and the client has not renewed them since";
+        log_early_end(self.context.identity.node, &ended, why);
+        Ok(Response::EndSessions)
+    }
+}

@@ -1,0 +1,691 @@
+//! Changes of the membership. The leader decides on them, and the log replicates them.
+//!
+//! ```text
+//! join ──▶ learner: one entry ──▶ follows the log, or gets a snapshot ──▶ has caught up?
+//!                                                                            │ promote, or replace
+//!                                           joint consensus of the old ◀─────┘
+//!                                           and the new voters ──▶ the new voters ──▶ done
+//!                                                      │ if the leader fails here, the next one finishes (reconcile)
+//! ```
+//!
+//! Invariants
+//! - A member becomes a voter only after it has caught up. A replacement removes the old voter and adds the new one in
+//!   the same change, so the number of working voters never drops in between.
+//! - There is one change at a time. Each is applied only to the membership that it was decided for: if another
+//!   membership entry was appended meanwhile, the change fails.
+//! - A change is refused if the voters that answer would not be a majority after it. Otherwise the group could commit
+//!   the change, and then nothing ever again.
+//! - Every request can be repeated: if the change has already happened, the answer is success.
+//! - An id is assigned once, together with the entry that adds the member ([`id_after`]). A removed member learns of
+//!   its removal from any member that it calls, and stops.
+//!
+//! A learner that never catches up stays a learner until a client removes it, and does not affect any quorum. If it
+//! does not answer, the leader logs that, and `Client::members` shows it.
+
+use super::reachable;
+use crate::api::{Call, Join, MembershipChange, Request, Response, address};
+use crate::codec;
+use crate::error::{Error, Fault, Reason};
+use crate::logging::{Library, quietly};
+use crate::raft::Types;
+use crate::raft::bootstrap::identity::{BootstrapRecord, FOUNDERS_MAX, id_after, is_removed};
+use crate::raft::config::Timing;
+use crate::raft::context::MemberContext;
+use crate::raft::space::log_limits::cut_log;
+use crate::raft::state::state_machine::Raft;
+use crate::raft::{Membership, Peer, StoredMembership};
+use crate::types::{Member, NodeId};
+use crate::wire::{Endpoint, RpcClient};
+use futures::future::{Either, join_all, select};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::raft::Precondition;
+use openraft::{ChangeMembers, Instant as _, RaftMetrics};
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// A learner can become a voter only if it lacks at most this many entries. The limit is not zero, because in a busy
+/// group about this many entries are always in transit.
+const LAG_MAX: u64 = 1000;
+
+/// How long `check_address` waits for a member that has never answered this leader. This must be shorter than the
+/// timeout of the joining node's request, which waits for the check.
+const FIRST_ANSWER_LIMIT: Duration = Duration::from_secs(2);
+
+/// The longest time for which `check_quorum` waits for the next regular heartbeat.
+const HEARTBEAT_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The steps that a requested change needs.
+#[derive(Debug, PartialEq, Eq)]
+enum Plan {
+    /// Changes the voters to `voters`. `new` is the added voter, if there is one.
+    Vote { voters: BTreeSet<u64>, new: Option<u64> },
+    /// Removes a learner.
+    Forget(u64),
+    /// Nothing: the change has already happened.
+    Done,
+}
+
+fn metrics(raft: &Raft) -> RaftMetrics<Types> {
+    raft.metrics().borrow_watched().clone()
+}
+
+/// Confirms with a quorum that this member is the leader, and returns the read index. A follower can get a read index
+/// too, from its leader, so this function also checks the id of the confirmed leader.
+async fn confirm(context: &MemberContext) -> Result<u64, Error> {
+    let confirmed = context.read_index.confirm().await?;
+    match confirmed.node == context.identity.node {
+        true => Ok(confirmed.index),
+        false => Err(Reason::LeaderChanged.into()),
+    }
+}
+
+/// The current membership, if it is committed and no change is in progress.
+fn settled(metrics: &RaftMetrics<Types>) -> Result<Arc<StoredMembership>, Error> {
+    let members = &metrics.membership_config;
+    let is_settled = members.log_id() == metrics.committed_membership_config.log_id()
+        && members.log_id().is_some()
+        && members.membership().get_joint_config().len() == 1;
+    if is_settled { Ok(Arc::clone(members)) } else { Err(Reason::MembersAreChanging.into()) }
+}
+
+// ------------------------------------------------------------------------------------------------------------- joining
+
+/// Adds a joining node as a learner, or returns its id if it was added before. Call this only on the leader.
+pub(crate) async fn admit(context: &MemberContext, join: &Join) -> Result<Response, Error> {
+    let founding = context.bootstrap.founding().ok_or_else(|| Error::from(Reason::Starting))?;
+    // A node of an older version sends the address as the application passed it, possibly with `http://`.
+    let join = &Join { address: address::parse_one(&join.address)?, ..join.clone() };
+    check(&founding, context.timing, join)?;
+    // Apply all committed entries first. One of them may raise the group's format level (the version of its log and
+    // message formats), which the joining node has to support.
+    context.applied(confirm(context).await?).await?;
+    let settled = settled(&metrics(&context.raft))?;
+    let node = match known(settled.membership(), join)? {
+        Some(node) => node,
+        None => {
+            let is_free = check_address(context, settled.membership(), join);
+            let is_reached = reachable::check(
+                context.identity,
+                &context.security,
+                context.level.accepted(),
+                join,
+            );
+            let (is_free, is_reached) = futures::join!(is_free, is_reached);
+            is_free.and(is_reached)?;
+            add_learner(context, &settled, join).await?
+        }
+    };
+    Ok(Response::Join { node: node.into(), bootstrap: codec::encode(&founding).into() })
+}
+
+/// Refuses a node with another group name or timing, which could never take part.
+fn check(founding: &BootstrapRecord, timing: Timing, join: &Join) -> Result<(), Error> {
+    let differ = |detail: String| Err(Reason::FoundersDiffer { detail }.into());
+    if !join.name.is_empty() && join.name != founding.name {
+        return differ(format!("the group is named {:?}, not {:?}", founding.name, join.name));
+    }
+    if founding.addresses().any(str::is_empty) {
+        return differ(
+            "this is a group of one, which was started with solo(): others cannot join it"
+                .to_owned(),
+        );
+    }
+    if join.heartbeat != timing.heartbeat {
+        return Err(Reason::TimingDiffers.into());
+    }
+    Ok(())
+}
+
+/// The id of a node that was added before. A node repeats its request to join if the answer was lost.
+fn known(members: &Membership, join: &Join) -> Result<Option<u64>, Error> {
+    let Some((node, peer)) = members.nodes().find(|(_, it)| it.incarnation == join.incarnation)
+    else {
+        return Ok(None);
+    };
+    if address::is_same(&peer.address, &join.address) {
+        return Ok(Some(*node));
+    }
+    let (was, is) = (&peer.address, &join.address);
+    let detail = format!(
+        "the folder at {is} is member {node} at {was} already: if that is wrong, remove member {node} first"
+    );
+    Err(Reason::BadMembers { detail }.into())
+}
+
+/// Refuses a joining node if an existing member answers at the same address. Calls to the node would reach that member,
+/// and the node would wait for ever.
+///
+/// If that member is silent, the node may join, because it may be that member's replacement. As in [`check_quorum`],
+/// only answers after the start of this check count, so that a node can take over the address of a member that has just
+/// stopped.
+async fn check_address(
+    context: &MemberContext,
+    members: &Membership,
+    join: &Join,
+) -> Result<(), Error> {
+    let there = members.nodes().filter(|(_, it)| address::is_same(&it.address, &join.address));
+    let there: Vec<u64> = there.map(|(node, _)| *node).collect();
+    let asked = Instant::now();
+    // A new leader gets the first answer of a running member within two heartbeats. So after three, a member that has
+    // never answered counts as gone.
+    let first_answer_limit = (context.timing.heartbeat * 3).min(FIRST_ANSWER_LIMIT);
+    loop {
+        let (metrics, so_far) = (metrics(&context.raft), asked.elapsed());
+        let silent_for = |node: &u64| lag(context.identity.node, &metrics, *node).1;
+        let answers = |node: &&u64| {
+            **node == context.identity.node || silent_for(node).is_some_and(|it| it < so_far)
+        };
+        if let Some(node) = there.iter().find(answers) {
+            let address = &join.address;
+            let detail = format!(
+                "member {node} is at {address} and answers: give this node an address of its own with listen() or \
+                 advertise()"
+            );
+            return Err(Reason::BadMembers { detail }.into());
+        }
+        let is_gone = |node: &u64| match silent_for(node) {
+            Some(silent_for) => !is_alive(context, Some(silent_for)),
+            None => so_far > first_answer_limit,
+        };
+        if there.iter().all(is_gone) {
+            return Ok(());
+        }
+        sleep(context.timing.heartbeat / 4).await;
+    }
+}
+
+async fn add_learner(
+    context: &MemberContext,
+    settled: &StoredMembership,
+    join: &Join,
+) -> Result<u64, Error> {
+    let at = settled.log_id().ok_or_else(|| Error::from(Reason::MembersAreChanging))?;
+    let node = id_after(at.index);
+    let peer = Peer { address: join.address.clone(), incarnation: join.incarnation };
+    let change = ChangeMembers::AddNodes(BTreeMap::from([(node, peer)]));
+    propose(context, change, settled).await?;
+    tracing::info!(node, address = join.address, "a member has joined, as a learner");
+    Ok(node)
+}
+
+// ------------------------------------------------------------------------------------------------- changing the voters
+
+/// Promotes, removes or replaces a member. Call this only on the leader.
+pub(crate) async fn change(
+    context: &MemberContext,
+    change: MembershipChange,
+) -> Result<Response, Error> {
+    confirm(context).await?;
+    let settled = settled(&metrics(&context.raft))?;
+    let founders =
+        context.bootstrap.founding().map_or(0, |founding| founding.founders.len() as u64);
+    let next = settled.log_id().map_or(0, |at| id_after(at.index));
+    // If an id was assigned and is not in the membership, the member was removed.
+    let was_assigned =
+        |node: u64| (1..=founders).contains(&node) || (id_after(0)..next).contains(&node);
+    let change = match plan(settled.membership(), change, was_assigned)? {
+        Plan::Done => return Ok(Response::ChangeMembers),
+        Plan::Forget(node) => ChangeMembers::RemoveNodes([node].into()),
+        Plan::Vote { voters, new } => {
+            if let Some(new) = new {
+                check_caught_up(context, new)?;
+            }
+            check_quorum(context, &voters).await?;
+            if voters.len() % 2 == 0 {
+                tracing::warn!(
+                    voters = voters.len(),
+                    "an even number of voters tolerates no more failures than one voter less"
+                );
+            }
+            ChangeMembers::ReplaceAllVoters(voters)
+        }
+    };
+    tracing::info!(?change, "changing the members");
+    propose(context, change, &settled).await?;
+    Ok(Response::ChangeMembers)
+}
+
+/// Decides which steps a change needs with the current membership. `was_assigned` tells whether an id was ever
+/// assigned.
+fn plan(
+    members: &Membership,
+    change: MembershipChange,
+    was_assigned: impl Fn(u64) -> bool,
+) -> Result<Plan, Error> {
+    let mut voters: BTreeSet<u64> = members.voter_ids().collect();
+    let unknown = |node: u64| Err(Reason::MemberNotFound { node: node.into() }.into());
+    let is_member = |node: u64| members.get_node(&node).is_some();
+    match change {
+        MembershipChange::Promote(node) => match node.get() {
+            node if voters.contains(&node) => Ok(Plan::Done),
+            node if is_member(node) => {
+                voters.insert(node);
+                Ok(Plan::Vote { voters, new: Some(node) })
+            }
+            node => unknown(node),
+        },
+        MembershipChange::Remove(node) => match node.get() {
+            node if voters.remove(&node) => Ok(Plan::Vote { voters, new: None }),
+            node if is_member(node) => Ok(Plan::Forget(node)),
+            node if was_assigned(node) => Ok(Plan::Done),
+            node => unknown(node),
+        },
+        MembershipChange::Replace { old, new } => {
+            let old = old.get();
+            let new = new.map(NodeId::get);
+            if let Some(new) = new.filter(|new| !is_member(*new)) {
+                return unknown(new);
+            }
+            if !is_member(old) {
+                // Without the id of the new member, a completed replacement cannot be told from a plain removal.
+                let is_done = was_assigned(old) && new.is_some_and(|new| voters.contains(&new));
+                return if is_done { Ok(Plan::Done) } else { unknown(old) };
+            }
+            let new = new.map_or_else(|| only_learner(members), Ok)?;
+            if old == new || !voters.remove(&old) {
+                let detail =
+                    format!("member {new} cannot replace member {old}, which is not another voter");
+                return Err(Reason::BadMembers { detail }.into());
+            }
+            let new = voters.insert(new).then_some(new);
+            Ok(Plan::Vote { voters, new })
+        }
+    }
+}
+
+/// The only learner, for a replacement that does not name the new member.
+fn only_learner(members: &Membership) -> Result<u64, Error> {
+    let learners: Vec<u64> = members.learner_ids().collect();
+    let detail = match learners[..] {
+        [learner] => return Ok(learner),
+        [] => "there is no learner to take its place: a node has to join first".to_owned(),
+        _ => format!("several learners could take its place: name one of {learners:?}"),
+    };
+    Err(Reason::BadMembers { detail }.into())
+}
+
+/// How many entries a member lacks, and how long ago it has last answered, as far as the leader `own` knows.
+fn lag(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> (Option<u64>, Option<Duration>) {
+    if node == own {
+        return (Some(0), Some(Duration::ZERO));
+    }
+    let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&node)?.as_ref());
+    let silent_for = heard.map(|at| at.elapsed());
+    let next = metrics.last_log_index.map_or(0, |last| last + 1);
+    let matched = metrics.replication.as_ref().and_then(|matched| matched.get(&node).copied());
+    let has = matched.map(|matched| matched.map_or(0, |id| id.index + 1));
+    (has.filter(|_| silent_for.is_some()).map(|has| next.saturating_sub(has)), silent_for)
+}
+
+fn is_alive(context: &MemberContext, silent_for: Option<Duration>) -> bool {
+    silent_for.is_some_and(|silent| silent < context.timing.patience())
+}
+
+/// Whether a member receives entries from the log, and lags behind by at most [`LAG_MAX`]. A member without entries, or
+/// whose log ends before the leader's log begins, needs a snapshot: the result is false, however small its lag is.
+fn follows(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> bool {
+    if node == own {
+        return true;
+    }
+    let matched = metrics.replication.as_ref().and_then(|matched| *matched.get(&node)?);
+    let purged = metrics.purged.map(|id| id.index);
+    let gets_entries = matched.is_some_and(|matched| Some(matched.index) >= purged);
+    gets_entries && lag(own, metrics, node).0.is_some_and(|behind| behind <= LAG_MAX)
+}
+
+/// Refuses to promote a member that has not caught up.
+fn check_caught_up(context: &MemberContext, node: u64) -> Result<(), Error> {
+    let (own, metrics) = (context.identity.node, metrics(&context.raft));
+    let (behind, silent_for) = lag(own, &metrics, node);
+    let behind = behind.filter(|_| is_alive(context, silent_for));
+    if behind.is_some() && follows(own, &metrics, node) {
+        return Ok(());
+    }
+    Err(Reason::NotCaughtUp { node: node.into(), behind }.into())
+}
+
+/// Refuses the new `voters` unless a majority of them has caught up with the log and answers within
+/// [`Timing::patience`]. Answers from before this check do not count, because the member may have stopped since. If the
+/// new majority depended on that member, the group would wait for it for ever.
+async fn check_quorum(context: &MemberContext, voters: &BTreeSet<u64>) -> Result<(), Error> {
+    let (own, started) = (context.identity.node, Instant::now());
+    loop {
+        let (metrics, so_far) = (metrics(&context.raft), started.elapsed());
+        let has_answered = |node: &&u64| {
+            let silent_for = lag(own, &metrics, **node).1;
+            let has = silent_for.is_some_and(|silent| silent < so_far);
+            **node == own || (has && follows(own, &metrics, **node))
+        };
+        let alive = voters.iter().filter(has_answered).count();
+        if alive * 2 > voters.len() {
+            return Ok(());
+        }
+        if voters.is_empty() || so_far > context.timing.patience() {
+            let detail = match voters.len() {
+                0 => "the last voter of a group cannot be removed".to_owned(),
+                all => format!(
+                    "of the {all} members that would vote after the change {alive} answer and have most of the log, \
+                     which is no majority"
+                ),
+            };
+            return Err(Reason::QuorumAtRisk { detail }.into());
+        }
+        // A caller would give up before a long heartbeat is due. If openraft has ended, the change fails later.
+        if context.timing.heartbeat > HEARTBEAT_WAIT_MAX {
+            let _ = context.raft.trigger().heartbeat().await;
+        }
+        sleep(context.timing.heartbeat.min(HEARTBEAT_WAIT_MAX) / 4).await;
+    }
+}
+
+/// Proposes a change of `members`, and waits until it is committed. A removed voter does not remain as a learner.
+async fn propose(
+    context: &MemberContext,
+    change: ChangeMembers<u64, Peer>,
+    members: &StoredMembership,
+) -> Result<(), Error> {
+    let decided_by =
+        Precondition::LastMembershipLogId { last_membership_log_id: *members.log_id() };
+    let changed = context.raft.change_membership_if(change, false, [decided_by]);
+    match quietly(Library::Openraft, changed).await {
+        Ok(_) => Ok(()),
+        Err(RaftError::APIError(error)) => Err(refused(context, &error)),
+        Err(RaftError::Fatal(_)) => Err(context.stopped().unknown_outcome()),
+    }
+}
+
+/// Converts openraft's error for a membership change. The outcome is unknown, because the first of the change's two
+/// steps, the joint membership, may have been committed.
+fn refused(context: &MemberContext, error: &ClientWriteError<Types>) -> Error {
+    let reason = match error {
+        ClientWriteError::ForwardToLeader(forward) => {
+            return context.leader.not_leader(forward).unknown_outcome();
+        }
+        ClientWriteError::LogEntryDiscarded(_) => Reason::LeaderChanged,
+        ClientWriteError::PreconditionFailed(_) => Reason::MembersAreChanging,
+        ClientWriteError::ChangeMembershipError(error) => match error {
+            ChangeMembershipError::InProgress(_)
+            | ChangeMembershipError::UncommittedLeaderLog(_) => Reason::MembersAreChanging,
+            ChangeMembershipError::LearnerNotFound(learner) => {
+                Reason::MemberNotFound { node: learner.node_id.into() }
+            }
+            other => return Error::from(Fault::assertion(other.to_string())),
+        },
+    };
+    Error::from(reason).unknown_outcome()
+}
+
+// ------------------------------------------------------------------------------------------------- listing the members
+
+/// Lists the members with their state. Call this only on the leader.
+pub(crate) async fn list(context: &MemberContext) -> Result<Response, Error> {
+    confirm(context).await?;
+    let metrics = metrics(&context.raft);
+    let members = metrics.membership_config.membership();
+    let voters: BTreeSet<u64> = members.voter_ids().collect();
+    let member = |(node, peer): (&u64, &Peer)| {
+        let (behind, silent_for) = lag(context.identity.node, &metrics, *node);
+        Member {
+            id: NodeId::from(*node),
+            address: peer.address.clone(),
+            is_voter: voters.contains(node),
+            is_leader: *node == context.identity.node,
+            behind,
+            silent_for,
+        }
+    };
+    Ok(Response::Members(members.nodes().map(member).collect()))
+}
+
+impl MemberContext {
+    /// The newest membership that is known to be committed.
+    pub(crate) fn committed(&self) -> Arc<crate::raft::StoredMembership> {
+        Arc::clone(&self.raft.metrics().borrow_watched().committed_membership_config)
+    }
+
+    /// Whether a member was removed, according to the newest committed membership that this member knows.
+    pub(crate) fn is_removed(&self, node: u64) -> bool {
+        let members = self.committed();
+        let was_assigned = node > FOUNDERS_MAX as u64 || self.bootstrap.incarnation(node).is_some();
+        let at = members.log_id().as_ref().filter(|_| was_assigned);
+        at.is_some_and(|at| is_removed(node, members.membership(), at.index))
+    }
+}
+
+// ---------------------------------------------------------------------------------------------------- background tasks
+
+/// Finishes membership changes that an earlier leader has left incomplete.
+pub(crate) async fn reconcile(context: Arc<MemberContext>) {
+    let mut unfinished = None;
+    loop {
+        sleep(context.timing.patience()).await;
+        purge_restored_log(&context).await;
+        if !context.leader.current().is_me {
+            check_removal(&context).await;
+            unfinished = None;
+            continue;
+        }
+        let metrics = metrics(&context.raft);
+        let members = &metrics.membership_config;
+        let is_joint = members.membership().get_joint_config().len() > 1;
+        let seen = members.log_id().filter(|_| is_joint);
+        // Act only if the same joint membership was there one interval ago. Until then, the request that began the
+        // change may still be running.
+        if seen.is_some() && seen == unfinished {
+            tracing::info!("finishing a membership change that an earlier leader has begun");
+            let no_new_voters = ChangeMembers::AddVoterIds(BTreeSet::new());
+            let finished = propose(&context, no_new_voters, members);
+            // If this fails, the next interval tries again.
+            let _ = timeout(context.timing.patience(), finished).await;
+        }
+        unfinished = seen;
+    }
+}
+
+/// If the group began with a restored backup, purges the log once, so that a joining member has to begin with a
+/// snapshot. The backup's data is in no log entry, so a member that only replayed the log would lack it.
+async fn purge_restored_log(context: &MemberContext) {
+    if context.bootstrap.began_restored() && metrics(&context.raft).purged.is_none() {
+        cut_log(context).await;
+    }
+}
+
+/// If no leader has sent a message for long, asks the other members whether this member was removed. A voter learns of
+/// its removal when it asks for votes, but a learner never asks for votes.
+async fn check_removal(context: &MemberContext) {
+    if context.leader.silent_for() < 2 * context.timing.patience() {
+        return;
+    }
+    let own = context.identity;
+    let endpoint = Endpoint::new(own.group, own.node);
+    let known: Vec<(u64, Peer)> = match context.membership() {
+        none if none.nodes().next().is_none() => context.bootstrap.members().collect(),
+        members => members.nodes().map(|(id, peer)| (*id, peer.clone())).collect(),
+    };
+    let others = known.into_iter().filter(|(id, _)| *id != own.node);
+    join_all(others.map(|(id, peer)| async move {
+        // Use a new connection, because a removal is reported in the handshake.
+        let other = RpcClient::new(
+            peer.address,
+            endpoint,
+            context.security.clone(),
+            context.runtime.clone(),
+        );
+        let call = Call { request: Request::Status, timeout: context.timing.patience() };
+        let answer = other.call(call).await;
+        // Record only errors. Recording a success would clear an earlier refusal, but a member that answers a status
+        // request may still refuse this member's Raft messages.
+        if answer.is_err() {
+            context.refusals.note(id, &answer);
+        }
+    }))
+    .await;
+}
+
+/// Stops this member when the group has removed it. Otherwise it would call the others for ever, and answer clients
+/// with old data.
+pub(crate) async fn leave(context: Arc<MemberContext>) {
+    let node = context.identity.node;
+    let mut changes = context.raft.server_metrics();
+    loop {
+        // A leader that has removed itself keeps running until it has stepped down, so that the others get the entry.
+        if context.is_removed(node) && !context.leader.current().is_me {
+            break;
+        }
+        // If this member is missing from the newest membership in the log, check often whether that entry is committed.
+        let may_be_removed = context.membership().get_node(&node).is_none();
+        let pause =
+            if may_be_removed { context.timing.heartbeat } else { Duration::from_secs(3600) };
+        let (removed, changed) =
+            (pin!(context.refusals.removed()), pin!(timeout(pause, changes.changed())));
+        match select(removed, changed).await {
+            Either::Left(((), _)) => break,
+            Either::Right((Ok(Err(_)), _)) => return,
+            Either::Right(_) => {}
+        }
+    }
+    context.state.end_with(Fault::from_reason(Reason::MemberRemoved { node: node.into() }));
+}
+
+#[cfg(test)]
+impl MemberContext {
+    fn is_joint(members: &StoredMembership) -> bool {
+        members.membership().get_joint_config().len() > 1
+    }
+
+    /// Begins a change of the voters, and drops it before the first of its two steps is committed.
+    pub(crate) async fn begin_change_for_test(&self, voters: [u64; 3]) {
+        let mut change = std::pin::pin!(self.raft.change_membership(voters, false));
+        while !Self::is_joint(&metrics(&self.raft).membership_config) {
+            let ended = timeout(Duration::from_millis(10), change.as_mut()).await;
+            assert!(ended.is_err(), "the group has agreed");
+        }
+    }
+
+    /// Waits until the first step of the change is committed.
+    pub(crate) async fn has_begun_change_for_test(&self) {
+        while !Self::is_joint(&metrics(&self.raft).committed_membership_config) {
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::LogPosition;
+    use crate::raft::format::log_id;
+    use openraft::metrics::SerdeInstant;
+
+    /// A membership with the voters 1 to 3 and these learners.
+    fn members(learners: &[u64]) -> Membership {
+        let peer = |id: u64| Peer { address: format!("{id}:1"), incarnation: id };
+        let nodes: BTreeMap<u64, Peer> =
+            [1, 2, 3].iter().chain(learners).map(|id| (*id, peer(*id))).collect();
+        Membership::new(vec![[1, 2, 3].into()], nodes).unwrap()
+    }
+
+    fn planned(members: &Membership, change: MembershipChange) -> Result<Plan, Reason> {
+        let was_assigned = |node: u64| (1..=4).contains(&node) || (1024..1050).contains(&node);
+        plan(members, change, was_assigned).map_err(|error| error.reason().clone())
+    }
+
+    fn vote(voters: &[u64], new: Option<u64>) -> Result<Plan, Reason> {
+        Ok(Plan::Vote { voters: voters.iter().copied().collect(), new })
+    }
+
+    #[test]
+    fn a_replacement_removes_the_old_voter_and_adds_the_new_one_at_once() {
+        let replace = |old: u64, new: Option<u64>| MembershipChange::Replace {
+            old: old.into(),
+            new: new.map(Into::into),
+        };
+        let one = members(&[1030]);
+        assert_eq!(planned(&one, replace(2, Some(1030))), vote(&[1, 3, 1030], Some(1030)));
+        assert_eq!(planned(&one, replace(2, None)), vote(&[1, 3, 1030], Some(1030)));
+        assert_eq!(planned(&one, replace(2, Some(3))), vote(&[1, 3], None));
+        let two = members(&[1030, 1040]);
+        assert!(matches!(planned(&two, replace(2, None)), Err(Reason::BadMembers { .. })));
+        assert!(matches!(planned(&members(&[]), replace(2, None)), Err(Reason::BadMembers { .. })));
+        assert!(matches!(planned(&one, replace(1030, Some(1030))), Err(Reason::BadMembers { .. })));
+        let unknown = |node: u64| Err(Reason::MemberNotFound { node: node.into() });
+        assert_eq!(planned(&one, replace(99, None)), unknown(99));
+        assert_eq!(planned(&one, replace(2, Some(1041))), unknown(1041));
+        // A repeated request: 4 was removed, and 3 is a voter.
+        assert_eq!(planned(&one, replace(4, Some(3))), Ok(Plan::Done));
+        assert_eq!(
+            planned(&one, replace(4, None)),
+            unknown(4),
+            "this cannot be told from a plain removal"
+        );
+        assert_eq!(planned(&one, replace(4, Some(1030))), unknown(4));
+    }
+
+    #[test]
+    fn repeating_a_completed_change_succeeds() {
+        let one = members(&[1030]);
+        let promote = |node: u64| planned(&one, MembershipChange::Promote(node.into()));
+        let remove = |node: u64| planned(&one, MembershipChange::Remove(node.into()));
+        assert_eq!(promote(1030), vote(&[1, 2, 3, 1030], Some(1030)));
+        assert_eq!(promote(3), Ok(Plan::Done));
+        assert_eq!(promote(1031), Err(Reason::MemberNotFound { node: 1031.into() }));
+        assert_eq!(remove(3), vote(&[1, 2], None));
+        assert_eq!(remove(1030), Ok(Plan::Forget(1030)));
+        assert_eq!(remove(1031), Ok(Plan::Done));
+        assert_eq!(remove(99), Err(Reason::MemberNotFound { node: 99.into() }));
+        assert_eq!(remove(2000), Err(Reason::MemberNotFound { node: 2000.into() }));
+    }
+
+    /// Calls `follows` for a member that has the entries up to `matched`. The leader's log ends before the index
+    /// `length`, and is purged up to `purged`.
+    fn follows_with(matched: Option<u64>, purged: Option<u64>, length: u64) -> bool {
+        let id = |index| log_id(LogPosition { term: 1, node: 1, index });
+        let mut metrics = RaftMetrics::new_initial(1);
+        metrics.last_log_index = length.checked_sub(1);
+        metrics.purged = purged.map(id);
+        metrics.replication = Some(BTreeMap::from([(1030, matched.map(id))]));
+        let now = SerdeInstant::new(openraft::alias::InstantOf::<Types>::now());
+        metrics.heartbeat = Some(BTreeMap::from([(1030, Some(now))]));
+        follows(1, &metrics, 1030)
+    }
+
+    /// A member without entries can seem to have caught up: it answers heartbeats, and its lag is small if the leader's
+    /// log is short. But it may still be waiting for a snapshot.
+    #[test]
+    fn a_member_without_log_entries_does_not_follow() {
+        assert!(!follows_with(None, None, 1));
+        assert!(!follows_with(None, None, 10));
+        assert!(!follows_with(None, Some(5), 10));
+        assert!(!follows_with(Some(4), Some(5), 10), "its log ends before the leader's begins");
+        assert!(follows_with(Some(5), Some(5), 10));
+        assert!(follows_with(Some(0), None, 10));
+    }
+
+    #[test]
+    fn a_member_that_lags_too_far_behind_does_not_follow() {
+        assert!(follows_with(Some(9), None, 10 + LAG_MAX));
+        assert!(!follows_with(Some(9), None, 11 + LAG_MAX));
+        let metrics = RaftMetrics::new_initial(1);
+        assert!(follows(1, &metrics, 1), "the leader itself");
+        assert!(!follows(1, &metrics, 1030), "it has never answered");
+    }
+
+    #[test]
+    fn a_repeated_join_request_returns_the_same_id() {
+        let one = members(&[1030]);
+        let join = |address: &str, incarnation: u64| Join {
+            address: address.to_owned(),
+            incarnation,
+            name: String::new(),
+            heartbeat: Duration::from_millis(200),
+        };
+        assert_eq!(known(&one, &join("1030:1", 1030)).unwrap(), Some(1030));
+        assert_eq!(known(&one, &join("1030:1", 7)).unwrap(), None, "the folder was wiped");
+        let copied = known(&one, &join("other:1", 1030)).unwrap_err();
+        assert!(matches!(copied.reason(), Reason::BadMembers { .. }));
+    }
+}

@@ -1,0 +1,24 @@
+//! Observation: what a member tells its operator through status, health, events, metrics, traces and log messages.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`vitals`] | the times and indexes from which the health is computed |
+//! | [`monitor`] | inspects the member once per heartbeat, and reports what has changed |
+//! | [`event_log`] | keeps the events and alarms that the monitor reports |
+//! | [`record`] | counts, times and traces each request |
+//! | [`slow_requests`] | decides which requests are logged as slow |
+//! | [`trace`] | follows a write through the threads |
+//! | [`meters`] | the metrics |
+//! | [`connection_log`] | logs outages of the connections to other members |
+//! | [`profiles`], [`introductions`] | the names and client addresses of the members, and the task that exchanges them |
+
+pub(super) mod connection_log;
+pub(super) mod event_log;
+pub(super) mod introductions;
+pub(crate) mod meters;
+pub(super) mod monitor;
+pub(super) mod profiles;
+pub(super) mod record;
+pub(super) mod slow_requests;
+pub(super) mod trace;
+pub(super) mod vitals;

@@ -1,0 +1,312 @@
+//! The monitor task: once per heartbeat it inspects this member and reports what has changed. A change of the leader is
+//! reported at once.
+//!
+//! ```text
+//! leader, members ───────────────────┬─▶ events ─▶ Node::events, Client::recent_events
+//! quota, disk, hashes, connections ──┴─▶ alarms ─▶ Status::alarms
+//! health ──────────────────────────────▶ watches: whether their clients may be stale
+//! status ──────────────────────────────▶ gauges
+//! ```
+//!
+//! The task never waits for a write to the disk or for another member, so it also reports while these hang. It compares each
+//! inspection with the previous one, and so misses a change that is undone in between.
+
+use super::meters::Meters;
+use super::meters::names::{Count, Gauged, Labelled};
+use crate::logging::LoggedCondition;
+use crate::raft::context::MemberContext;
+use crate::raft::integrity::hash_checkpoints::Verdict;
+use crate::raft::leadership::hand_over::StallGuard;
+use crate::raft::log::LogStore;
+use crate::raft::space::log_limits::DiskSpeed;
+use crate::types::{Alarm, GroupEvent, LeaderLoss, Role};
+use crate::wire::Traffic;
+use openraft::async_runtime::WatchReceiver;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+/// An alarm is raised when the state uses one of these percentages of the quota. The alarm is cleared only
+/// `QUOTA_MARGIN` percentage points lower, so that it does not flap.
+const QUOTA_MARKS: [u8; 2] = [80, 90];
+const QUOTA_MARGIN: u8 = 2;
+
+/// The state of the monitor task: what it has reported so far.
+pub(crate) struct Monitor {
+    context: Arc<MemberContext>,
+    log: LogStore,
+    traffic: Traffic,
+    /// The leader and its term.
+    leader: Option<(u64, u64)>,
+    /// The last term for which the metric `LeaderChanges` was incremented.
+    counted_term: u64,
+    /// For each member, whether it is a voter. Empty until this member has learned a membership.
+    members: BTreeMap<u64, bool>,
+    has_failed: bool,
+    was_ready: bool,
+    /// The running check of a leader that is in doubt.
+    confirmation: JoinSet<()>,
+    disk_speed: DiskSpeed,
+    nearly_full: LoggedCondition,
+}
+
+impl Monitor {
+    pub(crate) fn new(context: Arc<MemberContext>, log: LogStore, traffic: Traffic) -> Self {
+        Self {
+            context,
+            log,
+            traffic,
+            leader: None,
+            counted_term: 0,
+            members: BTreeMap::new(),
+            has_failed: false,
+            was_ready: false,
+            confirmation: JoinSet::new(),
+            disk_speed: DiskSpeed::new(),
+            nearly_full: LoggedCondition::new(Duration::ZERO),
+        }
+    }
+
+    pub(crate) async fn run(mut self) {
+        let mut leadership = self.context.leader.changes();
+        let mut stall_guard = StallGuard::default();
+        loop {
+            self.look();
+            stall_guard.check(&self.context).await;
+            let next = Instant::now() + self.context.timing.heartbeat;
+            while let Ok(Ok(())) = timeout_at(next, leadership.changed()).await {
+                self.report_members();
+                self.report_leader();
+            }
+        }
+    }
+
+    fn look(&mut self) {
+        self.context.vitals.note_monitored();
+        self.check_leader();
+        self.report_members();
+        self.report_leader();
+        self.report_alarms();
+        if let Some(error) = self.context.failure().filter(|_| !self.has_failed) {
+            self.has_failed = true;
+            self.context.events.push(GroupEvent::Failed { cause: error.to_string() });
+        }
+        // Watches are *stale*, that is, may lack committed changes, while this member is not ready. Mark them only if
+        // it was not ready at the previous look either. Otherwise each short election would wake all watching clients
+        // twice: to set the mark, and to clear it.
+        let is_ready = self.context.health().is_ready;
+        let was_ready = std::mem::replace(&mut self.was_ready, is_ready);
+        if is_ready == was_ready || is_ready {
+            self.context.state.watches.set_stale(!is_ready);
+        }
+        self.context.client_backups.drop_idle();
+        if Meters::ARE_ON {
+            self.set_gauges();
+        }
+    }
+
+    /// Doubts a leader that has fallen silent, and asks for a read index until a quorum has confirmed that leader. Without
+    /// this, a member that still hears a leader without a majority would count as ready.
+    fn check_leader(&mut self) {
+        let leadership = self.context.leader.current();
+        let Some(leader) = leadership.leader.filter(|_| !leadership.is_me) else { return };
+        if self.context.leader.is_silent(leader) {
+            self.context.vitals.doubt(leadership.term);
+        }
+        while self.confirmation.try_join_next().is_some() {}
+        if self.confirmation.is_empty()
+            && self.context.vitals.doubted_since(leadership.term).is_some()
+        {
+            let context = Arc::clone(&self.context);
+            self.confirmation.spawn(async move {
+                if context.read_index.confirm().await.is_ok() {
+                    context.vitals.end_doubt(leadership.term);
+                }
+            });
+        }
+    }
+
+    fn report_leader(&mut self) {
+        let (context, now) = (&self.context, self.context.known_leader());
+        let before = std::mem::replace(&mut self.leader, now);
+        if before == now {
+            return;
+        }
+        // Report no `LeaderLost` if this member has failed: the leader may still be leading the others.
+        if let Some((leader, term)) = before.filter(|_| context.failure().is_none()) {
+            let cause = cause_of_loss(context, leader, term);
+            context.events.push(GroupEvent::LeaderLost { leader: leader.into(), cause });
+        }
+        if let Some((leader, term)) = now {
+            context.events.push(GroupEvent::LeaderFound { leader: leader.into(), term });
+            if std::mem::replace(&mut self.counted_term, term) != term {
+                context.state.meters.count(Count::LeaderChanges, 1);
+            }
+        }
+    }
+
+    /// Reports changes of the membership. Only committed ones count, because a later leader could undo the others.
+    fn report_members(&mut self) {
+        let (committed, newest) = (self.context.committed(), self.context.membership());
+        // In a new group nothing is committed yet. Begin with its founders, or a node that joins within the first
+        // heartbeat would be taken for one of them.
+        let membership =
+            if committed.log_id().is_some() { committed.membership() } else { &newest };
+        // During joint consensus use the old set of voters, so that a promotion is reported only when it is complete.
+        let is_voter = |id: &u64| match &membership.get_joint_config()[..] {
+            [old, ..] => old.contains(id),
+            [] => false,
+        };
+        let now = membership.nodes().map(|(id, _)| (*id, is_voter(id))).collect();
+        let before = std::mem::replace(&mut self.members, now);
+        // A member that catches up after its start goes through old changes, which are no news.
+        if before.is_empty() || !self.context.vitals.has_caught_up() {
+            return;
+        }
+        let push = |event| self.context.events.push(event);
+        for (id, peer) in membership.nodes() {
+            let member = (*id).into();
+            if !before.contains_key(id) {
+                push(GroupEvent::MemberJoined { member, address: peer.address.clone() });
+            }
+            if is_voter(id) && before.get(id) != Some(&true) {
+                push(GroupEvent::MemberPromoted { member });
+            }
+        }
+        for id in before.keys().filter(|id| !self.members.contains_key(id)) {
+            push(GroupEvent::MemberRemoved { member: (*id).into() });
+        }
+    }
+
+    fn report_alarms(&mut self) {
+        let before = self.context.events.alarms();
+        let now = self.alarms(&before);
+        let (context, meters) = (&self.context, &self.context.state.meters);
+        for alarm in before.symmetric_difference(&now).copied() {
+            context.events.push(match now.contains(&alarm) {
+                true => GroupEvent::AlarmRaised { alarm },
+                false => GroupEvent::AlarmCleared { alarm },
+            });
+            let raised = now.iter().filter(|other| other.name() == alarm.name()).count();
+            meters.labelled(Labelled::Alarms { name: alarm.name(), raised });
+        }
+        // Log only the quota alarm here. The other alarms are logged by the code that detects their conditions.
+        if !now.iter().any(|alarm| matches!(alarm, Alarm::QuotaNearlyUsed { .. })) {
+            self.nearly_full.ends();
+        } else if self.nearly_full.holds().is_some() {
+            let (node, used, quota) =
+                (context.identity.node, context.state.used(), context.quota.0);
+            tracing::warn!(node, used, quota, "most of the quota is used");
+        }
+    }
+
+    /// The alarms whose conditions hold now. `before` is the result of the previous call.
+    fn alarms(&mut self, before: &BTreeSet<Alarm>) -> BTreeSet<Alarm> {
+        let context = &self.context;
+        let flags = [
+            (Alarm::NoSpace, context.is_short_of_room()),
+            (Alarm::QuotasDiffer, context.quotas_differ.load(Ordering::Relaxed)),
+            (Alarm::DiskNearlyFull, context.is_disk_short()),
+            (Alarm::SlowDisk, self.disk_speed.check(context, &self.log)),
+        ];
+        let mut alarms: BTreeSet<Alarm> =
+            flags.into_iter().filter(|(_, holds)| *holds).map(|(alarm, _)| alarm).collect();
+        for percent in QUOTA_MARKS {
+            let alarm = Alarm::QuotaNearlyUsed { percent };
+            let mark = if before.contains(&alarm) { percent - QUOTA_MARGIN } else { percent };
+            if context.state.used() >= context.quota.0 / 100 * u64::from(mark) {
+                alarms.insert(alarm);
+            }
+        }
+        let is_member = |id: &u64| self.members.contains_key(id);
+        let verdict = context.compared.borrow().clone();
+        match verdict {
+            Verdict::Undecided { .. } => drop(alarms.insert(Alarm::StatesDiffer)),
+            Verdict::Others { nodes, .. } => {
+                let diverged = nodes.into_iter().filter(is_member);
+                alarms.extend(diverged.map(|id| Alarm::Diverged { member: id.into() }));
+            }
+            Verdict::Unknown | Verdict::Equal | Verdict::OwnFault { .. } => {}
+        }
+        let unreachable = context.connection_log.unreachable().into_iter().filter(is_member);
+        alarms.extend(unreachable.map(|id| Alarm::Unreachable { member: id.into() }));
+        alarms
+    }
+
+    fn set_gauges(&self) {
+        let (status, meters) = (self.context.status(), &self.context.state.meters);
+        let watches = self.context.state.watches.load();
+        let health = status.health.as_ref();
+        for (gauge, value) in [
+            (Gauged::HasLeader, status.leader.is_some().into()),
+            (Gauged::IsLeader, (status.role == Some(Role::Leader)).into()),
+            (Gauged::IsLearner, (status.role == Some(Role::Learner)).into()),
+            (Gauged::IsReady, health.is_some_and(|health| health.is_ready).into()),
+            (Gauged::Term, status.term),
+            (Gauged::Voters, status.voters.len() as u64),
+            (Gauged::Quorum, status.quorum.into()),
+            (Gauged::Behind, health.and_then(|health| health.behind).unwrap_or(0)),
+            (Gauged::Revision, status.revision.get()),
+            (Gauged::CompactRevision, status.compact_revision.get()),
+            (Gauged::StateSize, status.bytes_on_disk),
+            (Gauged::StateInUse, status.bytes_in_use),
+            (Gauged::Quota, status.quota),
+            (Gauged::LogSize, self.log.bytes()),
+            (Gauged::Watches, watches.all),
+            (Gauged::WatchesBehind, watches.behind),
+            (Gauged::WatchLag, watches.lag),
+        ] {
+            meters.set(gauge, value);
+        }
+        meters.count_up_to(Count::Committed, status.committed_index.unwrap_or(0));
+        meters.count_up_to(Count::Applied, status.applied_index.unwrap_or(0));
+        let (received, sent) = self.traffic.take();
+        meters.count(Count::ClientReceived, received);
+        meters.count(Count::ClientSent, sent);
+    }
+}
+
+/// Resets the gauges and ends the event streams when the member ends. The process may keep running, and would otherwise
+/// go on exporting the ended member as ready, or as the leader.
+impl Drop for Monitor {
+    fn drop(&mut self) {
+        // A change since the last look would never be reported otherwise.
+        self.report_members();
+        let meters = &self.context.state.meters;
+        for gauge in [Gauged::HasLeader, Gauged::IsLeader, Gauged::IsReady] {
+            meters.set(gauge, 0);
+        }
+        // Clear the gauges of the alarms. If the member is started again in this process, its new monitor knows nothing
+        // of these alarms, and would never clear them.
+        for alarm in self.context.events.alarms() {
+            meters.labelled(Labelled::Alarms { name: alarm.name(), raised: 0 });
+        }
+        // Report a failure that `look` has not seen yet, because the application may shut a failed node down at once.
+        if let Some(error) = self.context.failure().filter(|_| !self.has_failed) {
+            self.context.events.push(GroupEvent::Failed { cause: error.to_string() });
+        }
+        self.context.events.close();
+    }
+}
+
+/// Why `leader`, which has led in `term`, does not lead any more.
+fn cause_of_loss(context: &MemberContext, leader: u64, term: u64) -> LeaderLoss {
+    let is_own = leader == context.identity.node;
+    let own_term = context.raft.server_metrics().borrow_watched().vote.leader_id.term;
+    if context.vitals.was_handed_over(term) {
+        LeaderLoss::HandedOver
+    } else if context.membership().get_node(&leader).is_none() {
+        LeaderLoss::Removed
+    } else if context.vitals.was_unreachable(term) {
+        LeaderLoss::ProcessEnded
+    } else if !is_own && context.leader.is_silent(leader) {
+        LeaderLoss::Silent
+    } else if own_term == term {
+        LeaderLoss::NoMajority
+    } else {
+        LeaderLoss::LaterTerm
+    }
+}

@@ -1,0 +1,45 @@
+//! The [profiles](MemberProfile) of the members, as far as this member knows them. They are kept in memory only: each
+//! member has its own profile from its options, and [introduces](super::introductions) itself to the others.
+
+use crate::poison::IgnorePoison;
+use crate::raft::Membership;
+use crate::types::{MemberProfile, NodeId};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+
+#[derive(Debug)]
+pub(crate) struct Profiles {
+    /// Empty if the application has set neither a name nor client addresses.
+    pub(crate) own: MemberProfile,
+    others: Mutex<BTreeMap<NodeId, MemberProfile>>,
+}
+
+impl Profiles {
+    pub(crate) fn new(own: MemberProfile) -> Self {
+        Self { own, others: Mutex::default() }
+    }
+
+    fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, MemberProfile>> {
+        self.others.lock().ignore_poison()
+    }
+
+    /// Records a profile that member `from` has sent, and forgets those of nodes that are not in `members`.
+    ///
+    /// The sender's own profile replaces the known one. Its copy of another member's profile may be outdated, so that
+    /// copy is used only if no profile of that member is known.
+    pub(crate) fn learn(&self, from: NodeId, profile: MemberProfile, members: &Membership) {
+        let mut others = self.others();
+        if profile.id == from || !others.contains_key(&profile.id) {
+            others.insert(profile.id, profile);
+        }
+        others.retain(|id, _| *id != self.own.id && members.get_node(&id.get()).is_some());
+    }
+
+    /// The known profiles of `members`, in the order of their ids. Empty ones are included.
+    pub(crate) fn of(&self, members: &Membership) -> Vec<MemberProfile> {
+        let others = self.others();
+        let profile =
+            |id: NodeId| if id == self.own.id { Some(&self.own) } else { others.get(&id) };
+        members.nodes().filter_map(|(id, _)| profile((*id).into())).cloned().collect()
+    }
+}

@@ -1,0 +1,641 @@
+//! Sends openraft's messages to the other members.
+//!
+//! There are three connections to each member: for votes and entries, for heartbeats, and for snapshots. So a heartbeat
+//! never waits behind data, and a snapshot delays neither. ([`crate::raft::integrity::compare`] opens a fourth
+//! connection.) The handshake of each connection names the group, the caller and the target, so that a wrong address
+//! leads to a refusal and not to a vote.
+//!
+//! Every call has a timeout, because openraft sets none: a call that hangs would block the purge of the log for ever.
+//!
+//! A snapshot is read in chunks from one *view*: a read-only version of the state at one log index. The sender limits
+//! its rate to [`SNAPSHOT_RATE`], or to the rate that the application has configured, so that most of the disk, network
+//! and processor time is left for writes. If the connection breaks, the transfer resumes after the last received chunk,
+//! because the view is still open. A receiver that was restarted meanwhile needs a new snapshot.
+//!
+//! After a snapshot, the receiver needs the log entries that follow it. So the log is not purged while a snapshot is
+//! sent ([`StateMachine`](crate::raft::state::state_machine::StateMachine)), unless the log gets too large. A transfer that is far
+//! slower than the rate is therefore aborted ([`TransferLimit`](super::rate_limit::TransferLimit)), and
+//! openraft begins another one with a new view.
+
+use super::commit_delay::delaying_commits;
+use super::rate_limit::{CHUNK_BYTES, RateLimiter};
+use super::spare_connections::SpareConnections;
+use crate::codec::layout::Layout;
+use crate::error::{Error, ErrorKind, Fault, Reason};
+use crate::fault::{Point, point};
+use crate::logging::audible;
+use crate::mvcc::SnapshotReader;
+use crate::poison::IgnorePoison;
+use crate::raft::bootstrap::identity::Identity;
+use crate::raft::config::Timing;
+use crate::raft::exits::processes::ProcessExits;
+use crate::raft::format::position;
+use crate::raft::levels::group_level::GroupLevel;
+use crate::raft::observation::connection_log::ConnectionLog;
+use crate::raft::observation::meters::names::{Count, Timed};
+use crate::raft::requests::group_commit::GroupCommit;
+use crate::raft::run_blocking;
+use crate::raft::state::State;
+use crate::raft::state::state_machine::{SnapshotData, SnapshotOf};
+use crate::raft::{Peer, Types, Vote};
+use crate::wire::{Endpoint, Hello, PeerClient, PeerKind, Security};
+use bytes::Bytes;
+use futures::future::{BoxFuture, Either, select};
+use futures::stream::{BoxStream, Stream};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+/// The number that identifies each kind of message on the wire. A number is never reused.
+pub(crate) mod method {
+    pub(crate) const APPEND: u16 = 1;
+    pub(crate) const VOTE: u16 = 2;
+    pub(crate) const PRE_VOTE: u16 = 3;
+    pub(crate) const TRANSFER: u16 = 4;
+    /// `transfer u64 | bytes u64`: begins a snapshot with this id and approximate size. The receiver drops an
+    /// unfinished snapshot of the same sender. It refuses the new one if its disk has too little free space.
+    pub(crate) const SNAPSHOT_BEGIN: u16 = 5;
+    /// `offset u64 | bytes`: the next chunk of a snapshot, and its byte offset in the snapshot.
+    pub(crate) const SNAPSHOT_CHUNK: u16 = 6;
+    /// `vote`: validates and installs the snapshot.
+    pub(crate) const SNAPSHOT_END: u16 = 7;
+    /// Requests the hash checkpoints of a member: the hashes of its state at recent log indexes.
+    pub(crate) const HASH_CHECKPOINTS: u16 = 8;
+    /// `transfer u64`: asks the called member, leader or not, to begin a transfer of its whole state under this id, for
+    /// the caller's repair. Returns the log id up to which the state is applied. Drops an unfinished transfer to the
+    /// same caller.
+    pub(crate) const REPAIR_BEGIN: u16 = 9;
+    /// `transfer u64 | offset u64`: requests the next bytes of a repair transfer, from `offset` on. An empty answer
+    /// marks the end of the state.
+    pub(crate) const REPAIR_NEXT: u16 = 10;
+    /// `transfer u64`: requests how many bytes of a snapshot have arrived. `none` if the receiver does not know the
+    /// transfer.
+    pub(crate) const SNAPSHOT_RESUME: u16 = 11;
+    /// `term u64`: a new leader asks how much time has passed since the called member last confirmed a leader of a term
+    /// before `term`.
+    pub(crate) const LAST_LEADER: u16 = 12;
+}
+
+/// The default limit for sending snapshots, in bytes per second. At this rate a gigabyte takes a minute. The rate is an
+/// eighth of the bandwidth of a 1 Gbit/s connection or of an ordinary disk. The remaining bandwidth is enough for
+/// normal writes, and a sync waits for the disk to write at most one chunk of the snapshot.
+pub(crate) const SNAPSHOT_RATE: NonZeroU64 = NonZeroU64::new(16 << 20).expect("it is not zero");
+/// The prefix of the receiver's error text for a damaged snapshot.
+pub(crate) const DAMAGED: &str = "rows of a snapshot: ";
+/// How long the sender tries to resume a snapshot after its connection broke. The time is limited because the sender's
+/// open view keeps database pages from being reused.
+const RESUME_LIMIT: Duration = Duration::from_secs(30);
+/// The slowest supported connection between members, in bytes per second: one megabit.
+const SLOWEST: f64 = 128.0 * 1024.0;
+/// The maximum factor by which timeouts are extended after calls that have timed out.
+const TIMEOUT_FACTOR_MAX: u32 = 64;
+/// The pause after a receiver has refused a snapshot, and after a transfer was aborted.
+const PAUSE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
+/// The time limit for a call that carries one chunk.
+pub(crate) const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time limit for one `SNAPSHOT_END` call. The sender repeats the call until `INSTALL_LIMIT` has passed.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time limit for the validation and installation of a snapshot. Without it, a receiver that hangs would block the
+/// sender for ever.
+const INSTALL_LIMIT: Duration = Duration::from_secs(1800);
+
+/// The size of a chunk. Chunks are small in a simulation, whose whole state would otherwise fit into one.
+fn chunk_bytes() -> usize {
+    #[cfg(feature = "sim")]
+    if crate::sim::world().is_some() {
+        return 2 << 10;
+    }
+    CHUNK_BYTES
+}
+
+/// The members that refuse this member for good, with their reasons. Temporary errors do not count.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Refusals {
+    by: Arc<Mutex<BTreeMap<u64, Error>>>,
+    removed: Arc<Notify>,
+}
+
+impl Refusals {
+    pub(crate) fn note<T>(&self, member: u64, answer: &Result<T, Error>) {
+        let mut refusals = self.by.lock().ignore_poison();
+        match answer {
+            Ok(_) => drop(refusals.remove(&member)),
+            // The called member reports that it was removed itself. That is not a refusal of the caller.
+            Err(error) if is_removed(error) == Some(member) => {}
+            Err(error) if error.kind() == ErrorKind::WrongGroup => {
+                refusals.insert(member, error.clone());
+                // Wake the task that waits in `removed`. One member's report is enough, because members report only
+                // committed removals. Any other refusal can be a single member's mistake, and wakes no task.
+                if is_removed(error).is_some() {
+                    self.removed.notify_one();
+                }
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Completes when a member has said that the group has removed this one.
+    pub(crate) async fn removed(&self) {
+        self.removed.notified().await;
+    }
+
+    /// If so many `voters` refuse this member that the remaining voters are not a majority, returns the error of the
+    /// first refusing voter.
+    pub(crate) fn by_too_many(&self, voters: &BTreeSet<u64>) -> Option<Error> {
+        let refusals = self.by.lock().ignore_poison();
+        let mut refusing = refusals.iter().filter(|(member, _)| voters.contains(member));
+        let others = voters.len() - refusing.clone().count();
+        refusing.next().filter(|_| 2 * others <= voters.len()).map(|(_, error)| error.clone())
+    }
+}
+
+/// The id of the removed member, if the error reports a removal.
+fn is_removed(error: &Error) -> Option<u64> {
+    match error.reason() {
+        Reason::MemberRemoved { node } => Some(node.get()),
+        _ => None,
+    }
+}
+
+/// Creates the connections to other members.
+#[derive(Debug)]
+pub(crate) struct Network {
+    identity: Identity,
+    timing: Timing,
+    security: Security,
+    refusals: Refusals,
+    connection_log: ConnectionLog,
+    level: GroupLevel,
+    exits: ProcessExits,
+    source: SnapshotSource,
+    group_commit: GroupCommit,
+    spares: SpareConnections,
+}
+
+/// Shared by all snapshots that this member sends.
+#[derive(Clone, Debug)]
+pub(crate) struct SnapshotSource {
+    /// All snapshots together are limited to one rate.
+    pub(crate) rate_limiter: RateLimiter,
+    /// The state that the snapshots are read from.
+    pub(crate) state: Arc<State>,
+}
+
+impl Network {
+    pub(crate) fn new(
+        identity: Identity,
+        timing: Timing,
+        security: Security,
+        (refusals, connection_log, level, exits): (
+            Refusals,
+            ConnectionLog,
+            GroupLevel,
+            ProcessExits,
+        ),
+        source: SnapshotSource,
+    ) -> Self {
+        let group_commit = GroupCommit::default();
+        Self {
+            identity,
+            timing,
+            security,
+            refusals,
+            connection_log,
+            level,
+            exits,
+            source,
+            group_commit,
+            spares: SpareConnections::new(timing.election_max()),
+        }
+    }
+
+    /// The group commit whose rounds these connections carry.
+    pub(crate) fn group_commit(&self) -> GroupCommit {
+        self.group_commit.clone()
+    }
+
+    fn connection(&self, kind: PeerKind, target: u64, peer: &Peer) -> PeerConnection {
+        let (own, level) = (self.identity, self.level.clone());
+        let endpoint = move || level.endpoint(own);
+        let spare = (kind == PeerKind::Raft).then(|| self.spares.take(target, peer)).flatten();
+        let client = spare.unwrap_or_else(|| {
+            client(kind, (own, endpoint), self.timing, self.security.clone(), (target, peer))
+        });
+        PeerConnection {
+            client,
+            own: self.identity.node,
+            target,
+            peer: peer.clone(),
+            timing: self.timing,
+            refusals: self.refusals.clone(),
+            connection_log: self.connection_log.clone(),
+            level: self.level.clone(),
+            exits: self.exits.clone(),
+            source: self.source.clone(),
+            group_commit: self.group_commit.clone(),
+            spares: self.spares.clone(),
+            timeout_factor: 1,
+        }
+    }
+}
+
+/// Creates a client for calls of one kind to one member. The handshake sends both identities, and the member refuses a
+/// wrong target. Before each connection, `endpoint` is called to get this member's current handshake data.
+pub(crate) fn client(
+    kind: PeerKind,
+    (own, endpoint): (Identity, impl Fn() -> Endpoint + Send + Sync + 'static),
+    timing: Timing,
+    security: Security,
+    (target, peer): (u64, &Peer),
+) -> PeerClient {
+    let hello = hello(own, timing, target, peer.incarnation);
+    let introduce = Arc::new(move || (endpoint(), hello.clone()));
+    PeerClient::new(kind, peer.address.clone(), security, introduce)
+}
+
+/// The handshake of a connection to another member.
+pub(crate) fn hello(identity: Identity, timing: Timing, to: u64, to_incarnation: u64) -> Hello {
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    Hello {
+        from: identity.node,
+        to,
+        from_incarnation: identity.incarnation,
+        to_incarnation,
+        heartbeat_ms: millis(timing.heartbeat),
+        election_min_ms: millis(timing.election_min()),
+        election_max_ms: millis(timing.election_max()),
+        lease_reads: false,
+    }
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = PeerConnection;
+
+    async fn new_client(&mut self, target: u64, node: &Peer) -> PeerConnection {
+        self.connection(PeerKind::Raft, target, node)
+    }
+
+    async fn new_snapshot_client(&mut self, target: u64, node: &Peer) -> PeerConnection {
+        self.connection(PeerKind::Snapshot, target, node)
+    }
+}
+
+/// A connection to one member. It is opened at the first use, and again after it broke.
+#[derive(Debug)]
+pub(crate) struct PeerConnection {
+    client: PeerClient,
+    own: u64,
+    target: u64,
+    peer: Peer,
+    timing: Timing,
+    refusals: Refusals,
+    connection_log: ConnectionLog,
+    level: GroupLevel,
+    exits: ProcessExits,
+    source: SnapshotSource,
+    group_commit: GroupCommit,
+    spares: SpareConnections,
+    /// The factor by which timeouts are extended for large messages.
+    timeout_factor: u32,
+}
+
+impl PeerConnection {
+    async fn call<Q: Layout, A: Layout>(
+        &mut self,
+        method: u16,
+        request: &Q,
+        option: &RPCOption,
+    ) -> Result<A, RPCError<Types>> {
+        let mut body = Vec::with_capacity(request.size_hint());
+        request.write(&mut body);
+        let body = Bytes::from(body);
+        // Extend openraft's timeout, which is meant for heartbeats. A large message takes longer on a slow disk or
+        // connection, and would otherwise time out and be sent again for ever.
+        let least = option.hard_ttl().max(self.timing.election_max());
+        let transmission = Duration::from_secs_f64(body.len() as f64 / SLOWEST);
+        let timeout = (least * self.timeout_factor).min(least + transmission);
+        let sent = Instant::now();
+        point(Point::PeerCall);
+        let sent_bytes = body.len() as u64;
+        let answer = self.client.call(method, body, timeout).await;
+        if let Ok(answer) = &answer {
+            self.source.state.meters.count(Count::PeerSent, sent_bytes);
+            self.source.state.meters.count(Count::PeerReceived, answer.len() as u64);
+        }
+        self.timeout_factor = match &answer {
+            Err(error) if matches!(error.reason(), Reason::DeadlinePassed { .. }) => {
+                (self.timeout_factor * 2).min(TIMEOUT_FACTOR_MAX)
+            }
+            Ok(_) if sent.elapsed() < timeout / 4 => (self.timeout_factor / 2).max(1),
+            _ => self.timeout_factor,
+        };
+        point(Point::PeerAnswered);
+        self.refusals.note(self.target, &answer);
+        self.connection_log.called(self.target, &self.peer, &answer);
+        self.exits.called(self.target, &answer);
+        self.level.note(self.target, answer.is_ok().then(|| self.client.level()));
+        self.client.require_level(self.level.current());
+        answer.and_then(read_answer).map_err(|error| rpc_error(&error))
+    }
+
+    /// Asks for a vote or a pre-vote. openraft drops this value afterwards, so the connection becomes a spare one.
+    async fn ask_for_vote(
+        &mut self,
+        method: u16,
+        request: &VoteRequest<Types>,
+        option: &RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let mut other = self.client.another();
+        let answer = {
+            // A candidate that wins needs two connections, so open the second one meanwhile.
+            let ahead = pin!(async {
+                if method == method::VOTE {
+                    other.connect_ahead().await;
+                }
+                std::future::pending().await
+            });
+            select(pin!(self.call(method, request, option)), ahead).await.factor_first().0?
+        };
+        let (target, unused) = ((self.target, self.peer.clone()), self.client.another());
+        self.spares.put(target.clone(), std::mem::replace(&mut self.client, unused));
+        if method == method::VOTE {
+            self.spares.put(target, other);
+        }
+        Ok(answer)
+    }
+
+    /// Fails on purpose if the message contains entries that the leader wants to purge because its own log is too
+    /// large. openraft does not purge entries while it is sending them to a follower, so the failure lets the purge
+    /// proceed. The follower then gets a snapshot.
+    fn check_not_purged(&self, rpc: &AppendEntriesRequest<Types>) -> Result<(), RPCError<Types>> {
+        let before = rpc.prev_log_id.as_ref().map_or(0, |id| id.index);
+        let cut = self.source.state.log_cut.load(Ordering::Relaxed);
+        if rpc.entries.is_empty() || before >= cut {
+            return Ok(());
+        }
+        tracing::debug!(
+            to = self.target,
+            before,
+            cut,
+            "the log is purged although a member still needs it"
+        );
+        let detail = "the entries that this member lacks are about to be purged".to_owned();
+        Err(RPCError::Unreachable(Unreachable::new(&Error::from(Reason::Unreachable { detail }))))
+    }
+
+    /// Sends a snapshot in chunks.
+    async fn send(&mut self, vote: Vote, snapshot: SnapshotOf) -> Result<Vote, Error> {
+        let SnapshotData::View(view) = snapshot.snapshot else {
+            return Err(Fault::assertion("a received snapshot is installed, not sent").into());
+        };
+        let at = snapshot.meta.last_log_id.as_ref().map(position);
+        point(Point::SnapshotSend);
+        let sending = self.source.state.sending.begin();
+        let transfer = new_transfer_id()?;
+        let begin = [transfer.to_bytes(), self.source.state.bytes_of_rows().to_bytes()].concat();
+        let begun = self.client.call(method::SNAPSHOT_BEGIN, begin.into(), CHUNK_TIMEOUT).await;
+        if let Err(error) = begun {
+            // `TooManyRequests` means that the receiver lacks disk space or file descriptors. Pause before returning
+            // the error: openraft would retry at once, and each new snapshot costs this member a flush.
+            if *error.reason() == Reason::TooManyRequests {
+                // Release the view during the pause, so that pages and log entries are not kept for nothing.
+                drop((sending, view));
+                sleep(PAUSE).await;
+            }
+            return Err(error);
+        }
+        tracing::info!(to = self.target, ?at, "sending a snapshot");
+        let mut reader = SnapshotReader::new(*view);
+        let (mut offset, mut progress) = (0u64, self.source.state.transfer(&reader)?);
+        loop {
+            let sent = (offset, reader.store().bytes()?);
+            if let Err(reason) = progress.check(&self.source.rate_limiter, sent, sending.all()) {
+                // Release the view during the pause, so that its pages are free for the next attempt.
+                drop((sending, reader));
+                sleep(PAUSE).await;
+                return Err(reason.into());
+            }
+            // Reading can wait for the disk, and can skip many removed rows. Use a blocking thread, so that the read
+            // does not delay heartbeats.
+            let read = run_blocking(move || {
+                let chunk = reader.next_chunk(chunk_bytes());
+                (reader, chunk)
+            });
+            let chunk;
+            (reader, chunk) = read.await?;
+            // A read error means that this member's own tables are damaged. Report that to the state, because openraft
+            // would treat the returned error as a failed connection and only retry.
+            let chunk =
+                chunk.map_err(|fault| self.source.state.report_damage(fault, &[self.own]))?;
+            let Some(chunk) = chunk else { break };
+            self.send_chunk(transfer, offset, &chunk).await?;
+            self.source.state.meters.count(Count::PeerSent, chunk.len() as u64);
+            offset += chunk.len() as u64;
+            self.source.rate_limiter.after(chunk.len()).await;
+        }
+        // Close the view before the receiver validates the snapshot, because the view keeps pages from being reused.
+        drop(reader);
+        point(Point::SnapshotSent);
+        self.end(vote).await
+    }
+
+    /// Ends a transfer: the receiver validates and installs the snapshot. This can take longer than the timeout of a
+    /// call. The call is then repeated, and the receiver continues its work meanwhile.
+    async fn end(&mut self, vote: Vote) -> Result<Vote, Error> {
+        let begun = Instant::now();
+        let mut heard = begun;
+        loop {
+            let ended = self.client.call(method::SNAPSHOT_END, vote.to_bytes(), INSTALL_TIMEOUT);
+            let error = match ended.await {
+                Ok(answer) => return read_answer(answer),
+                Err(error) if !is_lost(&error) => return Err(self.refused(error)),
+                Err(error) => error,
+            };
+            if matches!(error.reason(), Reason::DeadlinePassed { .. }) {
+                heard = Instant::now();
+            }
+            if heard.elapsed() > RESUME_LIMIT || begun.elapsed() > INSTALL_LIMIT {
+                return Err(error);
+            }
+            sleep(self.timing.heartbeat).await;
+        }
+    }
+
+    /// Returns the receiver's error unchanged. If it reports a damaged snapshot, also requests an integrity scan of
+    /// this member's own tables, where the damage may come from: while sending, this member has verified only the
+    /// checksum of each row, which does not reveal missing or duplicated rows.
+    fn refused(&self, error: Error) -> Error {
+        if matches!(error.reason(), Reason::Malformed { what } if what.starts_with(DAMAGED)) {
+            self.source.state.request_scan();
+        }
+        error
+    }
+
+    /// Sends a chunk. If the connection fails before the chunk has arrived, sends the chunk again over a new
+    /// connection.
+    async fn send_chunk(&mut self, transfer: u64, offset: u64, chunk: &Bytes) -> Result<(), Error> {
+        let message = Bytes::from([&offset.to_bytes()[..], chunk].concat());
+        let begun = Instant::now();
+        loop {
+            point(Point::SnapshotSendsChunk);
+            let sent = self.client.call(method::SNAPSHOT_CHUNK, message.clone(), CHUNK_TIMEOUT);
+            let error = match sent.await {
+                Ok(_) => return Ok(()),
+                Err(error) if !is_lost(&error) => return Err(self.refused(error)),
+                Err(error) => error,
+            };
+            // Ask whether the chunk has arrived before sending it again.
+            match self.received(transfer, begun + RESUME_LIMIT).await {
+                Some(received) if received == offset + chunk.len() as u64 => return Ok(()),
+                Some(received) if received == offset && begun.elapsed() < RESUME_LIMIT => {}
+                _ => return Err(error),
+            }
+        }
+    }
+
+    /// Asks how many bytes of a transfer have arrived. Returns `None` if the receiver does not know the transfer, or
+    /// does not answer in time.
+    async fn received(&mut self, transfer: u64, until: Instant) -> Option<u64> {
+        while Instant::now() < until {
+            sleep(self.timing.heartbeat).await;
+            point(Point::SnapshotResumes);
+            let asked =
+                self.client.call(method::SNAPSHOT_RESUME, transfer.to_bytes(), CHUNK_TIMEOUT);
+            match asked.await {
+                Ok(answer) => return read_answer(answer).ok()?,
+                Err(error) if is_lost(&error) => {}
+                Err(_) => return None,
+            }
+        }
+        None
+    }
+}
+
+/// Returns a random id for a transfer.
+pub(crate) fn new_transfer_id() -> Result<u64, Error> {
+    getrandom::u64().map_err(|error| {
+        let error = std::io::Error::other(error.to_string());
+        Fault::disk("cannot draw a random number", error).into()
+    })
+}
+
+/// Whether the connection has failed, as opposed to a refusal by the receiver.
+fn is_lost(error: &Error) -> bool {
+    matches!(
+        error.reason(),
+        Reason::ConnectionLost | Reason::Unreachable { .. } | Reason::DeadlinePassed { .. }
+    )
+}
+
+pub(crate) fn read_answer<A: Layout>(bytes: Bytes) -> Result<A, Error> {
+    let malformed = |_| Reason::Malformed { what: "answer of a member".to_owned() }.into();
+    A::from_bytes(bytes).map_err(malformed)
+}
+
+/// Converts an error for openraft, which pauses before the next call to an unreachable member, and retries at once
+/// after other errors.
+fn rpc_error(error: &Error) -> RPCError<Types> {
+    match error.reason() {
+        Reason::DeadlinePassed { .. } => RPCError::Network(NetworkError::new(error)),
+        _ => RPCError::Unreachable(Unreachable::new(error)),
+    }
+}
+
+type AppendAnswers<'s> = BoxFuture<
+    's,
+    Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+>;
+
+impl RaftNetworkV2<Types> for PeerConnection {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<Types>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        audible(async {
+            self.check_not_purged(&rpc)?;
+            self.call(method::APPEND, &rpc, &option).await
+        })
+        .await
+    }
+
+    fn stream_append<'s, S>(&'s mut self, appends: S, option: RPCOption) -> AppendAnswers<'s>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        let appends = delaying_commits(self.group_commit.clone(), appends);
+        stream_append_sequential(self, Box::pin(appends), option)
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        audible(self.ask_for_vote(method::VOTE, &rpc, &option)).await
+    }
+
+    // The default implementation would grant the pre-vote without asking the member.
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        audible(self.ask_for_vote(method::PRE_VOTE, &rpc, &option)).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let connection_log = self.connection_log.clone();
+        let target = self.target;
+        let sent = audible(async {
+            let began = Instant::now();
+            let sent = self.send(vote, snapshot).await;
+            if sent.is_ok() {
+                self.source.state.meters.count(Count::SnapshotsSent, 1);
+                self.source.state.meters.time(Timed::SnapshotSend, began.elapsed());
+            }
+            connection_log.sent_snapshot(target, &sent);
+            sent
+        });
+        match select(pin!(sent), pin!(cancel)).await {
+            Either::Left((Ok(vote), _)) => Ok(SnapshotResponse::new(vote)),
+            Either::Left((Err(error), _)) => Err(rpc_error(&error).into()),
+            Either::Right((closed, _)) => Err(StreamingError::Closed(closed)),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        req: TransferLeaderRequest<Types>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        let accepted: bool = audible(self.call(method::TRANSFER, &req, &option)).await?;
+        if accepted {
+            return Ok(Ok(()));
+        }
+        let refused = Error::from(Reason::LeaderChanged);
+        Err(RPCError::Unreachable(Unreachable::new(&refused)))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,437 @@
+//! Tests of snapshots over connections that break, and of timeouts and refusals.
+
+use super::*;
+use crate::api::{Call, Response};
+use crate::lmdb;
+use crate::mvcc::{self, EntryBody, LogPosition};
+use crate::raft::levels::group_level::LevelOption;
+use crate::raft::state::State;
+use crate::raft::state::state_machine::meta;
+use crate::types::{Op, TxnOp};
+use crate::wire::{Handler, Preamble, PreambleStatus, Security, Server, Welcome, bind, serve};
+use futures::FutureExt;
+use futures::future::{BoxFuture, pending};
+use openraft::storage::Snapshot;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
+use tower::util::BoxCloneSyncService;
+
+const LONG: Duration = Duration::from_secs(60);
+const BEATS: Duration = Duration::from_millis(20);
+
+/// What the receiver does with a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Then {
+    Answers,
+    /// The connection breaks before the message is handled.
+    BreaksBefore,
+    /// The connection breaks after the message is handled, so the answer is lost.
+    BreaksAfter,
+    /// The receiver is restarted, and forgets the transfer.
+    Forgets,
+}
+
+/// A member that receives a snapshot, without validating it.
+#[derive(Default)]
+struct Receiver {
+    transfer: Option<u64>,
+    bytes: Vec<u8>,
+    begun: usize,
+    chunks: usize,
+    resumed: usize,
+    /// Whether to report the snapshot as damaged.
+    is_damaged: bool,
+    /// The delay of each answer.
+    takes: Duration,
+    /// What the receiver does with the nth chunk message, counted from 1. The default is `Answers`.
+    then: BTreeMap<usize, Then>,
+}
+
+impl Receiver {
+    fn note_message(&mut self, number: u16, body: &Bytes) -> (Then, Result<Bytes, Error>) {
+        let refused = |what: &str| Err(Reason::Malformed { what: what.to_owned() }.into());
+        match number {
+            method::SNAPSHOT_BEGIN => {
+                self.begun += 1;
+                self.transfer = Some(u64::from_bytes(body.slice(..8)).unwrap());
+                self.bytes.clear();
+                (Then::Answers, Ok(Bytes::new()))
+            }
+            method::SNAPSHOT_CHUNK => {
+                self.chunks += 1;
+                let then = self.then.get(&self.chunks).copied().unwrap_or(Then::Answers);
+                if then == Then::BreaksBefore {
+                    return (then, Ok(Bytes::new()));
+                }
+                let (offset, chunk) = body.split_at(8);
+                if offset != self.bytes.len().to_be_bytes() {
+                    return (then, refused("a chunk is missing"));
+                }
+                self.bytes.extend_from_slice(chunk);
+                if then == Then::Forgets {
+                    self.transfer = None;
+                }
+                (then, Ok(Bytes::new()))
+            }
+            method::SNAPSHOT_RESUME => {
+                self.resumed += 1;
+                let is_known = self.transfer == Some(u64::from_bytes(body.clone()).unwrap());
+                let received = is_known.then_some(self.bytes.len() as u64);
+                (Then::Answers, Ok(received.to_bytes()))
+            }
+            method::SNAPSHOT_END if self.is_damaged => {
+                (Then::Answers, refused(&format!("{DAMAGED}so")))
+            }
+            method::SNAPSHOT_END => (Then::Answers, Ok(body.clone())),
+            _ => (Then::Answers, refused("method")),
+        }
+    }
+}
+
+struct Peer(Arc<Mutex<Receiver>>, Arc<Notify>);
+
+impl Handler for Peer {
+    fn welcome(&self, _: &Preamble) -> Welcome {
+        Welcome { status: PreambleStatus::Ok, callee: Endpoint::new(1, 2) }
+    }
+
+    fn service(
+        &self,
+        _: u64,
+        _: bool,
+        _: crate::wire::SilentEnd,
+    ) -> BoxCloneSyncService<Call, Response, Error> {
+        BoxCloneSyncService::new(tower::service_fn(|_: Call| pending()))
+    }
+
+    fn hello(&self, _: PeerKind, _: &Hello) -> PreambleStatus {
+        PreambleStatus::Ok
+    }
+
+    fn peer_call(
+        &self,
+        _: PeerKind,
+        _: u64,
+        number: u16,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Error>> {
+        let mut receiver = self.0.lock().unwrap();
+        let ((then, answer), takes) = (receiver.note_message(number, &body), receiver.takes);
+        drop(receiver);
+        if then == Then::Answers {
+            return async move {
+                tokio::time::sleep(takes).await;
+                answer
+            }
+            .boxed();
+        }
+        self.1.notify_one();
+        pending().boxed()
+    }
+}
+
+/// A receiver, and a connection to it through a proxy. The proxy breaks the connection at the chunks listed in the
+/// receiver's `then`.
+struct Kit {
+    receiver: Arc<Mutex<Receiver>>,
+    connection: PeerConnection,
+    _folder: tempfile::TempDir,
+    _server: Server,
+    _wire: tokio::task::JoinSet<()>,
+}
+
+async fn kit(then: &[(usize, Then)], bytes_per_second: u64) -> Kit {
+    let receiver = Receiver { then: then.iter().copied().collect(), ..Receiver::default() };
+    let (receiver, breaks) = (Arc::new(Mutex::new(receiver)), Arc::new(Notify::new()));
+    let peer = Peer(Arc::clone(&receiver), Arc::clone(&breaks));
+    let server = serve(bind("127.0.0.1:0", Security::Loopback).await.unwrap(), Arc::new(peer));
+    let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, behind) = (port.local_addr().unwrap().to_string(), server.local_address());
+    let mut wire = tokio::task::JoinSet::new();
+    wire.spawn(async move {
+        loop {
+            let (mut near, _) = port.accept().await.unwrap();
+            let mut far = TcpStream::connect(behind).await.unwrap();
+            let both = tokio::io::copy_bidirectional(&mut near, &mut far);
+            let _ = select(pin!(both), pin!(breaks.notified())).await;
+        }
+    });
+    let identity = Identity { group: 1, node: 1, incarnation: 1 };
+    let rate_limiter = RateLimiter::new(NonZeroU64::new(bytes_per_second).unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let state = State::open_unsynced(folder.path());
+    let level = GroupLevel::new(Arc::clone(&state), LevelOption::default());
+    let source = SnapshotSource { rate_limiter, state };
+    let timing = Timing { heartbeat: BEATS };
+    let log = ConnectionLog::new(identity.node, timing, Default::default());
+    let said = (Refusals::default(), log, level, ProcessExits::default());
+    let network = Network::new(identity, timing, Security::Plaintext, said, source);
+    let peer = super::Peer { address, ..super::Peer::default() };
+    let connection = network.connection(PeerKind::Snapshot, 2, &peer);
+    Kit { receiver, connection, _folder: folder, _server: server, _wire: wire }
+}
+
+/// A state of about three megabytes.
+fn filled(folder: &std::path::Path) -> Arc<State> {
+    let state = State::open_unsynced(folder);
+    let entries: Vec<_> = (0..6)
+        .map(|index| {
+            let value = Bytes::from(vec![index as u8; 500_000]);
+            let command =
+                crate::api::Command::Txn(TxnOp::single(Op::put(format!("k{index}"), value).0));
+            let position = LogPosition { term: 1, node: 1, index };
+            mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) }
+        })
+        .collect();
+    state.apply_for_test(&entries);
+    state
+}
+
+/// A snapshot of the state from `filled`, and the bytes that its transfer sends.
+fn snapshot(folder: &std::path::Path) -> (SnapshotOf, Vec<u8>) {
+    let state = filled(folder);
+    let view = || futures::executor::block_on(state.durable_view()).unwrap();
+    let mut reader = SnapshotReader::new(view());
+    let bytes = std::iter::from_fn(|| reader.next_chunk(1 << 20).unwrap()).flatten().collect();
+    (of(view()), bytes)
+}
+
+fn of(view: mvcc::View) -> SnapshotOf {
+    Snapshot { meta: meta(&view).unwrap(), snapshot: SnapshotData::View(Box::new(view)) }
+}
+
+async fn send(kit: &mut Kit, snapshot: SnapshotOf) -> Result<Vote, Error> {
+    let vote = Vote::new_committed(1, 1);
+    tokio::time::timeout(LONG, kit.connection.send(vote, snapshot)).await.expect("it ends in time")
+}
+
+/// The receiver answers slowly. The timeout of a large message must grow, or the message would time out and be sent
+/// again for ever. The timeout of a small message, such as a heartbeat, stays short.
+#[tokio::test]
+async fn the_timeout_of_large_messages_grows_after_a_timeout() {
+    let mut kit = kit(&[], 1 << 40).await;
+    let late = 3 * kit.connection.timing.election_max();
+    let mut ask = async |bytes: usize| {
+        let (body, option) = (Bytes::from(vec![7; bytes]), RPCOption::new(BEATS));
+        kit.connection.call::<Bytes, Bytes>(method::SNAPSHOT_END, &body, &option).await
+    };
+    ask(0).await.unwrap();
+    kit.receiver.lock().unwrap().takes = late;
+    let large = 1 << 20;
+    ask(large).await.unwrap_err();
+    let mut tries = 0;
+    while ask(large).await.is_err() {
+        tries += 1;
+        assert!(tries < 10);
+    }
+    ask(0).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn a_snapshot_resumes_after_its_connection_broke() {
+    let folder = tempfile::tempdir().unwrap();
+    let (snapshot, expected) = snapshot(folder.path());
+    let then = [(2, Then::BreaksBefore), (3, Then::BreaksBefore), (5, Then::BreaksAfter)];
+    let mut kit = kit(&then, 1 << 40).await;
+    send(&mut kit, snapshot).await.unwrap();
+    let receiver = kit.receiver.lock().unwrap();
+    assert!(receiver.bytes == expected);
+    assert_eq!((receiver.begun, receiver.resumed), (1, 3), "the transfer did not begin again");
+    let chunks = expected.len().div_ceil(CHUNK_BYTES);
+    assert_eq!(receiver.chunks, chunks + 2, "only chunks that had not arrived were sent again");
+    assert!(!kit.connection.source.state.sending.is_any());
+}
+
+#[tokio::test]
+async fn a_restarted_receiver_needs_a_new_snapshot() {
+    let folder = tempfile::tempdir().unwrap();
+    let (snapshot, _) = snapshot(folder.path());
+    let mut kit = kit(&[(2, Then::Forgets)], 1 << 40).await;
+    let error = send(&mut kit, snapshot).await.unwrap_err();
+    assert!(is_lost(&error), "openraft tries again: {error:?}");
+    assert_eq!(kit.receiver.lock().unwrap().resumed, 1);
+    assert!(!kit.connection.source.state.sending.is_any());
+}
+
+#[tokio::test]
+async fn a_refused_chunk_is_not_sent_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let (snapshot, _) = snapshot(folder.path());
+    let mut kit = kit(&[], 1 << 40).await;
+    kit.receiver.lock().unwrap().then.insert(1, Then::BreaksAfter);
+    let peer = Arc::clone(&kit.receiver);
+    // Break the connection at the second chunk, and add a byte to the data that the receiver holds. When the sender
+    // tries to resume, the receiver reports an offset at which no chunk begins.
+    peer.lock().unwrap().then.insert(2, Then::BreaksBefore);
+    let sending = send(&mut kit, snapshot);
+    let meddling = async {
+        while peer.lock().unwrap().chunks < 2 {
+            tokio::task::yield_now().await;
+        }
+        peer.lock().unwrap().bytes.push(0);
+    };
+    let (sent, ()) = futures::future::join(sending, meddling).await;
+    sent.unwrap_err();
+    assert_eq!(peer.lock().unwrap().chunks, 2);
+}
+
+/// While sending, the sender verifies only the checksum of each row, which cannot reveal a missing row. So if the
+/// receiver reports damage, the sender must scan its own tables for missing rows.
+#[tokio::test]
+async fn a_snapshot_refused_as_damaged_starts_a_full_scan_of_the_sender() {
+    let wants_scan =
+        |kit: &Kit| kit.connection.source.state.scan_requested.notified().now_or_never().is_some();
+    let folder = tempfile::tempdir().unwrap();
+    let (snapshot, _) = snapshot(folder.path());
+    let mut kit = kit(&[], 1 << 40).await;
+    kit.receiver.lock().unwrap().is_damaged = true;
+    kit.connection.refused(Reason::Malformed { what: "snapshot: so".to_owned() }.into());
+    assert!(!wants_scan(&kit));
+    let refused = send(&mut kit, snapshot).await.unwrap_err();
+    assert!(matches!(refused.reason(), Reason::Malformed { .. }), "{refused:?}");
+    assert!(wants_scan(&kit));
+}
+
+/// At two megabytes per second, three megabytes take a second and a half.
+#[tokio::test]
+async fn a_snapshot_is_sent_at_the_configured_rate() {
+    let folder = tempfile::tempdir().unwrap();
+    let (snapshot, expected) = snapshot(folder.path());
+    const RATE: u64 = 2_000_000;
+    let mut kit = kit(&[], RATE).await;
+    let begun = Instant::now();
+    // Use a new rate limiter. The old one would credit its idle time to the transfer, which could then end early.
+    kit.connection.source.rate_limiter = RateLimiter::new(NonZeroU64::new(RATE).unwrap());
+    let sending = kit.connection.source.state.sending.clone();
+    assert!(!sending.is_any());
+    let sent = pin!(send(&mut kit, snapshot));
+    let sent = match select(sent, pin!(tokio::task::yield_now())).await {
+        Either::Right(((), sent)) => {
+            assert!(sending.is_any());
+            sent.await
+        }
+        Either::Left(_) => panic!("the transfer cannot be complete already"),
+    };
+    sent.unwrap();
+    assert!(!sending.is_any());
+    let least = Duration::from_secs_f64(expected.len() as f64 / RATE as f64);
+    assert!(begun.elapsed() >= least, "{:?} for {} bytes", begun.elapsed(), expected.len());
+}
+
+/// Other members refuse the calls of this member. Refusals by learners are ignored, except one that says that this
+/// member was removed: any member reports a removal only after the group has committed it.
+#[tokio::test]
+async fn only_refusals_of_voters_count() {
+    let refusals = Refusals::default();
+    let refused = |reason: Reason| Err::<(), Error>(reason.into());
+    let voters = BTreeSet::from([1, 2, 3]);
+    for learner in [1030, 1031, 1032] {
+        refusals.note(learner, &refused(Reason::TimingDiffers));
+    }
+    assert!(refusals.by_too_many(&voters).is_none());
+    refusals.note(2, &refused(Reason::TimingDiffers));
+    assert!(refusals.by_too_many(&voters).is_none(), "this member and one other are a majority");
+    refusals.note(3, &refused(Reason::GroupMismatch));
+    let cause = refusals.by_too_many(&voters).expect("too few members accept this one");
+    assert_eq!(*cause.reason(), Reason::TimingDiffers, "the reason of the first one is reported");
+    // A lost connection leaves an earlier refusal in place; a successful answer clears it.
+    refusals.note(3, &refused(Reason::ConnectionLost));
+    assert!(refusals.by_too_many(&voters).is_some());
+    refusals.note(3, &Ok(()));
+    assert!(refusals.by_too_many(&voters).is_none());
+    // Refusals of members that are no longer voters do not count.
+    refusals.note(3, &refused(Reason::GroupMismatch));
+    assert!(refusals.by_too_many(&BTreeSet::from([1, 2, 1030])).is_some());
+    assert!(refusals.by_too_many(&BTreeSet::from([1, 4, 5])).is_none());
+    assert!(refusals.removed().now_or_never().is_none());
+    refusals.note(1030, &refused(Reason::MemberRemoved { node: 1.into() }));
+    refusals.removed().now_or_never().expect("the removal was committed");
+}
+
+/// The sender's database cannot reuse pages during a transfer, so its file grows. Without the abort, a receiver that
+/// takes ten seconds for each chunk would keep the file growing for days.
+#[tokio::test]
+async fn a_snapshot_that_is_too_slow_is_aborted() {
+    let folder = tempfile::tempdir().unwrap();
+    let (snapshot, _) = snapshot(folder.path());
+    let mut kit = kit(&[], 1 << 40).await;
+    // Enforce the minimum rate from the start. The configured rate is so high that any real transfer is too slow.
+    kit.connection.source.rate_limiter = kit.connection.source.rate_limiter.clone().impatient();
+    let error = send(&mut kit, snapshot).await.unwrap_err();
+    let Reason::TransferTooSlow { bytes, .. } = *error.reason() else { panic!("{error:?}") };
+    assert_eq!(
+        kit.receiver.lock().unwrap().bytes.len() as u64,
+        bytes,
+        "nothing was sent after that"
+    );
+    assert!(!kit.connection.source.state.sending.is_any(), "the view is closed");
+    kit.connection.source.state.check().expect("the sender has not failed");
+}
+
+/// The sender's database cannot reuse pages during a transfer, so without the abort the writes of a busy group would
+/// fill the leader's disk. During the next attempt, writes can reuse the pages that the aborted attempt has released.
+#[tokio::test]
+async fn a_snapshot_is_aborted_if_the_file_grows_too_much_and_a_later_one_succeeds() {
+    let folder = tempfile::tempdir().unwrap();
+    let state = filled(folder.path());
+    let mut kit = kit(&[], 1 << 40).await;
+    let disk = lmdb::DiskSpace { all: 1 << 30, left: 6 << 20 };
+    *kit.connection.source.state.pretended.lock().unwrap() = Some(disk);
+    let mut given_up = 0;
+    loop {
+        let view = state.durable_view().await.unwrap();
+        let (receiver, begun) = (Arc::clone(&kit.receiver), Instant::now());
+        let before = receiver.lock().unwrap().chunks;
+        let writing = async {
+            while receiver.lock().unwrap().chunks == before {
+                tokio::task::yield_now().await;
+            }
+            state.rewrite_for_test(300);
+        };
+        let (sent, ()) = futures::future::join(send(&mut kit, of(view)), writing).await;
+        let Err(error) = sent else { break };
+        assert!(matches!(error.reason(), Reason::TransferTooSlow { .. }), "{error:?}");
+        assert!(begun.elapsed() >= PAUSE, "openraft begins the next one at once");
+        assert!(!kit.connection.source.state.sending.is_any());
+        given_up += 1;
+    }
+    assert!((1..10).contains(&given_up), "{given_up}");
+}
+
+/// Changes a byte of a value in the file of an open state.
+fn damage(folder: &std::path::Path, value: &[u8]) {
+    use std::os::unix::fs::FileExt;
+    let path = folder.join("state-000001/data.mdb");
+    let bytes = std::fs::read(&path).unwrap();
+    let at = bytes.windows(value.len()).position(|window| window == value).expect("it is there");
+    let file = std::fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(&[value[0] ^ 1], at as u64).unwrap();
+}
+
+/// If the sender sent damaged rows, the receiver would refuse the snapshot, and the sender would repeat it for ever.
+#[tokio::test]
+async fn damaged_rows_are_not_sent_and_stop_the_sender() {
+    let folder = tempfile::tempdir().unwrap();
+    for (voters, is_spare) in [(3, true), (1, false)] {
+        let folder = folder.path().join(format!("{voters}"));
+        std::fs::create_dir(&folder).unwrap();
+        let (snapshot, _) = snapshot(&folder);
+        let peer =
+            |id: u64| (id, crate::raft::Peer { address: format!("a:{id}"), incarnation: id });
+        // The group also has a learner without data.
+        let nodes = (1..=voters + 1).map(peer).collect::<BTreeMap<_, _>>();
+        let members = crate::raft::Membership::new(vec![(1..=voters).collect()], nodes).unwrap();
+        damage(&folder, &[3; 1000]);
+        let mut kit = kit(&[], 1 << 40).await;
+        // A sender with damaged rows stops only if the other voters are a majority without it. To test that it decides
+        // this from its current membership, apply one that the snapshot does not contain.
+        let position = LogPosition { term: 1, node: 1, index: 9 };
+        let body = EntryBody::Membership(members.to_bytes());
+        kit.connection.source.state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);
+        let error = send(&mut kit, snapshot).await.unwrap_err();
+        assert!(matches!(error.reason(), Reason::Corrupt { .. }), "{error:?}");
+        let fault = kit.connection.source.state.check().err();
+        let expected = is_spare.then(|| error.reason().clone());
+        assert_eq!(fault.map(|it| it.reason().clone()), expected, "{voters} voters");
+    }
+}

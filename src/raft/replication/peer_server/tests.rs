@@ -1,0 +1,541 @@
+//! Tests of `PeerServer`, which handles the messages of other members. Each test acts as the leader.
+
+use super::*;
+use crate::mvcc::{self, EntryBody, LogPosition, SnapshotReader};
+use crate::raft::bootstrap::identity::{Identity, Records};
+use crate::raft::bootstrap::{BootstrapState, Founders};
+use crate::raft::config::{History, Quota, Retention, Timing};
+use crate::raft::exits::processes::ProcessExits;
+use crate::raft::format::log_id;
+use crate::raft::leadership::tracker::LeadershipTerm;
+use crate::raft::levels::group_level::LevelOption;
+use crate::raft::log::LogStore;
+use crate::raft::log::tests::seam::{self, Disk};
+use crate::raft::member::{MemberParts, RaftMember};
+use crate::raft::replication::network::SNAPSHOT_RATE;
+use crate::raft::state::State;
+use crate::raft::{Entry, EntryPayload, Membership, Peer};
+use crate::wire::Security;
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+use std::path::Path;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const LONG: Duration = Duration::from_secs(20);
+
+fn membership() -> Membership {
+    let peers = BTreeMap::from([1, 2, 3].map(|id| (id, Peer::default())));
+    Membership::new(vec![BTreeSet::from([1, 2, 3])], peers).unwrap()
+}
+
+/// A member that receives only the messages of the test.
+async fn member(folder: &Path) -> RaftMember {
+    member_at(folder, SNAPSHOT_RATE).await
+}
+
+/// Like `member`, with the given rate for sending snapshots.
+async fn member_at(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
+    let log = LogStore::open(&folder.join("raft"), 64 << 20).unwrap();
+    let state = State::open(folder, 64 << 20).unwrap();
+    let bootstrap =
+        BootstrapState::new(Founders::alone("group"), Records::open(&log).await.unwrap());
+    let identity = Identity { group: 1, node: 2, incarnation: 1 };
+    let retention = Retention { snapshot_every: 1000, kept: 1000, ..Retention::default() };
+    let timing = Timing::default();
+    let history = History::All;
+    let quota = Quota::default();
+    let security = Security::Plaintext;
+    let parts = MemberParts {
+        traffic: Default::default(),
+        log_dir: None,
+        slow_request: Duration::MAX,
+        profile: crate::types::MemberProfile::empty(),
+        identity,
+        timing,
+        quota,
+        history,
+        retention,
+        snapshot_rate,
+        log,
+        state,
+        bootstrap,
+        security,
+        level: LevelOption::default(),
+        detects_exits: true,
+        exits: ProcessExits::default(),
+    };
+    RaftMember::start(parts).await.unwrap()
+}
+
+/// The chunks of a snapshot whose last applied entry is `body`, at `position`.
+fn snapshot(position: LogPosition, body: EntryBody) -> Vec<Bytes> {
+    let folder = tempfile::tempdir().unwrap();
+    let state = State::open_unsynced(folder.path());
+    state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);
+    let flushed = futures::executor::block_on(state.durable_view()).unwrap();
+    let mut reader = SnapshotReader::new(flushed);
+    std::iter::from_fn(|| reader.next_chunk(1000).unwrap()).collect()
+}
+
+/// The leader that the test plays.
+struct LeaderTracker {
+    server: Arc<PeerServer>,
+    node: u64,
+    term: u64,
+}
+
+impl LeaderTracker {
+    fn at(&self, index: u64) -> LogPosition {
+        LogPosition { term: self.term, node: self.node, index }
+    }
+
+    fn vote(&self) -> Vote {
+        Vote { leader_id: *log_id(self.at(0)).committed_leader_id(), committed: true }
+    }
+
+    fn entry(&self, index: u64) -> Entry {
+        let payload = match index {
+            0 => EntryPayload::Membership(membership()),
+            _ => EntryPayload::Blank,
+        };
+        Entry::new(log_id(self.at(index)), payload)
+    }
+
+    async fn call(&self, kind: PeerKind, number: u16, body: Bytes) -> Bytes {
+        let answer = Arc::clone(&self.server).call(kind, self.node, number, body);
+        timeout(LONG, answer).await.expect("it ends in time").unwrap()
+    }
+
+    /// Sends entries of this leader's term, with the indexes `from..to`.
+    async fn append(&self, from: u64, to: u64, committed: Option<u64>) {
+        self.append_of(self, from, to, committed).await;
+    }
+
+    /// Sends entries that an earlier leader has written.
+    async fn append_of(&self, writer: &Self, from: u64, to: u64, committed: Option<u64>) {
+        let request = AppendEntriesRequest::<Types> {
+            vote: self.vote(),
+            prev_log_id: from.checked_sub(1).map(|index| log_id(writer.at(index))),
+            entries: (from..to).map(|index| writer.entry(index)).collect(),
+            leader_commit: committed.map(|index| log_id(writer.at(index))),
+        };
+        self.call(PeerKind::Raft, method::APPEND, request.to_bytes()).await;
+    }
+
+    /// Sends a snapshot whose last entry is at `index`.
+    async fn install(&self, index: u64) -> Vote {
+        self.install_of(self, index).await
+    }
+
+    /// Sends a snapshot whose last entry, at `index`, was written by the leader `writer`.
+    async fn install_of(&self, writer: &Self, index: u64) -> Vote {
+        self.call(PeerKind::Snapshot, method::SNAPSHOT_BEGIN, Bytes::new()).await;
+        let mut offset = 0_u64;
+        for chunk in snapshot(writer.at(index), EntryBody::Membership(membership().to_bytes())) {
+            let body = [&offset.to_bytes()[..], &chunk].concat();
+            self.call(PeerKind::Snapshot, method::SNAPSHOT_CHUNK, body.into()).await;
+            offset += chunk.len() as u64;
+        }
+        let answer =
+            self.call(PeerKind::Snapshot, method::SNAPSHOT_END, self.vote().to_bytes()).await;
+        Vote::from_bytes(answer).unwrap()
+    }
+}
+
+/// The mistake is the sender's. If the receiver treated it as a fault of its own storage, the receiver would stop.
+#[tokio::test]
+async fn a_snapshot_with_an_unreadable_membership_is_refused_as_malformed() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut draft = State::open_unsynced(folder.path()).draft().unwrap();
+    let body = EntryBody::Membership(Bytes::from_static(b"of another version"));
+    for chunk in snapshot(LogPosition { term: 1, node: 1, index: 1 }, body) {
+        draft.push(&chunk).unwrap();
+    }
+    let refused = finish(draft).map(drop);
+    assert!(matches!(refused, Err(LoadError::Malformed(_))), "{refused:?}");
+}
+
+/// Installing the snapshot would move openraft's log position backwards, which panics in a build with assertions.
+#[tokio::test]
+async fn a_snapshot_that_the_log_covers_is_acknowledged_and_not_installed() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = member(folder.path()).await;
+    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
+    let leader = LeaderTracker { server, node: 1, term: 3 };
+    leader.append(0, 4, None).await;
+    assert_eq!(leader.install(2).await, leader.vote());
+    assert_eq!(member.context.progress().applied, None, "nothing was installed");
+    // The log is unchanged, so the leader can append after its last entry.
+    leader.append(4, 5, Some(4)).await;
+    timeout(LONG, member.context.applied(4)).await.expect("it ends in time").unwrap();
+}
+
+/// The log id of an entry names the leader that wrote the entry, which need not be the sender of the snapshot.
+#[tokio::test]
+async fn a_snapshot_with_entries_of_an_earlier_leader_is_acknowledged() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = member(folder.path()).await;
+    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
+    let older = LeaderTracker { server: Arc::clone(&server), node: 1, term: 3 };
+    let leader = LeaderTracker { server, node: 3, term: 4 };
+    leader.append_of(&older, 0, 4, None).await;
+    assert_eq!(leader.install_of(&older, 2).await, leader.vote());
+    assert_eq!(member.context.progress().applied, None, "nothing was installed");
+    // The earlier leader learns that it was replaced.
+    assert_eq!(older.install(3).await, leader.vote());
+    leader.append_of(&older, 4, 5, Some(4)).await;
+    timeout(LONG, member.context.applied(4)).await.expect("it ends in time").unwrap();
+}
+
+/// The leader sends the same snapshot again after the member's restart. The member has nothing to write to its log
+/// then, so it would never answer if it waited for a log write before the acknowledgement.
+#[tokio::test]
+async fn an_installed_snapshot_is_acknowledged_after_a_restart() {
+    let folder = tempfile::tempdir().unwrap();
+    for _ in 0..2 {
+        let member = member(folder.path()).await;
+        let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
+        let leader = LeaderTracker { server, node: 1, term: 3 };
+        assert_eq!(leader.install(2).await, leader.vote());
+        assert_eq!(member.context.progress().applied, Some(2));
+        leader.append(3, 3, Some(2)).await;
+        drop(leader);
+        drop(member.stop(LONG).await);
+    }
+}
+
+/// The log has entries of a deposed leader that conflict with the snapshot. If they were still on the disk after the
+/// installation, a loss of power would leave a log that contradicts the state, and the member could not start.
+#[tokio::test]
+async fn a_snapshot_is_installed_after_conflicting_entries_are_removed_from_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = member(folder.path()).await;
+    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
+    let deposed = LeaderTracker { server: Arc::clone(&server), node: 1, term: 3 };
+    deposed.append(0, 6, Some(0)).await;
+    let leader = LeaderTracker { server, node: 3, term: 4 };
+    // Send an empty append, so that the member writes the new leader's vote before the test stalls the disk.
+    leader.append(0, 0, None).await;
+    let disk = seam::of(&folder.path().join("raft"));
+    disk.set(Disk::Holds);
+    let mut install = pin!(leader.install(3));
+    let waited = timeout(Duration::from_millis(200), install.as_mut()).await;
+    assert!(waited.is_err(), "the installation waits for the log's disk");
+    assert_eq!(member.context.progress().applied, Some(0), "nothing was installed");
+    disk.set(Disk::Works);
+    assert_eq!(install.await, leader.vote());
+    assert_eq!(member.context.progress().applied, Some(3));
+}
+
+/// A failed member must not take part in the comparison of state hashes, nor send its state to repair another member.
+#[tokio::test]
+async fn a_member_shares_its_checkpoints_and_state_until_it_fails() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = member(folder.path()).await;
+    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
+    let leader = LeaderTracker { server: Arc::clone(&server), node: 1, term: 3 };
+    leader.append(0, 20, Some(19)).await;
+    timeout(LONG, member.context.applied(19)).await.expect("it ends in time").unwrap();
+    let said = leader.call(PeerKind::Raft, method::HASH_CHECKPOINTS, Bytes::new()).await;
+    assert_eq!(said, member.context.report().to_bytes());
+    let report = crate::raft::integrity::hash_checkpoints::HashReport::from_bytes(said).unwrap();
+    assert_eq!(report.quota, Some(member.context.quota.0));
+    assert_eq!(report.checkpoints, member.context.state.report().checkpoints);
+    let at = leader.call(PeerKind::Snapshot, method::REPAIR_BEGIN, 7_u64.to_bytes()).await;
+    assert_eq!(LogId::from_bytes(at).unwrap(), log_id(leader.at(19)), "the position of the state");
+    let mut draft = member.context.state.draft().unwrap();
+    let mut offset = 0u64;
+    loop {
+        let next = (7_u64, offset).to_bytes();
+        let next = leader.call(PeerKind::Snapshot, method::REPAIR_NEXT, next).await;
+        if next.is_empty() {
+            break;
+        }
+        offset += next.len() as u64;
+        draft.push(&next).unwrap();
+    }
+    let seeded = draft.finish().unwrap().view().unwrap();
+    assert_eq!(
+        (seeded.applied().map(|at| at.index), seeded.hash()),
+        (Some(19), member.context.state.summary().1)
+    );
+
+    let call = async |kind, number, body: &'static [u8]| {
+        let answer = Arc::clone(&server).call(kind, 1, number, Bytes::from_static(body));
+        timeout(LONG, answer).await.expect("it ends in time").unwrap_err().reason().clone()
+    };
+    let calls =
+        [(PeerKind::Raft, method::HASH_CHECKPOINTS), (PeerKind::Snapshot, method::REPAIR_BEGIN)];
+    for (kind, number) in calls {
+        let reason = call(kind, number, b"more").await;
+        assert!(matches!(reason, Reason::Malformed { .. }), "{reason:?}");
+    }
+    // Three invalid requests: an unknown transfer id, a wrong offset, and a message that is too short.
+    for body in [&[0; 16][..], b"\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x01", b"short"] {
+        let reason = call(PeerKind::Snapshot, method::REPAIR_NEXT, body).await;
+        assert!(matches!(reason, Reason::Malformed { .. }), "{reason:?}");
+    }
+    let differs = Reason::StateDiffers { index: 1, own: 1, others: 2 };
+    member.context.state.fail(crate::error::Fault::from_reason(differs.clone()));
+    for (kind, number) in calls {
+        let body: &[u8] = if number == method::HASH_CHECKPOINTS { b"" } else { &[0; 8] };
+        assert_eq!(call(kind, number, body).await, differs);
+    }
+}
+
+/// Snapshots, and states that are sent to repair another member, count towards the same rate limit.
+#[tokio::test]
+async fn a_repair_source_sends_at_the_rate_of_snapshots() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = member_at(folder.path(), NonZeroU64::new(1 << 20).unwrap()).await;
+    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
+    let leader = LeaderTracker { server, node: 1, term: 3 };
+    leader.append(0, 20, Some(19)).await;
+    timeout(LONG, member.context.applied(19)).await.expect("it ends in time").unwrap();
+    leader.call(PeerKind::Snapshot, method::REPAIR_BEGIN, 7_u64.to_bytes()).await;
+    let begun = Instant::now();
+    // Use up the rate limit before the repair's first chunk, as two snapshot chunks for another member would.
+    for _ in 0..2 {
+        let _ = poll_immediate(pin!(member.context.rate_limiter.after(512 << 10))).await;
+    }
+    leader.call(PeerKind::Snapshot, method::REPAIR_NEXT, (7_u64, 0_u64).to_bytes()).await;
+    assert!(begun.elapsed() >= Duration::from_millis(500), "{:?}", begun.elapsed());
+}
+
+/// In a repair, another member replaces its state with a copy of this member's. While the members' state hashes differ
+/// and no hash has a majority, this member's state may be wrong, and a second copy could give it a majority.
+#[tokio::test]
+async fn a_state_is_not_sent_for_a_repair_while_no_hash_has_a_majority() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = member(folder.path()).await;
+    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
+    let leader = LeaderTracker { server, node: 1, term: 3 };
+    leader.append(0, 4, Some(3)).await;
+    timeout(LONG, member.context.applied(3)).await.expect("it ends in time").unwrap();
+    let others = Verdict::Others { index: 3, nodes: [1].into() };
+    let verdicts = [Verdict::Unknown, Verdict::Equal, Verdict::Undecided { index: 3 }, others];
+    for verdict in verdicts {
+        member.context.compared.send_replace(verdict.clone());
+        let answer = leader.try_call(method::REPAIR_BEGIN, 7_u64.to_bytes()).await;
+        match verdict {
+            Verdict::Undecided { .. } => {
+                let reason = answer.unwrap_err().reason().clone();
+                assert!(matches!(reason, Reason::Malformed { .. }), "{reason:?}");
+                leader.try_call(method::REPAIR_NEXT, (7_u64, 0_u64).to_bytes()).await.unwrap_err();
+            }
+            _ => {
+                answer.unwrap();
+                let piece =
+                    leader.try_call(method::REPAIR_NEXT, (7_u64, 0_u64).to_bytes()).await.unwrap();
+                assert!(!piece.is_empty(), "{verdict:?}");
+                // Read the transfer to its end, so that the next iteration cannot continue it.
+                let end = (7_u64, piece.len() as u64).to_bytes();
+                assert!(leader.try_call(method::REPAIR_NEXT, end).await.unwrap().is_empty());
+            }
+        }
+    }
+}
+
+/// A receiver, a leader, and the chunks of a snapshot.
+async fn incoming(folder: &Path) -> (RaftMember, LeaderTracker, Vec<Bytes>) {
+    let member = member(folder).await;
+    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
+    let leader = LeaderTracker { server, node: 1, term: 1 };
+    let chunks = snapshot(leader.at(5), EntryBody::Membership(membership().to_bytes()));
+    (member, leader, chunks.iter().flat_map(halves).collect())
+}
+
+fn halves(chunk: &Bytes) -> [Bytes; 2] {
+    let middle = chunk.len() / 2;
+    [chunk.slice(..middle), chunk.slice(middle..)]
+}
+
+fn chunk(offset: u64, chunk: &Bytes) -> Bytes {
+    [&offset.to_bytes()[..], chunk].concat().into()
+}
+
+impl LeaderTracker {
+    async fn try_call(&self, number: u16, body: Bytes) -> Result<Bytes, Error> {
+        let answer = Arc::clone(&self.server).call(PeerKind::Snapshot, self.node, number, body);
+        timeout(LONG, answer).await.expect("it ends in time")
+    }
+
+    async fn received(&self, transfer: u64) -> Option<u64> {
+        let answer = self.try_call(method::SNAPSHOT_RESUME, transfer.to_bytes()).await;
+        Option::<u64>::from_bytes(answer.unwrap()).unwrap()
+    }
+}
+
+#[tokio::test]
+async fn a_transfer_resumes_at_the_last_received_byte() {
+    let folder = tempfile::tempdir().unwrap();
+    let (member, leader, chunks) = incoming(folder.path()).await;
+    assert_eq!(leader.received(7).await, None);
+    leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
+    assert_eq!((leader.received(7).await, leader.received(8).await), (Some(0), None));
+    let mut offset = 0;
+    for bytes in &chunks {
+        let message = chunk(offset, bytes);
+        leader.try_call(method::SNAPSHOT_CHUNK, message.clone()).await.unwrap();
+        offset += bytes.len() as u64;
+        assert_eq!(leader.received(7).await, Some(offset));
+        // A repeated or early chunk changes nothing.
+        leader.try_call(method::SNAPSHOT_CHUNK, message).await.unwrap_err();
+        leader.try_call(method::SNAPSHOT_CHUNK, chunk(offset + 1, bytes)).await.unwrap_err();
+        assert_eq!(leader.received(7).await, Some(offset));
+    }
+    let vote = leader.vote().to_bytes();
+    leader.try_call(method::SNAPSHOT_END, vote).await.unwrap();
+    assert_eq!(member.context.progress().applied, Some(5));
+    assert_eq!(leader.received(7).await, None, "the transfer has ended");
+}
+
+/// A dropped call leaves its chunk either complete or not begun.
+#[tokio::test]
+async fn a_chunk_of_a_dropped_call_is_complete_or_not_begun() {
+    let folder = tempfile::tempdir().unwrap();
+    let (member, leader, chunks) = incoming(folder.path()).await;
+    leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
+    let mut offset = 0;
+    for (number, bytes) in chunks.iter().enumerate() {
+        let end = offset + bytes.len() as u64;
+        let mut call = Box::pin(leader.try_call(method::SNAPSHOT_CHUNK, chunk(offset, bytes)));
+        for _ in 0..number % 3 {
+            let _ = futures::poll!(&mut call);
+        }
+        drop(call);
+        match leader.received(7).await {
+            Some(received) if received == end => assert!(number % 3 > 0),
+            received => {
+                assert_eq!((received, number % 3), (Some(offset), 0));
+                leader.try_call(method::SNAPSHOT_CHUNK, chunk(offset, bytes)).await.unwrap();
+            }
+        }
+        offset = end;
+    }
+    leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes()).await.unwrap();
+    assert_eq!(member.context.progress().applied, Some(5));
+}
+
+/// The validation of a snapshot can take longer than a call's timeout. The sender's repeated call gets the result.
+#[tokio::test]
+async fn validation_continues_after_its_call_is_dropped() {
+    let folder = tempfile::tempdir().unwrap();
+    let (member, leader, chunks) = incoming(folder.path()).await;
+    leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
+    let mut offset = 0;
+    for bytes in &chunks {
+        leader.try_call(method::SNAPSHOT_CHUNK, chunk(offset, bytes)).await.unwrap();
+        offset += bytes.len() as u64;
+    }
+    for _ in 0..3 {
+        let mut call = Box::pin(leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes()));
+        let _ = futures::poll!(&mut call);
+        drop(call);
+    }
+    leader.try_call(method::SNAPSHOT_CHUNK, chunk(offset, &chunks[0])).await.unwrap_err();
+    leader.try_call(method::SNAPSHOT_BEGIN, 8_u64.to_bytes()).await.unwrap();
+    assert_eq!(leader.received(8).await, Some(0), "another snapshot can begin");
+    leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes()).await.unwrap_err();
+
+    leader.try_call(method::SNAPSHOT_BEGIN, 9_u64.to_bytes()).await.unwrap();
+    let mut offset = 0;
+    for bytes in &chunks {
+        leader.try_call(method::SNAPSHOT_CHUNK, chunk(offset, bytes)).await.unwrap();
+        offset += bytes.len() as u64;
+    }
+    let mut call = Box::pin(leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes()));
+    let _ = futures::poll!(&mut call);
+    drop(call);
+    leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes()).await.unwrap();
+    assert_eq!(member.context.progress().applied, Some(5));
+}
+
+/// An unfinished snapshot must not take disk space for ever if its sender has ended or no longer leads.
+#[tokio::test]
+async fn an_idle_snapshot_is_dropped() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_member, leader, chunks) = incoming(folder.path()).await;
+    leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
+    leader.try_call(method::SNAPSHOT_CHUNK, chunk(0, &chunks[0])).await.unwrap();
+    let snapshots = &leader.server.snapshots;
+    assert!(snapshots.take_idle().is_none());
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(301)).await;
+    tokio::time::resume();
+    assert!(snapshots.take_idle().is_some());
+    assert_eq!(leader.received(7).await, None);
+}
+
+#[tokio::test]
+async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_member, leader, chunks) = incoming(folder.path()).await;
+    leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
+    leader.try_call(method::SNAPSHOT_CHUNK, chunk(0, &chunks[0])).await.unwrap();
+    leader.try_call(method::SNAPSHOT_BEGIN, 8_u64.to_bytes()).await.unwrap();
+    assert_eq!((leader.received(7).await, leader.received(8).await), (None, Some(0)));
+    // The sender has an older version, which sends no transfer id.
+    leader.try_call(method::SNAPSHOT_BEGIN, Bytes::new()).await.unwrap();
+    assert_eq!((leader.received(8).await, leader.received(0).await), (None, None));
+    leader.try_call(method::SNAPSHOT_BEGIN, Bytes::from_static(&[1, 2])).await.unwrap_err();
+    leader.try_call(method::SNAPSHOT_RESUME, Bytes::new()).await.unwrap_err();
+    // The receiver keeps four unfinished snapshots, one for each sender. A fifth sender displaces the snapshot that has
+    // been idle longest.
+    leader.try_call(method::SNAPSHOT_BEGIN, 9_u64.to_bytes()).await.unwrap();
+    for node in 2..5 {
+        let other = LeaderTracker { server: Arc::clone(&leader.server), node, term: 1 };
+        other.try_call(method::SNAPSHOT_BEGIN, node.to_bytes()).await.unwrap();
+    }
+    assert_eq!(leader.received(9).await, Some(0));
+    let fifth = LeaderTracker { server: Arc::clone(&leader.server), node: 5, term: 1 };
+    fifth.try_call(method::SNAPSHOT_BEGIN, 5_u64.to_bytes()).await.unwrap();
+    let second = LeaderTracker { server: Arc::clone(&leader.server), node: 2, term: 1 };
+    assert_eq!((leader.received(9).await, second.received(2).await), (Some(0), None));
+}
+
+/// A defragmentation's copy of the state takes the disk space that a snapshot needs. The arriving snapshot stops the
+/// defragmentation, and the receiver must wait until the space is free. If it refused the snapshot at once, the
+/// defragmentation would go on, and the sender would be refused again and again.
+#[tokio::test]
+async fn a_snapshot_waits_for_the_space_of_a_stopped_defragmentation() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = member(folder.path()).await;
+    let leader = LeaderTracker {
+        server: Arc::new(PeerServer::new(Arc::clone(&member.context))),
+        node: 1,
+        term: 1,
+    };
+    let state = Arc::clone(&member.context.state);
+    let copying = state.pretend_to_copy();
+    let disk = |left| Some(crate::lmdb::DiskSpace { all: 1 << 30, left });
+    *state.pretended.lock().unwrap() = disk(0);
+    let mut call = Box::pin(leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()));
+    let early = timeout(Duration::from_millis(100), &mut call).await;
+    assert!(early.is_err(), "{early:?}");
+    *state.pretended.lock().unwrap() = disk(1 << 30);
+    drop(copying);
+    call.await.unwrap();
+}
+
+/// A leader that has crashed can leave its connections open without answering.
+#[tokio::test(start_paused = true)]
+async fn calls_to_a_replaced_leader_are_abandoned_after_a_heartbeat() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = member(folder.path()).await;
+    let context = &member.context;
+    let led_by = |term, leader| LeadershipTerm { term, leader, ..LeadershipTerm::default() };
+    let before = led_by(1, Some(1));
+    let mut given_up = Box::pin(context.leader.wait_until_replaced(&before));
+    // Neither a term without a leader nor the re-election of the same leader counts as a replacement.
+    for now in [before.clone(), led_by(2, None), led_by(3, Some(1))] {
+        context.leader.publish_for_test(now);
+        let waits = timeout(Duration::from_secs(1), &mut given_up).await;
+        assert!(waits.is_err(), "no other member leads");
+    }
+    context.leader.publish_for_test(led_by(4, Some(3)));
+    let begun = Instant::now();
+    given_up.await;
+    assert!(begun.elapsed() >= context.timing.heartbeat, "the old leader had time to answer");
+}

@@ -1,0 +1,276 @@
+//! Joins the writes of several calls into one round of replication, on the leader.
+//!
+//! A round costs every member a sync of its log and several wake-ups of threads, however few writes it carries. Callers
+//! that write again as soon as they have their answer fall into groups that take turns: each group waits for the round
+//! of the other one, and then for its own. So the leader holds writes back until the callers of the last round are
+//! back.
+//!
+//! ```text
+//! without   ├─ round of A ─┼─ round of B ─┼─ round of A ─┼─ round of B ─┤    a write takes two rounds
+//! with      ├─ round of A and B ─┤ they return ├─ round of A and B ─┤        one round, and the way back
+//! ```
+//!
+//! That pays only if the callers do return soon. Each time they do not, the leader passes on twice as many calls
+//! without holding them, before it tries again.
+//!
+//! Invariants
+//! - A write is held while the latest round runs, but no longer than [`ROUND_MAX`], and then for at most twice the time
+//!   of that round. A caller that was alone in the latest round is not held, unless others have come.
+//! - The writes of a call whose future is dropped while they are held are never appended.
+
+use crate::logging::{Library, quietly};
+use crate::poison::IgnorePoison;
+use crate::raft::state::state_machine::Raft;
+use crate::raft::{Payload, Types};
+use futures::future::{Either, select};
+use futures::stream::BoxStream;
+use openraft::errors::Fatal;
+use openraft::raft::WriteResult;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, timeout_at};
+
+/// The next round does not wait for a round that takes longer than this.
+const ROUND_MAX: Duration = Duration::from_millis(20);
+/// A round with this many writes or bytes is large enough: waiting for more would only leave the members idle.
+const ENOUGH_WRITES: usize = 256;
+const ENOUGH_BYTES: usize = 128 << 10;
+/// The most calls that are passed on between two attempts to hold writes.
+const SKIPS_MAX: u32 = 256;
+
+/// openraft's answers to the writes of a call, in order.
+pub(crate) type WriteAnswers = BoxStream<'static, Result<WriteResult<Types>, Fatal<Types>>>;
+
+/// Passes writes to openraft, at once or together with others.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GroupCommit(Arc<(Mutex<Rounds>, Notify)>);
+
+#[derive(Debug, Default)]
+struct Rounds {
+    latest: Option<Round>,
+    held: Vec<HeldCall>,
+    held_size: CallSize,
+    /// How many more calls are passed on at once, and how many after the next failure.
+    skips: u32,
+    next_skips: u32,
+    /// Whether the task runs that appends held writes.
+    is_open: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    number: u64,
+    began: Instant,
+    /// The time after which the next round no longer waits for this one, nor for its callers.
+    until: Instant,
+    calls: usize,
+    /// How many of its calls are not answered.
+    unanswered: usize,
+    /// How many writes the next round waits for: those of this round, and those that have arrived during it.
+    expected: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct CallSize {
+    writes: usize,
+    bytes: usize,
+}
+
+impl CallSize {
+    fn is_enough(self) -> bool {
+        self.writes >= ENOUGH_WRITES || self.bytes >= ENOUGH_BYTES
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self { writes: self.writes + other.writes, bytes: self.bytes + other.bytes }
+    }
+}
+
+struct HeldCall {
+    payloads: Vec<Payload>,
+    appended: oneshot::Sender<(WriteAnswers, InRound)>,
+}
+
+impl std::fmt::Debug for HeldCall {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} writes", self.payloads.len())
+    }
+}
+
+/// Counts a call as unanswered until it is dropped.
+pub(crate) struct InRound {
+    owner: GroupCommit,
+    number: u64,
+}
+
+impl Drop for InRound {
+    fn drop(&mut self) {
+        let mut rounds = self.owner.rounds();
+        let Some(round) = rounds.latest.as_mut().filter(|it| it.number == self.number) else {
+            return;
+        };
+        round.unanswered -= 1;
+        if round.unanswered > 0 {
+            return;
+        }
+        let now = Instant::now();
+        if now < round.until {
+            round.until = now + 2 * (now - round.began);
+        }
+        if !rounds.held.is_empty() {
+            self.owner.0.1.notify_one();
+        }
+    }
+}
+
+impl Rounds {
+    /// The time until which held writes of this size have to wait for more. `None` if they make a complete round.
+    fn waits_until(&self, size: CallSize) -> Option<Instant> {
+        let round = self.latest?;
+        let are_all_back = round.unanswered == 0 && size.writes >= round.expected;
+        (!size.is_enough() && !are_all_back).then_some(round.until)
+    }
+
+    /// Begins a round, and returns its number.
+    fn begin(&mut self, calls: usize, writes: usize) -> u64 {
+        let (number, began) = (self.latest.map_or(0, |it| it.number + 1), Instant::now());
+        let (until, unanswered, expected) = (began + ROUND_MAX, calls, writes);
+        self.latest = Some(Round { number, began, until, calls, unanswered, expected });
+        number
+    }
+}
+
+impl GroupCommit {
+    fn rounds(&self) -> MutexGuard<'_, Rounds> {
+        self.0.0.lock().ignore_poison()
+    }
+
+    /// Passes writes to openraft. Keep the second result until they are answered. `None` means that openraft has
+    /// ended, and that nothing was appended.
+    pub(crate) async fn append(
+        &self,
+        raft: &Raft,
+        batch: &[&Payload],
+    ) -> Option<(WriteAnswers, Option<InRound>)> {
+        let in_round = match self.hold(batch) {
+            Ok(appended) => return appended.await.ok().map(|(answers, it)| (answers, Some(it))),
+            Err(in_round) => in_round,
+        };
+        let payloads = (0..batch.len()).map(|at| batch[at].clone());
+        let answers = quietly(Library::Openraft, pin!(raft.client_write_many(payloads))).await;
+        Some((answers.ok()?, in_round))
+    }
+
+    /// Holds the writes of a call back. Fails if the caller has to append them at once.
+    fn hold(
+        &self,
+        batch: &[&Payload],
+    ) -> Result<oneshot::Receiver<(WriteAnswers, InRound)>, Option<InRound>> {
+        let bytes = batch.iter().map(|payload| payload.proposal.bytes().len()).sum();
+        let size = CallSize { writes: batch.len(), bytes };
+        let mut rounds = self.rounds();
+        // A call stays in `held` after its caller has given up. The last condition keeps `held` bounded if openraft
+        // stalls.
+        if rounds.skips > 0 || !rounds.is_open || rounds.held_size.is_enough() {
+            rounds.skips = rounds.skips.saturating_sub(1);
+            return Err(None);
+        }
+        let is_first = rounds.held.is_empty();
+        if is_first && rounds.waits_until(size).is_none_or(|until| until <= Instant::now()) {
+            return Err(Some(InRound {
+                owner: self.clone(),
+                number: rounds.begin(1, size.writes),
+            }));
+        }
+        if let Some(round) = rounds.latest.as_mut().filter(|round| round.unanswered > 0) {
+            round.expected += size.writes;
+        }
+        let (appended, receiver) = oneshot::channel();
+        rounds.held.push(HeldCall { payloads: batch.iter().copied().cloned().collect(), appended });
+        rounds.held_size = rounds.held_size.plus(size);
+        if is_first || rounds.waits_until(rounds.held_size).is_none() {
+            self.0.1.notify_one();
+        }
+        Ok(receiver)
+    }
+
+    /// The task that appends held writes. It passes all calls of a round to openraft in one poll, so that openraft
+    /// appends them together.
+    pub(crate) async fn run(self, raft: Raft) {
+        let _open = Open::new(&self);
+        loop {
+            for (HeldCall { payloads, mut appended }, in_round) in self.next_round().await {
+                let append = pin!(quietly(Library::Openraft, raft.client_write_many(payloads)));
+                let answers = match select(pin!(unconstrained(appended.closed())), append).await {
+                    Either::Right((Ok(answers), _)) => answers,
+                    Either::Left(_) | Either::Right((Err(_), _)) => continue,
+                };
+                drop(appended.send((answers, in_round)));
+            }
+        }
+    }
+
+    /// Waits until the held calls need not wait any more, and begins a round with them.
+    async fn next_round(&self) -> Vec<(HeldCall, InRound)> {
+        loop {
+            match self.try_next_round() {
+                Ok(calls) => return calls,
+                Err(None) => self.0.1.notified().await,
+                Err(Some(until)) => drop(timeout_at(until, self.0.1.notified()).await),
+            }
+        }
+    }
+
+    /// Fails with the time at which to look again, or with `None` if no call is held.
+    fn try_next_round(&self) -> Result<Vec<(HeldCall, InRound)>, Option<Instant>> {
+        let mut rounds = self.rounds();
+        if rounds.held.is_empty() {
+            return Err(None);
+        }
+        let is_late = rounds.latest.is_some_and(|round| round.until <= Instant::now());
+        if is_late {
+            rounds.skips = rounds.next_skips;
+            rounds.next_skips = (2 * rounds.next_skips + 1).min(SKIPS_MAX);
+        } else if let Some(until) = rounds.waits_until(rounds.held_size) {
+            return Err(Some(until));
+        } else {
+            rounds.next_skips = rounds.next_skips * 3 / 4;
+        }
+        let (calls, size) =
+            (std::mem::take(&mut rounds.held), std::mem::take(&mut rounds.held_size));
+        let number = rounds.begin(calls.len(), size.writes);
+        Ok(calls.into_iter().map(|call| (call, InRound { owner: self.clone(), number })).collect())
+    }
+
+    /// Whether the next round will probably follow the latest one at once.
+    pub(crate) fn expects_round(&self) -> bool {
+        let rounds = self.rounds();
+        let has_company = |round: Round| round.calls > 1 || !rounds.held.is_empty();
+        rounds.skips == 0
+            && rounds.latest.is_some_and(|it| has_company(it) && Instant::now() < it.until)
+    }
+}
+
+/// Lets writes be held while it exists. Dropping it tells the held calls that they were not appended.
+struct Open<'a>(&'a GroupCommit);
+
+impl<'a> Open<'a> {
+    fn new(owner: &'a GroupCommit) -> Self {
+        owner.rounds().is_open = true;
+        Self(owner)
+    }
+}
+
+impl Drop for Open<'_> {
+    fn drop(&mut self) {
+        let mut rounds = self.0.rounds();
+        rounds.is_open = false;
+        rounds.held.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,116 @@
+//! Tests of the decisions to hold writes back, with a paused clock and without openraft.
+
+use super::*;
+use crate::api::{Command, Proposal};
+use crate::raft::replication::commit_delay::tests::append;
+use crate::raft::replication::commit_delay::{COMMIT_DELAY, delaying_commits};
+use futures::StreamExt;
+use futures::channel::mpsc::unbounded;
+use tokio::time::advance;
+
+const ROUND: Duration = Duration::from_millis(3);
+
+type Held = oneshot::Receiver<(WriteAnswers, InRound)>;
+
+fn call(owner: &GroupCommit, writes: usize) -> Result<Held, Option<InRound>> {
+    let payload = Payload::from(Proposal::from(Command::Register));
+    owner.hold(&vec![&payload; writes])
+}
+
+fn at_once(owner: &GroupCommit, writes: usize) -> Option<InRound> {
+    call(owner, writes).err().expect("the call must not be held")
+}
+
+fn held(owner: &GroupCommit, writes: usize) -> Held {
+    call(owner, writes).ok().expect("the call must be held")
+}
+
+/// Runs a round of one call, during which a second call arrives. The first caller has its answer afterwards.
+async fn two_callers(owner: &GroupCommit) -> Held {
+    let first = at_once(owner, 1).expect("it begins a round");
+    let second = held(owner, 1);
+    advance(ROUND).await;
+    drop(first);
+    second
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_caller_is_never_held() {
+    let owner = GroupCommit::default();
+    let _open = Open::new(&owner);
+    for _ in 0..10 {
+        let round = at_once(&owner, 1);
+        advance(ROUND).await;
+        assert!(!owner.expects_round());
+        drop(round);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_round_begins_when_the_callers_of_the_last_one_are_back() {
+    let owner = GroupCommit::default();
+    let _open = Open::new(&owner);
+    let _second = two_callers(&owner).await;
+    assert!(owner.try_next_round().is_err());
+    let (_first, began) = (held(&owner, 1), Instant::now());
+    assert_eq!((owner.next_round().await.len(), began.elapsed()), (2, Duration::ZERO));
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_that_do_not_return_make_the_leader_hold_ever_fewer_calls() {
+    let owner = GroupCommit::default();
+    let _open = Open::new(&owner);
+    for skips in [0, 1, 3, 7, 15, 31, 63, 127, 255, SKIPS_MAX, SKIPS_MAX] {
+        let (_second, began) = (two_callers(&owner).await, Instant::now());
+        assert_eq!((owner.next_round().await.len(), began.elapsed()), (1, 2 * ROUND));
+        assert!((0..skips).all(|_| at_once(&owner, 1).is_none()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_round_that_is_never_answered_delays_only_the_next_one() {
+    let owner = GroupCommit::default();
+    let _open = Open::new(&owner);
+    let (_never_polled, began) = (at_once(&owner, 1), Instant::now());
+    let _held = held(&owner, 1);
+    drop(owner.next_round().await);
+    assert_eq!(began.elapsed(), ROUND_MAX);
+    assert!(at_once(&owner, 1).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn enough_writes_do_not_wait_for_the_latest_round() {
+    let owner = GroupCommit::default();
+    let _open = Open::new(&owner);
+    let _running = (at_once(&owner, 1), at_once(&owner, ENOUGH_WRITES));
+    let _held = (held(&owner, ENOUGH_WRITES - 1), held(&owner, 1));
+    assert!(at_once(&owner, 1).is_none(), "the held calls must not grow beyond a round");
+    assert_eq!(owner.try_next_round().ok().map(|calls| calls.len()), Some(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_the_task_no_call_is_held() {
+    let owner = GroupCommit::default();
+    let open = Open::new(&owner);
+    let second = two_callers(&owner).await;
+    drop(open);
+    assert!(second.await.is_err() && at_once(&owner, 1).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_index_waits_for_entries_only_briefly_and_only_if_a_round_is_expected() {
+    let (owner, (sender, appends)) = (GroupCommit::default(), unbounded());
+    let _open = Open::new(&owner);
+    let mut joined = Box::pin(delaying_commits(owner.clone(), appends));
+    let mut first_of = async |entries: &[u64]| {
+        entries.iter().for_each(|count| sender.unbounded_send(append(*count)).unwrap());
+        let began = Instant::now();
+        (joined.next().await.unwrap().entries.len(), began.elapsed())
+    };
+    assert_eq!(first_of(&[0]).await, (0, Duration::ZERO));
+    let _second = two_callers(&owner).await;
+    assert_eq!(first_of(&[0, 2]).await, (2, Duration::ZERO));
+    assert_eq!(first_of(&[0]).await, (0, COMMIT_DELAY));
+    assert_eq!(first_of(&[1, 2]).await, (1, Duration::ZERO), "entries are never left out");
+    assert_eq!(first_of(&[]).await, (2, Duration::ZERO));
+}

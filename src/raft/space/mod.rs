@@ -1,0 +1,12 @@
+//! Disk space: the tasks that keep the state and the log within their limits.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`quota`] | raises the space alarm when the quota or the disk is exhausted, and compacts history while it lasts |
+//! | [`log_limits`] | purges the log |
+//!
+//! These tasks decide what is dropped. [Compaction](super::state::compaction) then removes the rows from the tables,
+//! and [defragmentation](super::state::defragmentation) shrinks their file.
+
+pub(super) mod log_limits;
+pub(super) mod quota;

@@ -1,0 +1,172 @@
+//! Raises the space alarm when the quota or the disk is exhausted, and frees space while the alarm lasts.
+//!
+//! ```text
+//! shortage   begins when                                      history is compacted, half by half
+//! rows       the stored rows reach the quota                  yes
+//! tables     free disk space + free pages < the reserve       only if there is no `log` shortage
+//! log        free disk space < half of the reserve            no
+//!
+//! any shortage on the leader ──────▶ alarm (a log entry) ─▶ writes that need space are refused
+//! `tables` or `log` on any member ─▶ that member purges its log earlier
+//! ```
+//!
+//! The *reserve* is the disk space that should stay free. There are two thresholds because the tables can reuse the
+//! free pages of their file, while the log needs free space on the disk. A member whose disk is full fails, without
+//! losing data. The alarm prevents that on the leader, and clears by itself when there is space again.
+//!
+//! Invariants
+//! - Only the space of the leader counts, and the alarm is an entry in the log. If each member decided for itself, they
+//!   would disagree about which writes are refused.
+//! - History (the old revisions of keys) is compacted early only if that frees space. So the leader decides only after
+//!   it has applied all entries, and after the rows of earlier compactions have been deleted from the tables.
+//! - Commands that can end the alarm, deletes and compactions, are never refused.
+
+use crate::api::Command;
+use crate::lmdb;
+use crate::raft::config::History;
+use crate::raft::context::MemberContext;
+use crate::raft::leadership::leader_tasks::{has_caught_up, propose};
+use crate::types::Revision;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often the free space is checked.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+
+/// The upper and lower bounds of the reserve, in bytes. The reserve leaves room for running writes, the log, and the
+/// commands that are allowed during an alarm. It is a sixteenth of the disk, clamped between `RESERVE_MIN` (a few files
+/// of the log) and `RESERVE`, and never more than a quarter of the disk.
+const RESERVE: u64 = 256 << 20;
+pub(crate) const RESERVE_MIN: u64 = 96 << 20;
+
+/// The kinds of space that are exhausted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Shortage {
+    /// The rows have reached the quota.
+    rows: bool,
+    /// The tables cannot grow, even with the free pages of their file.
+    tables: bool,
+    /// The log cannot grow.
+    log: bool,
+}
+
+impl Shortage {
+    /// Measures the space of this member. If there was a shortage before (`was_short`), requires an extra margin of
+    /// free space to end it, so that the alarm does not flap.
+    fn of(context: &MemberContext, was_short: bool) -> Self {
+        let rows = context.quota.is_short(context.state.used(), was_short);
+        // The entries that are applied but not flushed will need space too.
+        let ahead = context.state.version().map_or(0, |version| version.bytes_ahead());
+        let (tables, log) = match context.state.disk() {
+            Some((disk, free)) => {
+                let left = disk.left.saturating_sub(ahead);
+                disk_shortage(lmdb::DiskSpace { left, ..disk }, free, was_short)
+            }
+            None => (false, false),
+        };
+        // A log in a folder of its own can be on another disk.
+        let log_disk = context.log_dir.as_deref().and_then(lmdb::disk_space);
+        let log = log || log_disk.is_some_and(|disk| disk_shortage(disk, 0, was_short).1);
+        Self { rows, tables, log }
+    }
+
+    fn is_any(self) -> bool {
+        self.rows || self.tables || self.log
+    }
+}
+
+/// Returns two flags: whether the tables lack disk space, and whether the log does. `free` is the total size of the
+/// free pages in the file of the tables.
+fn disk_shortage(disk: lmdb::DiskSpace, free: u64, was_short: bool) -> (bool, bool) {
+    let reserve = (disk.all / 16).clamp(RESERVE_MIN, RESERVE).min(disk.all / 4);
+    let needed = if was_short { reserve / 4 * 5 } else { reserve };
+    (disk.left.saturating_add(free) < needed, disk.left < needed / 2)
+}
+
+/// Raises and clears the alarm, while this member leads.
+pub(crate) async fn watch_space(context: Arc<MemberContext>) {
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        let Ok(version) = context.state.version() else { return };
+        let was_short = version.is_short_of_room();
+        let shortage = Shortage::of(&context, was_short);
+        context.set_disk_short(shortage.tables || shortage.log);
+        if shortage.is_any() != was_short && context.leader.current().is_me {
+            let (used, quota) = (context.state.used(), context.quota.0);
+            match shortage {
+                Shortage { rows: true, .. } => tracing::warn!(used, quota, "the quota is used up"),
+                Shortage { rows: false, .. } if shortage.is_any() => {
+                    tracing::warn!("the disk is nearly full")
+                }
+                Shortage { .. } => tracing::info!(used, quota, "there is free space again"),
+            }
+            propose(&context, Command::SpaceAlarm { is_raised: shortage.is_any() }).await;
+        }
+    }
+}
+
+/// While the alarm lasts and this member leads, repeatedly compacts the older half of the remaining history, if that
+/// can help to end the alarm. Accepting writes again is more important than keeping history.
+pub(crate) async fn compact_for_space(context: Arc<MemberContext>, history: History) {
+    if matches!(history, History::All) {
+        return;
+    }
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        let Ok(version) = context.state.version() else { return };
+        let before = context.leader.current();
+        if !version.is_short_of_room() || !before.is_me || !has_caught_up(&context).await {
+            continue;
+        }
+        // Flush, because the rows of compacted history are deleted only after the `Compact` command was flushed.
+        if context.state.flush().await.is_err() {
+            return;
+        }
+        // Check that the rows of earlier compactions are deleted, and only then measure the space. In the other order,
+        // rows deleted between the two steps would count as used, and more history would be compacted than needed.
+        let is_removed = !context.state.has_history_to_remove();
+        let Ok(version) = context.state.version() else { return };
+        let Shortage { rows, tables, log } = Shortage::of(&context, true);
+        // Compaction frees pages for the tables, but no disk space. So it cannot end a shortage of the log.
+        let would_help = version.is_short_of_room() && (rows || (tables && !log));
+        let (newest, first) = (version.revision().get(), version.compact_revision().get());
+        let half = (newest - first).div_ceil(2);
+        let still_leads = context.leader.current().has_lasted_since(&before);
+        if is_removed && would_help && half > 0 && still_leads {
+            propose(&context, Command::Compact(Revision::from(first + half))).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_shortage_ends_with_a_quarter_more_than_the_reserve() {
+        // Each pair is the size of a disk in bytes, and its expected reserve in MiB.
+        for (all, reserve) in [(100 << 20, 25), (1 << 30, 96), (2 << 30, 128), (1 << 40, 256)] {
+            let part = |percent: u64| ((reserve * percent) << 20) / 100;
+            let mut was_short = false;
+            for (left, free, tables, log) in [
+                (100, 0, false, false),
+                (99, 0, true, false),
+                (124, 0, true, false),
+                (125, 0, false, false),
+                (50, 50, false, false),
+                (49, 100, false, true),
+                (62, 100, false, true),
+                (70, 50, true, false),
+                (70, 60, false, false),
+                (0, 0, true, true),
+            ] {
+                let disk = lmdb::DiskSpace { all, left: part(left) };
+                let shortage = disk_shortage(disk, part(free), was_short);
+                assert_eq!(shortage, (tables, log), "{left} % and {free} % of {reserve} MiB");
+                was_short = tables || log;
+            }
+        }
+        let unknown = lmdb::DiskSpace { all: 0, left: 0 };
+        assert_eq!(disk_shortage(unknown, 0, false), (false, false), "a file system without sizes");
+    }
+}

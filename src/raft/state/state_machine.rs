@@ -1,0 +1,426 @@
+//! The state machine that openraft calls: it passes committed entries to the state, and creates and installs snapshots.
+//!
+//! ```text
+//! openraft's apply worker ─▶ state: applied, published, answered ····▶ flushed, once the log is on disk up to there
+//!                        ◀─ queued
+//! ```
+//!
+//! `apply` returns to openraft as soon as the entries are *queued* for the state's thread. So an entry that openraft
+//! counts as applied may still be in the queue. Other code, reads above all, must ask the state what is applied, never
+//! openraft. `apply` does not wait for this member's disk, which may lag: a committed entry is already on the disks of
+//! a majority. The state applies entries in memory, and a later *flush* writes the changes into its tables.
+//!
+//! Invariants
+//! - The state never becomes durable at an index before the log is durable up to that index, truncations included.
+//!   Otherwise a loss of power could leave a state that its log contradicts. So a flush waits for the log
+//!   ([`State::when_durable`]). The installation of a snapshot cannot wait for an index, because the log lacks the
+//!   snapshot's entries. It syncs all pending changes of the log instead, and then replaces the state.
+//! - Snapshots are created and installed in order with the queued entries.
+//! - The data and its applied position are read from one *view*, a read-only version of the state at one log index.
+//!   This also holds for a snapshot.
+//! - An `Err` from here stops the node. The rejection of a command is not an `Err`.
+
+use crate::codec::layout::Layout;
+use crate::error::Fault;
+use crate::fault::{Bug, Point, bug, point};
+use crate::mvcc::{self, EntryBody, SnapshotReader, View};
+use crate::poison::IgnorePoison;
+use crate::raft::format::{entry_bytes, log_id, position};
+use crate::raft::log::{LogStore, io_error};
+use crate::raft::observation::trace::PortableSpan;
+use crate::raft::state::draft::Loaded;
+use crate::raft::state::{Responder, State};
+use crate::raft::{Entry, EntryPayload, LogId, StoredMembership, Types};
+use futures::future::BoxFuture;
+use futures::{FutureExt, Stream, TryStreamExt};
+use openraft::storage::{
+    EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta,
+};
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
+pub(crate) type SnapshotOf = openraft::alias::SnapshotOf<Types, SnapshotData>;
+pub(crate) type SnapshotMetaOf = openraft::alias::SnapshotMetaOf<Types>;
+
+/// The content of a snapshot.
+#[derive(Debug)]
+pub(crate) enum SnapshotData {
+    /// A view of this member's state, to be sent. An open view keeps the database from reusing pages, so the view must
+    /// not outlive the transfer.
+    View(Box<View>),
+    /// The state of another member, received and validated.
+    Loaded(Loaded),
+}
+
+/// The applied position and the membership of a view, as openraft's types.
+fn applied(view: &View) -> Result<(Option<LogId>, StoredMembership), Fault> {
+    let membership = match view.membership() {
+        None => StoredMembership::default(),
+        Some((at, bytes)) => {
+            let unreadable = |_| Fault::format("this version cannot read the membership");
+            let membership = crate::raft::Membership::from_bytes(bytes).map_err(unreadable)?;
+            StoredMembership::new(Some(log_id(at)), membership)
+        }
+    };
+    Ok((view.applied().map(log_id), membership))
+}
+
+/// The metadata of a snapshot for openraft.
+pub(crate) fn meta(view: &View) -> Result<SnapshotMetaOf, Fault> {
+    let (last_log_id, last_membership) = applied(view)?;
+    Ok(SnapshotMeta { last_log_id, last_membership })
+}
+
+/// Implements openraft's state machine on top of [`State`].
+#[derive(Clone, Debug)]
+pub(crate) struct StateMachine {
+    state: Arc<State>,
+    log: Option<LogStore>,
+    /// The index of the last queued entry.
+    submitted: Option<u64>,
+}
+
+impl StateMachine {
+    /// `log` is the Raft log that holds the entries to apply. It is `None` only in openraft's conformance suite, which
+    /// applies entries that are in no log.
+    pub(crate) fn new(state: Arc<State>, log: Option<LogStore>) -> Self {
+        let submitted = state.progress_changes().borrow().applied;
+        state.follow(log.clone());
+        Self { state, log, submitted }
+    }
+
+    /// Whether to postpone a purge of the log. A follower that is receiving a snapshot needs the entries after the
+    /// snapshot, and would need another snapshot if they were purged. A log above `log_bytes_max` is purged anyway.
+    fn postpones_purge(&self) -> bool {
+        let most = self.state.log_bytes_max.load(Ordering::Relaxed);
+        let is_within_limit = |log: &LogStore| log.bytes() <= most;
+        self.state.sending.is_any() && self.log.as_ref().is_some_and(is_within_limit)
+    }
+
+    async fn submit(
+        &mut self,
+        entries: Vec<mvcc::CommittedEntry>,
+        responders: Vec<Responder>,
+        (bytes, spans): (usize, Vec<PortableSpan>),
+    ) -> Result<(), Fault> {
+        let Some(last) = entries.last().map(|last| last.position.index) else { return Ok(()) };
+        point(Point::ApplyCalled);
+        self.check_gapless(&entries)?;
+        self.state.note_committed(last);
+        self.state.submit(entries, responders, bytes).await?;
+        self.state.end_when_applied(spans);
+        point(Point::ApplyQueued);
+        self.submitted = Some(last);
+        Ok(())
+    }
+
+    /// Checks that entries are applied without gaps.
+    fn check_gapless(&self, entries: &[mvcc::CommittedEntry]) -> Result<(), Fault> {
+        let before = self.submitted;
+        let mut expected = before.map_or(0, |index| index + 1)..;
+        let mut indexes = entries.iter().map(|entry| entry.position.index);
+        match (indexes.find(|index| expected.next() != Some(*index)), &self.log) {
+            (Some(index), Some(_)) => Err(Fault::assertion(format!(
+                "log entry {index} cannot be applied after {before:?}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    async fn install(&mut self, wanted: &SnapshotMetaOf, data: SnapshotData) -> Result<(), Fault> {
+        let loaded = match data {
+            SnapshotData::Loaded(loaded) => loaded,
+            SnapshotData::View(view) => copy(&self.state, *view)?,
+        };
+        let mut content = meta(&loaded.view()?)?;
+        if bug(Bug::SnapshotWithOtherMeta) {
+            content = wanted.clone();
+        }
+        if content != *wanted {
+            return Err(Fault::assertion(format!(
+                "a snapshot has the metadata {wanted}, but its content belongs to {content}"
+            )));
+        }
+        point(Point::SnapshotInstall);
+        if let Some(log) = &self.log {
+            log.flush().await?;
+        }
+        point(Point::SnapshotLogFlushed);
+        self.state.swap(loaded).await?;
+        point(Point::SnapshotInstalled);
+        self.submitted = content.last_log_id.map(|id| id.index);
+        Ok(())
+    }
+
+    /// Records a fault and stops this member, before openraft wraps the fault in an error of its own.
+    fn stop(&self, fault: Fault) -> io::Error {
+        stop(&self.state, fault)
+    }
+}
+
+fn stop(state: &State, fault: Fault) -> io::Error {
+    state.fail(fault.clone());
+    io_error(fault)
+}
+
+/// Copies a view to a new state.
+pub(crate) fn copy(state: &State, view: View) -> Result<Loaded, Fault> {
+    let mut draft = state.draft()?;
+    let mut reader = SnapshotReader::new(view);
+    while let Some(chunk) = reader.next_chunk(1 << 20)? {
+        draft.push(&chunk)?;
+    }
+    Ok(draft.finish()?)
+}
+
+/// Converts an entry for the `mvcc` module.
+pub(crate) fn plain(entry: &Entry) -> mvcc::CommittedEntry {
+    let body = match &entry.payload {
+        EntryPayload::Blank => EntryBody::Blank,
+        EntryPayload::Normal(payload) => EntryBody::Command(payload.proposal.clone()),
+        EntryPayload::Membership(membership) => EntryBody::Membership(membership.to_bytes()),
+    };
+    mvcc::CommittedEntry { position: position(&entry.log_id), body }
+}
+
+impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = Builder;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        let view = self.state.view_in_order().await;
+        view.and_then(|view| applied(&view)).map_err(|fault| self.stop(fault))
+    }
+
+    async fn apply<S>(&mut self, mut committed: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+    {
+        let length = committed.size_hint().0;
+        let (mut entries, mut responders) = (Vec::with_capacity(length), Vec::new());
+        let (mut bytes, mut spans) = (0, Vec::new());
+        let span = |parent, index: u64| tracing::debug_span!(parent: parent, "apply", index);
+        while let Some((entry, responder)) = committed.try_next().await? {
+            if let Some(responder) = responder {
+                responders.push((entry.log_id.index, responder));
+            }
+            bytes += entry_bytes(&entry);
+            spans.extend(crate::raft::trace_entry(&entry, span));
+            entries.push(plain(&entry));
+        }
+        self.submit(entries, responders, (bytes, spans)).await.map_err(|fault| self.stop(fault))
+    }
+
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
+        // Skip this snapshot, because a purge would follow it. openraft tries again after `snapshot_every` entries.
+        if !force && self.postpones_purge() {
+            return None;
+        }
+        Some(self.get_snapshot_builder().await)
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Builder {
+        // Request the view here, so that it contains exactly the entries that are queued so far. The builder runs
+        // later, when more entries may have been applied. The view must be durable, because openraft purges the log up
+        // to the view's index.
+        let view = self.state.durable_view().boxed();
+        Builder { state: Arc::clone(&self.state), view: Mutex::new(Some(view)) }
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMetaOf,
+        snapshot: SnapshotData,
+    ) -> io::Result<()> {
+        self.install(meta, snapshot).await.map_err(|fault| self.stop(fault))
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf>> {
+        point(Point::SnapshotAsked);
+        // Return only durable data, because openraft may purge the log up to the snapshot's position. Leave out the
+        // entries that are not flushed yet: a flush would take time, and no entry is applied until this call returns.
+        let view = self.state.durable_now().await.map_err(|fault| self.stop(fault))?;
+        if view.applied().is_none() {
+            return Ok(None);
+        }
+        let meta = meta(&view).map_err(|fault| self.stop(fault))?;
+        Ok(Some(Snapshot { meta, snapshot: SnapshotData::View(Box::new(view)) }))
+    }
+}
+
+/// Creates a snapshot. This costs only a flush, because a view of the tables is the snapshot.
+pub(crate) struct Builder {
+    state: Arc<State>,
+    /// The lock makes the type `Sync`; there is never contention.
+    view: Mutex<Option<BoxFuture<'static, Result<View, Fault>>>>,
+}
+
+impl std::fmt::Debug for Builder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Builder").finish_non_exhaustive()
+    }
+}
+
+impl RaftSnapshotBuilder<Types> for Builder {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf> {
+        let view = self.view.get_mut().ignore_poison().take();
+        let stop = |fault| stop(&self.state, fault);
+        point(Point::SnapshotBuild);
+        let view = match view {
+            Some(view) => view.await,
+            None => self.state.durable_view().await,
+        };
+        let view = view.map_err(stop)?;
+        point(Point::SnapshotSynced);
+        let meta = meta(&view).map_err(stop)?;
+        Ok(Snapshot { meta, snapshot: SnapshotData::View(Box::new(view)) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::{Command, Proposal};
+    use crate::mvcc::LogPosition;
+    use crate::raft::log::tests::seam;
+    use crate::types::{Op, TxnOp};
+    use futures::{StreamExt, stream};
+    use openraft::storage::{IOFlushed, RaftLogStorage};
+    use std::path::Path;
+    use std::pin::pin;
+    use std::time::Duration;
+
+    fn put(index: u64) -> Entry {
+        let put = Op::put(format!("k{index}"), "v");
+        let command = Command::Txn(TxnOp::single(put.0));
+        let payload = EntryPayload::Normal(Proposal::from(command).into());
+        Entry::new(log_id(LogPosition { term: 1, node: 1, index }), payload)
+    }
+
+    fn open(folder: &Path) -> (LogStore, StateMachine) {
+        let log = LogStore::open(&folder.join("raft"), 64 << 20).unwrap();
+        let state = State::open(folder, 64 << 20).unwrap();
+        (log.clone(), StateMachine::new(state, Some(log)))
+    }
+
+    async fn apply(machine: &mut StateMachine, entries: Vec<Entry>) -> io::Result<()> {
+        let entries = entries.into_iter().map(|entry| Ok((entry, None)));
+        machine.apply(stream::iter(entries).boxed()).await?;
+        machine.state.view_in_order().await.map(drop).map_err(io_error)
+    }
+
+    fn tables(machine: &StateMachine) -> Option<u64> {
+        machine.state.store().unwrap().view().unwrap().applied().map(|at| at.index)
+    }
+
+    /// If the tables were ahead of the log, a loss of power would leave a state that its log contradicts. Only the
+    /// flush waits for the log; reads and writes do not.
+    #[tokio::test]
+    async fn tables_are_flushed_after_the_log() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut log, mut machine) = open(folder.path());
+        let seam = seam::of(&folder.path().join("raft"));
+        seam.set(seam::Disk::Holds);
+        log.append([put(0), put(1)], IOFlushed::noop()).await.unwrap();
+        apply(&mut machine, vec![put(0), put(1)]).await.unwrap();
+        assert_eq!(machine.state.view().unwrap().applied().map(|at| at.index), Some(1));
+        let mut flushing = pin!(machine.state.flush());
+        for _ in 0..20 {
+            assert!(futures::poll!(&mut flushing).is_pending());
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(tables(&machine), None, "no entry may be in the tables yet");
+        seam.set(seam::Disk::Works);
+        flushing.await.unwrap();
+        assert_eq!(tables(&machine), Some(1));
+    }
+
+    #[tokio::test]
+    async fn a_failed_log_write_stops_the_state() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut log, mut machine) = open(folder.path());
+        seam::of(&folder.path().join("raft")).set(seam::Disk::Fails);
+        log.append([put(0)], IOFlushed::noop()).await.unwrap();
+        let _ = apply(&mut machine, vec![put(0)]).await;
+        // The first flush and every later one report the failed write.
+        for _ in 0..3 {
+            assert!(machine.state.flush().await.is_err());
+        }
+        assert_eq!(tables(&machine), None);
+    }
+
+    #[tokio::test]
+    async fn a_gap_in_the_applied_entries_stops_the_state() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut log, mut machine) = open(folder.path());
+        log.append([put(0), put(1), put(2)], IOFlushed::noop()).await.unwrap();
+        apply(&mut machine, vec![put(0)]).await.unwrap();
+        assert!(apply(&mut machine, vec![put(2)]).await.is_err());
+        assert_eq!(machine.state.view().unwrap().applied().map(|at| at.index), Some(0));
+    }
+
+    /// A follower that receives a snapshot needs the log after it, but the log must not grow without limit.
+    #[tokio::test]
+    async fn the_log_is_not_purged_while_a_snapshot_is_sent() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut log, mut machine) = open(folder.path());
+        machine.state.log_bytes_max.store(1 << 30, Ordering::Relaxed);
+        log.append([put(0)], IOFlushed::noop()).await.unwrap();
+        apply(&mut machine, vec![put(0)]).await.unwrap();
+        assert!(machine.try_create_snapshot_builder(false).await.is_some());
+        let sending = machine.state.sending.begin();
+        assert!(machine.try_create_snapshot_builder(false).await.is_none());
+        assert!(machine.try_create_snapshot_builder(true).await.is_some());
+        machine.state.log_bytes_max.store(0, Ordering::Relaxed);
+        assert!(machine.try_create_snapshot_builder(false).await.is_some(), "the log is too large");
+        drop(sending);
+        assert!(machine.try_create_snapshot_builder(false).await.is_some());
+    }
+
+    /// The installed state equals the snapshot, although the source applies more entries while the snapshot is created.
+    /// The target deletes its old state.
+    #[tokio::test]
+    async fn an_installed_snapshot_equals_its_source() {
+        let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let (mut log, mut source) = open(folders[0].path());
+        log.append((0..50).map(put), IOFlushed::noop()).await.unwrap();
+        apply(&mut source, (0..40).map(put).collect()).await.unwrap();
+        let mut builder = source.get_snapshot_builder().await;
+        apply(&mut source, (40..50).map(put).collect()).await.unwrap();
+        let snapshot = builder.build_snapshot().await.unwrap();
+        assert_eq!(snapshot.meta.last_log_id.map(|id| id.index), Some(39));
+
+        let (log, mut target) = open(folders[1].path());
+        target.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
+        let view = target.state.view().unwrap();
+        assert_eq!(view.applied().map(|at| at.index), Some(39));
+        assert_eq!(view.hash(), view.recompute_hash().unwrap());
+        let (state, limit) = (Arc::clone(&target.state), Duration::from_secs(10));
+        drop((view, target));
+        assert!(state.close(limit) && log.close(limit));
+        let (_, mut again) = open(folders[1].path());
+        let (applied, _) = again.applied_state().await.unwrap();
+        assert_eq!(applied.map(|id| id.index), Some(39), "the installed state survives a restart");
+        let states = std::fs::read_dir(folders[1].path()).unwrap();
+        let names = states.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        assert_eq!(names.filter(|name| name.starts_with("state-")).count(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_with_wrong_metadata_is_not_installed() {
+        let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let (mut log, mut source) = open(folders[0].path());
+        log.append((0..5).map(put), IOFlushed::noop()).await.unwrap();
+        apply(&mut source, (0..5).map(put).collect()).await.unwrap();
+        source.state.flush().await.unwrap();
+        let mut snapshot = source.get_current_snapshot().await.unwrap().unwrap();
+        snapshot.meta.last_log_id = Some(put(7).log_id);
+        let (_log, mut target) = open(folders[1].path());
+        assert!(target.install_snapshot(&snapshot.meta, snapshot.snapshot).await.is_err());
+        assert_eq!(target.state.view().unwrap().applied(), None);
+    }
+}

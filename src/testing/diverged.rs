@@ -1,0 +1,84 @@
+//! For tests: makes the state of a member diverge from that of the others. Its data on the disk stays valid, with
+//! correct checksums and a correct hash, so only the comparison of hashes can find the difference.
+
+use super::repair::{DistrustReason, RepairClient, StateRepair};
+use crate::api::{Command, Proposal};
+use crate::mvcc::{CommittedEntry, EntryBody, Generations, LogPosition};
+use crate::raft::Membership;
+use crate::raft::bootstrap::identity::Identity;
+use crate::raft::config::Timing;
+use crate::raft::log::LogStore;
+use crate::raft::state::State;
+use crate::types::{Op, TxnOp};
+use crate::wire::Security;
+use std::path::Path;
+use std::time::Duration;
+
+/// The position of the last applied entry.
+pub(crate) fn applied(state: &State) -> LogPosition {
+    state.version().unwrap().applied().unwrap()
+}
+
+/// The position of the last applied entry of a stopped member.
+pub(crate) fn applied_in(folder: &Path) -> LogPosition {
+    with(folder, |state| applied(state))
+}
+
+/// Applies an entry to the state of a stopped member, at `position`: a put, or a blank entry.
+pub(crate) fn apply(
+    folder: &Path,
+    position: LogPosition,
+    put: Option<(&'static str, &'static str)>,
+) {
+    let command = |(key, value)| {
+        let put = Op::put(key, value);
+        EntryBody::Command(Proposal::from(Command::Txn(TxnOp::single(put.0))).into())
+    };
+    let body = put.map_or(EntryBody::Blank, command);
+    with(folder, |state| {
+        state.apply_for_test(&[CommittedEntry { position, body }]);
+        futures::executor::block_on(state.durable_view()).map(drop).unwrap();
+    });
+}
+
+/// The next position in the same term.
+pub(crate) fn next(position: LogPosition) -> LogPosition {
+    LogPosition { index: position.index + 1, ..position }
+}
+
+/// Marks the state of a stopped member as untrusted, without a reason.
+pub(crate) fn distrust(folder: &Path) {
+    Generations::open(folder).unwrap().distrust(b"").unwrap();
+}
+
+/// Marks the state of a stopped member as untrusted, because it is damaged.
+pub(crate) fn distrust_as_damaged(folder: &Path) {
+    Generations::open(folder).unwrap().distrust(&DistrustReason::IsDamaged.encode(None)).unwrap();
+}
+
+/// Repairs the state of a stopped member from one of `members`, as a start of that member would. Returns two terms
+/// after the repair: that of the member's vote, and that of its last applied entry.
+pub(crate) async fn repair(
+    folder: &Path,
+    identity: Identity,
+    heartbeat: Duration,
+    members: &Membership,
+) -> (u64, u64) {
+    let log = LogStore::open(&folder.join("raft"), 64 << 20).unwrap();
+    let repair = StateRepair::find(folder, 64 << 20).unwrap().expect("it is marked");
+    let (timing, security) = (Timing { heartbeat }, Security::default());
+    let requester =
+        RepairClient { identity, timing, security, seeds: Vec::new(), awaited: Default::default() };
+    let others = members.nodes().map(|(node, peer)| (*node, peer.clone()));
+    repair.run(&log, &requester, others, Duration::from_secs(20)).await.unwrap();
+    let vote = log.vote().map_or(0, |vote| vote.leader_id.term);
+    assert!(log.close(Duration::from_secs(20)));
+    (vote, applied_in(folder).term)
+}
+
+fn with<T>(folder: &Path, work: impl FnOnce(&std::sync::Arc<State>) -> T) -> T {
+    let state = State::open(folder, 64 << 20).unwrap();
+    let done = work(&state);
+    assert!(state.close(Duration::from_secs(20)));
+    done
+}

@@ -62,7 +62,8 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub fn events(&self) -> GroupEvents {
-        let subscribed = self.check_process().ok().and_then(|()| self.shared().events.subscribe());
+        let subscribed =
+            self.check_process().ok().and_then(|()| self.shared().observation.events.subscribe());
         let events = match subscribed {
             Some((present, later)) => {
                 stream::iter(present).chain(stream::unfold(later, receive)).fuse().boxed()

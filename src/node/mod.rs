@@ -240,7 +240,7 @@ impl Node {
                     let done = timeout(limit, caught_up.as_mut()).await;
                     match (done, shared.refused()) {
                         (Ok(Ok(())), _) => {
-                            shared.vitals.note_caught_up();
+                            shared.observation.vitals.note_caught_up();
                             return Ok(());
                         }
                         (Ok(Err(error)), _) if !error.is_retryable() => return Err(error),
@@ -403,7 +403,7 @@ impl Drop for ReleaseState {
 impl RunningNode {
     async fn shutdown(self) -> Result<()> {
         let Self { member, server, handler, lock, session_tasks } = self;
-        hand_over::before_shutdown(&member.context).await;
+        hand_over::before_shutdown(&member.context, &member.context.admission).await;
         drop(session_tasks);
         handler.close();
         member.context.client_exits.turn_off();

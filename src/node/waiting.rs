@@ -50,7 +50,7 @@ pub(super) async fn report_until_ready(context: Arc<MemberContext>) {
         tokio::time::sleep(pause).await;
         waited += std::mem::replace(&mut pause, REMIND_EVERY);
         let health = context.health();
-        if context.vitals.has_caught_up() || context.failure().is_some() {
+        if context.observation.vitals.has_caught_up() || context.failure().is_some() {
             return;
         }
         let what = match context.known_leader() {

@@ -18,30 +18,32 @@ use super::exits::connections::ClientExits;
 use super::exits::member_sessions;
 use super::exits::processes::ProcessExits;
 use super::folders::lost_files;
-use super::integrity::compare;
+use super::integrity::compare::{Comparison, compare, mark_damaged};
 use super::integrity::full_scan::scan_periodically;
-use super::integrity::hash_checkpoints::Verdict;
 use super::integrity::repair;
+use super::leadership::early_elections;
 use super::leadership::tracker::{LeaderTracker, follow_leadership};
-use super::leadership::{early_elections, leader_tasks};
+use super::leases::expiry;
 use super::levels::group_level::{GroupLevel, LevelOption};
 use super::levels::raise_level;
 use super::log::LogStore;
-use super::membership::changes;
+use super::membership::tasks::{leave, reconcile};
 use super::observation::connection_log::ConnectionLog;
 use super::observation::event_log::EventLog;
-use super::observation::introductions;
 use super::observation::monitor::Monitor;
 use super::observation::profiles::Profiles;
 use super::observation::slow_requests::SlowRequests;
 use super::observation::vitals::Vitals;
+use super::observation::{Observation, introductions};
+use super::replica::Replica;
 use super::replication::network::{Network, Refusals, SnapshotSource};
 use super::replication::rate_limit::RateLimiter;
 use super::requests::forwarding::Admission;
 use super::requests::read_index::{ReadIndexContext, ReadIndexQueue, answer_read_index};
 use super::runtime::Panic;
+use super::space::history::{compact_history, forget_clients};
 use super::space::log_limits::bound_log;
-use super::space::quota;
+use super::space::quota::{Space, compact_for_space, watch_space};
 use super::state::State;
 use super::state::compaction::compact_in_steps;
 use super::state::defragmentation::defragment_when_needed;
@@ -51,7 +53,7 @@ use crate::error::{Error, Fault, Reason};
 use crate::logging::{Library, quietly};
 use crate::types::MemberProfile;
 use crate::wire::{Security, Traffic};
-use futures::future::{Either, select};
+use futures::{FutureExt, select_biased};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use std::collections::BTreeMap;
@@ -59,9 +61,7 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -147,78 +147,82 @@ impl RaftMember {
         let (read_index, waiting) = ReadIndexQueue::new();
         let leader = Arc::new(LeaderTracker::new(identity, timing, security.clone()));
         let (failed, failures) = watch::channel(None);
-        let context = Arc::new(MemberContext {
+        let profiles =
+            Arc::new(Profiles::new(MemberProfile { id: identity.node.into(), ..profile }));
+        let replica = Arc::new(Replica {
             identity,
-            timing,
-            quota,
-            raft,
-            state,
-            read_index,
             bootstrap,
+            timing,
+            level,
+            security,
+            raft,
+            disk: log.health(),
+            state,
+            leader,
+            read_index,
+            failed: failures,
+            panic,
+        });
+        let context = Arc::new(MemberContext {
+            replica: Arc::clone(&replica),
             admission: Admission::new(),
             group_commit,
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
-            disk: log.health(),
-            is_disk_short: AtomicBool::new(false),
-            leader,
-            refusals,
+            refusals: refusals.clone(),
             rate_limiter,
-            compared: watch::Sender::new(Verdict::Unknown),
-            failed: failures,
-            security,
-            runtime: Handle::current(),
-            connection_log,
-            level,
-            exits,
+            exits: exits.clone(),
             client_exits: ClientExits::new(random_u64()),
-            panic,
-            quotas_differ: AtomicBool::new(false),
-            log_dir,
-            vitals: Vitals::new(),
-            events: EventLog::new(),
-            slow_requests: SlowRequests::new(slow_request),
+            space: Arc::new(Space::new(Arc::clone(&replica), quota, log_dir.clone())),
+            comparison: Arc::new(Comparison::new(Arc::clone(&replica), quota)),
             client_backups: ClientBackups::default(),
-            profiles: Profiles::new(MemberProfile { id: identity.node.into(), ..profile }),
+            observation: Observation {
+                vitals: Vitals::new(),
+                events: EventLog::new(),
+                slow_requests: SlowRequests::new(slow_request),
+                connection_log: connection_log.clone(),
+                profiles: Arc::clone(&profiles),
+            },
         });
         let mut tasks = JoinSet::new();
-        let (leader, raft) = (Arc::clone(&context.leader), context.raft.clone());
-        let member = Arc::clone(&context);
-        let stopped = Box::new(move || member.stopped());
+        let (leader, raft) = (Arc::clone(&replica.leader), replica.raft.clone());
+        let stopped = Box::new(move || replica.stopped());
         let read_index_context =
             ReadIndexContext { timing, leader: Arc::clone(&leader), raft: raft.clone(), stopped };
+        let replica = || Arc::clone(&context.replica);
+        let (state, space) = (|| Arc::clone(&context.state), || Arc::clone(&context.space));
         tasks.spawn(answer_read_index(read_index_context, waiting));
-        tasks.spawn(context.group_commit.clone().run(context.raft.clone()));
+        tasks.spawn(context.group_commit.clone().run(raft.clone()));
         tasks.spawn(follow_leadership(leader, raft));
         if detects_exits {
-            tasks.spawn(member_sessions::watch_exits(Arc::clone(&context)));
-            tasks.spawn(member_sessions::end_sessions(Arc::clone(&context)));
+            tasks.spawn(member_sessions::watch_exits(replica(), exits.clone()));
+            tasks.spawn(member_sessions::end_sessions(replica(), exits.clone()));
         } else {
             context.client_exits.turn_off();
         }
-        if !context.profiles.own.is_empty() {
-            tasks.spawn(introductions::introduce(Arc::clone(&context)));
+        if !profiles.own.is_empty() {
+            tasks.spawn(introductions::introduce(replica(), profiles));
         }
-        tasks.spawn(early_elections::elect_early(Arc::clone(&context)));
-        tasks.spawn(leader_tasks::manage_leases(Arc::clone(&context)));
-        tasks.spawn(leader_tasks::expire(Arc::clone(&context)));
-        tasks.spawn(flushes::flush_in_time(Arc::clone(&context)));
-        let state = Arc::clone(&context.state);
-        tasks.spawn(async move { state.started(last).await });
-        tasks.spawn(compact_in_steps(Arc::clone(&context.state)));
-        tasks.spawn(defragment_when_needed(Arc::clone(&context.state)));
-        tasks.spawn(leader_tasks::forget(Arc::clone(&context), history));
-        tasks.spawn(leader_tasks::forget_clients(Arc::clone(&context)));
-        tasks.spawn(quota::watch_space(Arc::clone(&context)));
-        tasks.spawn(quota::compact_for_space(Arc::clone(&context), history));
-        tasks.spawn(compare::compare(Arc::clone(&context)));
-        tasks.spawn(scan_periodically(Arc::clone(&context)));
-        tasks.spawn(raise_level::raise_level(Arc::clone(&context)));
-        tasks.spawn(changes::reconcile(Arc::clone(&context)));
-        tasks.spawn(changes::leave(Arc::clone(&context)));
-        tasks.spawn(watch_health(Arc::clone(&context), failed));
-        tasks.spawn(lost_files::watch_files(Arc::clone(&context), log.clone()));
-        tasks.spawn(bound_log(Arc::clone(&context), log.clone(), retention));
-        tasks.spawn(stop_clock_while_core_waits(Arc::clone(&context)));
+        tasks.spawn(early_elections::elect_early(replica(), exits));
+        tasks.spawn(expiry::manage_leases(replica()));
+        tasks.spawn(expiry::expire(replica()));
+        tasks.spawn(flushes::flush_in_time(space()));
+        let starting = state();
+        tasks.spawn(async move { starting.started(last).await });
+        tasks.spawn(compact_in_steps(state()));
+        tasks.spawn(defragment_when_needed(state()));
+        tasks.spawn(compact_history(replica(), history));
+        tasks.spawn(forget_clients(replica()));
+        tasks.spawn(watch_space(space()));
+        tasks.spawn(compact_for_space(space(), history));
+        tasks.spawn(compare(Arc::clone(&context.comparison), refusals.clone(), connection_log));
+        tasks.spawn(scan_periodically(state(), identity.node));
+        tasks.spawn(raise_level::raise_level(replica()));
+        tasks.spawn(reconcile(replica(), refusals.clone()));
+        tasks.spawn(leave(replica(), refusals));
+        tasks.spawn(watch_health(replica(), failed));
+        tasks.spawn(lost_files::watch_files(state(), log.clone(), log_dir));
+        tasks.spawn(bound_log(space(), log.clone(), retention));
+        tasks.spawn(stop_clock_while_core_waits(context.raft.clone(), timing));
         tasks.spawn(Monitor::new(Arc::clone(&context), log.clone(), traffic).run());
         Ok(Self { context, log, tasks })
     }
@@ -243,12 +247,11 @@ impl RaftMember {
     /// Waits until this member leads. For a member that is the only one of its group.
     pub(crate) async fn leads(&self) -> Result<(), Error> {
         let (mut leadership, mut failed) = (self.context.leader.changes(), self.failed());
-        let leads = pin!(leadership.wait_for(|leadership| leadership.is_me));
-        let failed = pin!(failed.wait_for(Option::is_some));
-        match select(leads, failed).await {
-            Either::Left((Ok(_), _)) => Ok(()),
-            Either::Left((Err(_), _)) | Either::Right(_) => Err(self.context.stopped()),
-        }
+        let leads = select_biased! {
+            leads = leadership.wait_for(|leadership| leadership.is_me).fuse() => leads.is_ok(),
+            _ = failed.wait_for(Option::is_some).fuse() => false,
+        };
+        if leads { Ok(()) } else { Err(self.context.stopped()) }
     }
 
     /// A channel that holds the cause once the member has failed.
@@ -276,12 +279,12 @@ impl RaftMember {
 /// This prevents a deadlock. The clock sends ticks to a bounded queue that only the core (openraft's main task) reads.
 /// If the core stalls for most of an hour, the ticks fill the queue. The core also sends to this queue, so it would
 /// then block for ever on its own send, even after the disk works again.
-async fn stop_clock_while_core_waits(context: Arc<MemberContext>) {
-    let patience = context.timing.heartbeat * WAITS_HEARTBEATS;
-    let clock = context.raft.runtime_config();
+async fn stop_clock_while_core_waits(raft: Raft, timing: Timing) {
+    let patience = timing.heartbeat * WAITS_HEARTBEATS;
+    let clock = raft.runtime_config();
     loop {
         tokio::time::sleep(patience).await;
-        let asked = context.raft.with_raft_state(|_| ());
+        let asked = raft.with_raft_state(|_| ());
         let mut answer = pin!(quietly(Library::Openraft, asked));
         if timeout(patience, &mut answer).await.is_err() {
             clock.tick(false);
@@ -292,40 +295,39 @@ async fn stop_clock_while_core_waits(context: Arc<MemberContext>) {
 }
 
 /// Stops this member after its first fault, and publishes the fault.
-async fn watch_health(context: Arc<MemberContext>, failed: watch::Sender<Option<Error>>) {
-    let mut metrics = context.raft.metrics();
-    let mut faults = context.state.fault();
+async fn watch_health(replica: Arc<Replica>, failed: watch::Sender<Option<Error>>) {
+    let mut metrics = replica.raft.metrics();
+    let mut faults = replica.state.fault();
     let mut ended = false;
     loop {
         faults.mark_unchanged();
-        if let Some(error) = context.fault() {
-            tracing::error!(node = context.identity.node, %error, "the node has failed");
-            let is_replaced = compare::mark_damaged(&context).await;
+        if let Some(error) = replica.fault() {
+            tracing::error!(node = replica.identity.node, %error, "the node has failed");
+            let is_replaced = mark_damaged(&replica).await;
             let error = if is_replaced { repair::with_repair_advice(&error) } else { error };
-            context.state.watches.end(error.clone());
+            replica.state.watches.end(error.clone());
             failed.send_replace(Some(error));
             // A member whose storage has failed must neither lead nor vote.
-            let _ = quietly(Library::Openraft, context.raft.shutdown()).await;
+            let _ = quietly(Library::Openraft, replica.raft.shutdown()).await;
             return;
         }
         if ended {
-            if context.raft.metrics().borrow_watched().running_state.is_err() {
+            if replica.raft.metrics().borrow_watched().running_state.is_err() {
                 // openraft was shut down normally.
                 return;
             }
             // openraft has panicked without recording a cause. A request to it returns the cause.
-            let asked = quietly(Library::Openraft, context.raft.with_raft_state(|_| ()));
+            let asked = quietly(Library::Openraft, replica.raft.with_raft_state(|_| ()));
             let Err(end) = asked.await else { return };
-            let Some(cause) = super::ended(&end, &context.panic) else { return };
-            context.state.fail(cause);
+            let Some(cause) = super::ended(&end, &replica.panic) else { return };
+            replica.state.fail(cause);
             continue;
         }
         // If a channel has closed, run the loop once more to find the cause. Unless openraft panics, it records why it
         // has ended before it closes the metrics channel.
-        let (metrics, faults) = (pin!(metrics.changed()), pin!(faults.changed()));
-        ended = match select(metrics, faults).await {
-            Either::Left((changed, _)) => changed.is_err(),
-            Either::Right((changed, _)) => changed.is_err(),
+        ended = select_biased! {
+            changed = metrics.changed().fuse() => changed.is_err(),
+            changed = faults.changed().fuse() => changed.is_err(),
         };
     }
 }

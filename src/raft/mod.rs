@@ -29,7 +29,8 @@
 //! | [`folders`] | the data folder and the log folder |
 //! | [`observation`] | status, health, events, metrics and traces |
 //!
-//! [`member`] builds these parts from the [`mod@config`], starts their tasks, and ends them. [`context`] holds the parts.
+//! [`member`] builds the parts of these subjects from the [`mod@config`], and starts and ends their tasks. A task gets
+//! the [`replica`], and the parts of its own subject. The handlers of requests get all parts, as the [`context`].
 //!
 //! openraft is hidden inside this module. Its types are converted to our own versioned ones ([`mod@format`]) before
 //! they reach a disk or a socket, and never appear in the public API. So a new version of openraft is not a breaking
@@ -67,6 +68,7 @@ pub(crate) mod observation;
 #[cfg(feature = "sim")]
 #[path = "../testing/peek.rs"]
 pub(crate) mod peek;
+pub(crate) mod replica;
 pub(crate) mod replication;
 pub(crate) mod requests;
 mod runtime;

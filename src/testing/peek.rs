@@ -81,7 +81,7 @@ impl MemberContext {
             revision: head.revision.get(),
             compacted: self.state.version().map_or(0, |version| version.compact_revision().get()),
             hash,
-            states_differ_at: self.states_differ_at(),
+            states_differ_at: self.comparison.states_differ_at(),
             level: self.level.current().get(),
             failed: self.failed.borrow().clone(),
         }

@@ -84,7 +84,7 @@ impl Group {
     }
 
     async fn judged(&self, index: usize, verdict: impl Fn(&Verdict) -> bool) {
-        let mut compared = self.node(index).shared().compared.subscribe();
+        let mut compared = self.node(index).shared().comparison.verdict.subscribe();
         let judged = compared.wait_for(|found| verdict(found));
         timeout(LONG, judged).await.expect("it is never found").unwrap();
     }

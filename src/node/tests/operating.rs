@@ -203,7 +203,7 @@ async fn a_leader_whose_disk_hangs_stays_if_the_others_are_no_majority() {
         disk.set(Disk::Works);
     };
     futures::join!(client.put("k", "v").timeout(LONG).into_future(), release).0.unwrap();
-    assert!(!node.shared().vitals.was_handed_over(term));
+    assert!(!node.shared().leader.was_handed_over(term));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

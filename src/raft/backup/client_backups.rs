@@ -6,9 +6,9 @@
 //! - A backup keeps LMDB from reusing pages, which makes the file grow. So no backup begins while [`BACKUPS_MAX`]
 //!   others wait for a request, and a backup is dropped if its client has sent no request for [`IDLE_MAX`].
 
+use super::in_progress::Reading;
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
-use crate::raft::integrity::repair_sources::Reading;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

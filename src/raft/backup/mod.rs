@@ -4,10 +4,12 @@
 //! |---|---|
 //! | [`running_member`] | makes a backup of a running member, and restores a backup into the folder of a new member |
 //! | [`stopped_member`] | makes a backup from the folder of a stopped member |
+//! | [`in_progress`] | lists the backups that are being read, and cancels those that take too long |
 //! | [`requests`] | answers a client that fetches a backup in chunks |
 //! | [`client_backups`] | keeps that backup between two requests |
 
 pub(super) mod client_backups;
+pub(super) mod in_progress;
 mod requests;
 pub(crate) mod running_member;
 pub(crate) mod stopped_member;

@@ -13,13 +13,13 @@
 //! Invariant: a cancelled restore leaves the folder empty or recognizably incomplete. A node refuses to open an
 //! incomplete folder, but the restore can be repeated in it.
 
+use super::in_progress::Reading;
 use crate::error::{Error, Fault, Reason};
 use crate::lmdb::FolderLock;
 use crate::mvcc::{
     BackupOrigin, BackupReader, BackupVerifier, Generations, RestoreFolder, Restorer,
 };
-use crate::raft::context::MemberContext;
-use crate::raft::integrity::repair_sources::Reading;
+use crate::raft::replica::Replica;
 use crate::types::{BackupInfo, Restored};
 use bytes::Bytes;
 use std::fs::File;
@@ -35,7 +35,7 @@ const READ_BYTES: usize = 4 << 20;
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 const PADDING_MARK: [u8; 8] = *b"QRTEPADS";
 
-impl MemberContext {
+impl Replica {
     /// Begins a backup of all entries that are applied now.
     ///
     /// # Cancel safety

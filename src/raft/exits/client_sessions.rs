@@ -10,9 +10,11 @@
 //!  ├──── PING_EVERY at most ─┼────── RENEW_WITHIN ──────┼──────── margin ────────┤
 //! ```
 
-use crate::api::{Call, Request};
+use crate::api::{Call, Request, Response};
+use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::context::MemberContext;
+use crate::raft::leases::lessor::log_early_end;
 use crate::raft::requests::gateway::Gateway;
 use crate::types::limits::BATCH_MAX;
 use crate::wire::{PING_EVERY, RENEW_WITHIN};
@@ -42,5 +44,17 @@ pub(crate) async fn end_client_sessions(context: Arc<MemberContext>) {
         // renewed over these connections. The sessions then last until their time to live has passed.
         let _ = gateway.call(Call { request, timeout: context.timing.patience() }).await;
         sleep(PAUSE).await;
+    }
+}
+
+impl Gateway {
+    /// On the leader: ends the sessions that are bound to these connections.
+    pub(crate) fn end_sessions(&self, connections: &[u64]) -> Result<Response, Error> {
+        let connections = connections.iter().copied().collect();
+        let ended = self.context.state.lessor.end_bound_to(&connections).ok_or(Reason::NoLeader)?;
+        let why =
+            "the connection of their client has closed, and the client has not renewed them since";
+        log_early_end(self.context.identity.node, &ended, why);
+        Ok(Response::EndSessions)
     }
 }

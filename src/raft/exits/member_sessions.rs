@@ -17,14 +17,16 @@
 //! - A leader that reaches no majority drops its suspicions. The fault is then probably on its own side: if its sidecar
 //!   proxy is down, for example, all other members seem to refuse connections.
 
+use super::processes::ProcessExits;
 use crate::api::member_leases::MemberLeases;
 use crate::fault::{Bug, Point, bug, point};
-use crate::raft::context::MemberContext;
 use crate::raft::leadership::tracker::LeadershipTerm;
 use crate::raft::leases::lessor::log_early_end;
+use crate::raft::replica::Replica;
 use crate::wire::refuses_connections;
-use futures::future::{Either, select};
+use futures::future::select;
 use futures::stream::{FuturesUnordered, StreamExt};
+use futures::{FutureExt, select_biased};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::future::pending;
@@ -36,7 +38,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 const GRACE_HEARTBEATS: u32 = 2;
 
 /// Checks whether the process of a member has ended, whenever its last connection closes or a call to it fails.
-pub(crate) async fn watch_exits(context: Arc<MemberContext>) {
+pub(crate) async fn watch_exits(replica: Arc<Replica>, exits: ProcessExits) {
     let mut checks = FuturesUnordered::new();
     // The members that are being checked. The value is true if the member was suspected again during its check.
     let mut checked = BTreeMap::<u64, bool>::new();
@@ -47,26 +49,22 @@ pub(crate) async fn watch_exits(context: Arc<MemberContext>) {
                 None => pending().await,
             }
         };
-        let event = match select(pin!(context.exits.suspects()), pin!(one_ended)).await {
-            Either::Left((suspects, _)) => Ok(suspects),
-            Either::Right((member, _)) => Err(member),
-        };
-        match event {
-            Ok(suspects) => {
+        select_biased! {
+            suspects = exits.suspects().fuse() => {
                 for member in suspects {
                     match checked.entry(member) {
                         Entry::Occupied(mut again) => drop(again.insert(true)),
                         Entry::Vacant(first) => {
                             first.insert(false);
-                            checks.push(check(&context, member));
+                            checks.push(check(&replica, &exits, member));
                         }
                     }
                 }
             }
-            Err(member) if checked.insert(member, false) == Some(true) => {
-                checks.push(check(&context, member));
-            }
-            Err(member) => drop(checked.remove(&member)),
+            member = one_ended.fuse() => match checked.insert(member, false) {
+                Some(true) => checks.push(check(&replica, &exits, member)),
+                _ => drop(checked.remove(&member)),
+            },
         }
     }
 }
@@ -75,33 +73,33 @@ pub(crate) async fn watch_exits(context: Arc<MemberContext>) {
 ///
 /// One probe can miss an exit, because a process may close its port some time after its connections. But the leader
 /// keeps calling the member, and each failed call causes another probe.
-async fn check(context: &MemberContext, member: u64) -> u64 {
+async fn check(replica: &Replica, exits: &ProcessExits, member: u64) -> u64 {
     let began = Instant::now();
-    if context.membership().get_node(&member).is_some() && refuses(context, member).await {
-        context.exits.note_ended(member);
+    if replica.membership().get_node(&member).is_some() && refuses(replica, member).await {
+        exits.note_ended(member);
     } else {
         // Begin at most four probes per heartbeat. Add no pause after a slow probe, because an exit during a pause is
         // noticed only afterwards.
-        sleep_until(began + context.timing.heartbeat / 4).await;
+        sleep_until(began + replica.timing.heartbeat / 4).await;
     }
     member
 }
 
 /// Whether the port of a member refuses connections.
-async fn refuses(context: &MemberContext, member: u64) -> bool {
+async fn refuses(replica: &Replica, member: u64) -> bool {
     if bug(Bug::ExitWithoutProof) {
         return true;
     }
-    let address = context.membership().get_node(&member).map(|peer| peer.address.clone());
+    let address = replica.membership().get_node(&member).map(|peer| peer.address.clone());
     let Some(address) = address else { return false };
-    let refuses = refuses_connections(&address, &context.security);
-    timeout(context.timing.patience(), refuses).await == Ok(true)
+    let refuses = refuses_connections(&address, &replica.security);
+    timeout(replica.timing.patience(), refuses).await == Ok(true)
 }
 
 /// Ends the sessions of processes that have ended, while this member leads.
-pub(crate) async fn end_sessions(context: Arc<MemberContext>) {
-    let (mut ended, mut leadership) = (context.exits.ended(), context.leader.changes());
-    let heartbeat = context.timing.heartbeat;
+pub(crate) async fn end_sessions(replica: Arc<Replica>, exits: ProcessExits) {
+    let (mut ended, mut leadership) = (exits.ended(), replica.leader.changes());
+    let heartbeat = replica.timing.heartbeat;
     let grace = if bug(Bug::ExitWithoutGrace) { 0 } else { GRACE_HEARTBEATS } * heartbeat;
     let mut led = LedSince::default();
     // The members whose sessions were ended in this term, each with the time since which its process counts as ended.
@@ -120,7 +118,8 @@ pub(crate) async fn end_sessions(context: Arc<MemberContext>) {
             if done.contains_key(&member) {
                 continue;
             }
-            if due <= Instant::now() && end_sessions_of(&context, leader.term, member, since).await
+            if due <= Instant::now()
+                && end_sessions_of(&replica, &exits, leader.term, member, since).await
             {
                 done.insert(member, since);
                 continue;
@@ -140,27 +139,33 @@ pub(crate) async fn end_sessions(context: Arc<MemberContext>) {
 
 /// Ends the sessions of a member. Returns `false` if that member gives a sign of life, if no majority answers, or if
 /// this leader has not loaded the leases for `term` yet.
-async fn end_sessions_of(context: &MemberContext, term: u64, member: u64, since: Instant) -> bool {
+async fn end_sessions_of(
+    replica: &Replica,
+    exits: &ProcessExits,
+    term: u64,
+    member: u64,
+    since: Instant,
+) -> bool {
     // Confirm before the probe. A refusal from before the majority's answer may have come from a fault that is over.
     let confirmed =
-        timeout(context.timing.heartbeat * GRACE_HEARTBEATS, context.read_index.confirm());
+        timeout(replica.timing.heartbeat * GRACE_HEARTBEATS, replica.read_index.confirm());
     if !matches!(confirmed.await, Ok(Ok(_))) {
-        context.exits.forget_ended();
+        exits.forget_ended();
         return false;
     }
-    if !refuses(context, member).await {
-        context.exits.lives(member);
+    if !refuses(replica, member).await {
+        exits.lives(member);
     }
-    if !context.exits.has_ended(member, since) {
+    if !exits.has_ended(member, since) {
         return false;
     }
     point(Point::SessionsEnd);
-    let leases = MemberLeases::new(context.identity.group, member);
-    let Some(ended) = context.state.lessor.end_early(term, |lease| leases.is_watched(lease)) else {
+    let leases = MemberLeases::new(replica.identity.group, member);
+    let Some(ended) = replica.state.lessor.end_early(term, |lease| leases.is_watched(lease)) else {
         return false;
     };
     let why = format!("the port of member {member} refuses connections, and the member is silent");
-    log_early_end(context.identity.node, &ended, &why);
+    log_early_end(replica.identity.node, &ended, &why);
     true
 }
 

@@ -11,7 +11,8 @@
 //! | a remote client | [`connections`]: its connection has closed | [`client_sessions`]: the leader ends the sessions that were last renewed over it |
 //!
 //! The listener (`node/handler`) and the [network](super::replication) report connections and signs of life. To end a
-//! session, the [lessor](super::leases::lessor) makes its lease due. The remote client's part is `wire/rpc/renewals`.
+//! session, the [lessor](super::leases::lessor) makes its lease due. A running member gives its signs of life in
+//! `node/sessions`, and a running remote client in `wire/rpc/renewals`.
 
 pub(crate) mod client_sessions;
 pub(crate) mod connections;

@@ -9,36 +9,38 @@
 use super::known_files;
 use crate::error::Fault;
 use crate::lmdb::KnownFile;
-use crate::raft::context::MemberContext;
 use crate::raft::log::LogStore;
 use crate::raft::run_blocking;
+use crate::raft::state::State;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-pub(crate) async fn watch_files(context: Arc<MemberContext>, log: LogStore) {
+/// `log_dir` is the folder of the log, if it is not in the data folder.
+pub(crate) async fn watch_files(state: Arc<State>, log: LogStore, log_dir: Option<PathBuf>) {
     // A simulation has a disk of its own.
     #[cfg(feature = "sim")]
     if crate::sim::world().is_some() {
         return;
     }
     // All calls of the file system run on a blocking thread, because the disk may stall.
-    let (data, log_dir) = (context.state.folder().to_owned(), context.log_dir.clone());
+    let data = state.folder().to_owned();
     let of_log_dir = move || log_dir.map(|log_dir| known_files(&data, &log_dir));
     let Ok(of_log_dir) = run_blocking(of_log_dir).await else { return };
     let list = || {
         let mut files = log.known_files();
-        files.extend(context.state.known_files());
+        files.extend(state.known_files());
         files.extend(of_log_dir.iter().flatten().cloned());
         files
     };
-    while context.state.check().is_ok() {
+    while state.check().is_ok() {
         let files = list();
         let Ok(lost) = run_blocking(move || lost_among(files)).await else { return };
         if let Some((_, fault)) = lost.into_iter().find(|(file, _)| list().contains(file)) {
-            context.state.fail(fault);
+            state.fail(fault);
         }
         sleep(CHECK_EVERY).await;
     }

@@ -28,35 +28,79 @@ use super::hash_checkpoints::{HashReport, Verdict, judge};
 use super::repair::DistrustReason;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
-use crate::raft::context::MemberContext;
+use crate::raft::config::Quota;
+use crate::raft::observation::connection_log::ConnectionLog;
 use crate::raft::observation::meters::names::Labelled;
-use crate::raft::replication::network::{client, method, read_answer};
+use crate::raft::replica::Replica;
+use crate::raft::replication::network::{Refusals, method, read_answer};
 use crate::raft::{Membership, Peer, random_part_of};
-use crate::wire::{PeerClient, PeerKind};
+use crate::wire::PeerClient;
 use bytes::Bytes;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 /// How often members compare, in heartbeats: every 4 s with the default.
 const EVERY_HEARTBEATS: u32 = 20;
 
+/// The latest results of comparing this member with the others.
+#[derive(Debug)]
+pub(crate) struct Comparison {
+    replica: Arc<Replica>,
+    quota: Quota,
+    pub(crate) verdict: watch::Sender<Verdict>,
+    /// Whether another member has reported a different quota.
+    pub(crate) quotas_differ: AtomicBool,
+}
+
+impl Comparison {
+    pub(crate) fn new(replica: Arc<Replica>, quota: Quota) -> Self {
+        let verdict = watch::Sender::new(Verdict::Unknown);
+        Self { replica, quota, verdict, quotas_differ: AtomicBool::new(false) }
+    }
+
+    /// The hash checkpoints of this member, and the storage quota that it is configured with.
+    pub(crate) fn report(&self) -> HashReport {
+        let mut report = self.replica.state.report();
+        report.quota = Some(self.quota.0);
+        if bug(Bug::ReportsAnotherHash) {
+            // The injected bug reports a hash that no other member has.
+            let other = u128::from(self.replica.identity.incarnation);
+            report.checkpoints.iter_mut().for_each(|mark| mark.hash ^= other);
+        }
+        report
+    }
+
+    /// The log index at which the members have different states and no majority has the same one.
+    pub(crate) fn states_differ_at(&self) -> Option<u64> {
+        match *self.verdict.borrow() {
+            Verdict::Undecided { index } => Some(index),
+            Verdict::Unknown
+            | Verdict::Equal
+            | Verdict::Others { .. }
+            | Verdict::OwnFault { .. } => None,
+        }
+    }
+}
+
 /// The background task that compares this member's state with the others.
-pub(crate) async fn compare(context: Arc<MemberContext>) {
-    let mut peers = Peers::default();
+pub(crate) async fn compare(comparison: Arc<Comparison>, refusals: Refusals, log: ConnectionLog) {
+    let replica = &comparison.replica;
+    let mut peers = Peers { clients: BTreeMap::new(), refusals, log };
     let mut quotas = BTreeMap::new();
     loop {
         // Random, so that the members do not all ask at the same time.
-        let time = context.timing.heartbeat * EVERY_HEARTBEATS;
+        let time = replica.timing.heartbeat * EVERY_HEARTBEATS;
         tokio::time::sleep(time / 2 + random_part_of(time)).await;
-        context.state.repair_sources.drop_idle();
-        context.state.backups.drop_too_large();
-        let membership = context.membership();
-        let reports = peers.ask(&context, &membership).await;
-        if note_quotas(context.quota.0, &reports, &mut quotas) {
-            let (node, quota) = (context.identity.node, context.quota.0);
+        replica.state.repair_sources.drop_idle();
+        replica.state.backups.drop_too_large();
+        let membership = replica.membership();
+        let reports = peers.ask(replica, &membership).await;
+        if note_quotas(comparison.quota.0, &reports, &mut quotas) {
+            let (node, quota) = (replica.identity.node, comparison.quota.0);
             tracing::warn!(
                 node,
                 quota,
@@ -65,31 +109,17 @@ pub(crate) async fn compare(context: Arc<MemberContext>) {
             );
         }
         quotas.retain(|node, _| membership.get_node(node).is_some());
-        context.quotas_differ.store(!quotas.is_empty(), Ordering::Relaxed);
+        comparison.quotas_differ.store(!quotas.is_empty(), Ordering::Relaxed);
         // Take this member's report after the others have answered. This member may have applied more entries
         // meanwhile, and so has more checkpoint indexes in common with them.
-        let own = context.report();
+        let own = comparison.report();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let verdict = judge(context.identity.node, &voters, &own, &reports);
+        let verdict = judge(replica.identity.node, &voters, &own, &reports);
         if let Verdict::OwnFault { index, own, others } = verdict {
-            isolate(&context, &membership, Reason::StateDiffers { index, own, others }).await;
+            isolate(replica, &membership, Reason::StateDiffers { index, own, others }).await;
             return;
         }
-        tell(&context, verdict);
-    }
-}
-
-impl MemberContext {
-    /// The hash checkpoints of this member, and the storage quota that it is configured with.
-    pub(crate) fn report(&self) -> HashReport {
-        let mut report = self.state.report();
-        report.quota = Some(self.quota.0);
-        if bug(Bug::ReportsAnotherHash) {
-            // The injected bug reports a hash that no other member has.
-            let other = u128::from(self.identity.incarnation);
-            report.checkpoints.iter_mut().for_each(|mark| mark.hash ^= other);
-        }
-        report
+        tell(&comparison, verdict);
     }
 }
 
@@ -112,37 +142,37 @@ fn note_quotas(
 }
 
 /// Marks the folder as untrusted and stops this member.
-async fn isolate(context: &Arc<MemberContext>, membership: &Membership, reason: Reason) {
-    tracing::error!(node = context.identity.node, %reason, "the state of this member differs from the group's");
+async fn isolate(replica: &Replica, membership: &Membership, reason: Reason) {
+    tracing::error!(node = replica.identity.node, %reason, "the state of this member differs from the group's");
     // If the disk stalls or fails, the member stops without the mark. The next start will then find the difference
     // again.
-    mark(context, DistrustReason::Differs, membership).await;
-    context.state.fail(Fault::from_reason(reason));
+    mark(replica, DistrustReason::Differs, membership).await;
+    replica.state.fail(Fault::from_reason(reason));
 }
 
 /// Marks the folder as untrusted if this member has failed because of damaged tables and the group has another voter.
 /// Returns whether the next start will repair the state.
-pub(crate) async fn mark_damaged(context: &MemberContext) -> bool {
-    if !context.state.check().is_err_and(|fault| fault.is_of_tables()) {
+pub(crate) async fn mark_damaged(replica: &Replica) -> bool {
+    if !replica.state.check().is_err_and(|fault| fault.is_of_tables()) {
         return false;
     }
-    let membership = context.membership();
+    let membership = replica.membership();
     // A repair needs another member that has the state. Count only voters, because a learner may not have it yet.
-    let is_alone = membership.voter_ids().all(|node| node == context.identity.node);
-    !is_alone && mark(context, DistrustReason::IsDamaged, &membership).await
+    let is_alone = membership.voter_ids().all(|node| node == replica.identity.node);
+    !is_alone && mark(replica, DistrustReason::IsDamaged, &membership).await
 }
 
 /// Marks the state as untrusted, and returns whether the mark is on the disk.
-async fn mark(context: &MemberContext, why: DistrustReason, membership: &Membership) -> bool {
+async fn mark(replica: &Replica, why: DistrustReason, membership: &Membership) -> bool {
     // `Differs` overwrites an existing mark, and `IsDamaged` does not. A state marked as damaged can be opened again if
     // a later check finds all rows correct. A state that differs must never be opened again.
     let replaces = why == DistrustReason::Differs;
-    let marked = context.state.distrust(why.encode(Some(membership)), replaces);
-    match timeout(context.timing.patience(), marked).await {
+    let marked = replica.state.distrust(why.encode(Some(membership)), replaces);
+    match timeout(replica.timing.patience(), marked).await {
         Ok(Ok(())) => true,
         Ok(Err(fault)) => {
             let error = Error::from(fault);
-            tracing::error!(node = context.identity.node, %error, "the state could not be marked as untrusted");
+            tracing::error!(node = replica.identity.node, %error, "the state could not be marked as untrusted");
             false
         }
         Err(_) => false,
@@ -151,12 +181,12 @@ async fn mark(context: &MemberContext, why: DistrustReason, membership: &Members
 
 /// Logs a new verdict about other members. A verdict that repeats the previous one, even at another index, is not
 /// logged again.
-fn tell(context: &MemberContext, verdict: Verdict) {
+fn tell(comparison: &Comparison, verdict: Verdict) {
     if verdict == Verdict::Unknown {
         return;
     }
-    let node = context.identity.node;
-    let was = context.compared.send_replace(verdict.clone());
+    let node = comparison.replica.identity.node;
+    let was = comparison.verdict.send_replace(verdict.clone());
     match (was, verdict) {
         (Verdict::Undecided { .. }, Verdict::Undecided { .. }) => {}
         (_, Verdict::Undecided { index }) => {
@@ -172,51 +202,49 @@ fn tell(context: &MemberContext, verdict: Verdict) {
 }
 
 /// The connections to the other members.
-#[derive(Default)]
-struct Peers(BTreeMap<u64, (Peer, PeerClient)>);
+struct Peers {
+    clients: BTreeMap<u64, (Peer, PeerClient)>,
+    refusals: Refusals,
+    log: ConnectionLog,
+}
 
 impl Peers {
     /// Asks all members at once, and returns the answers that arrive in time.
     async fn ask(
         &mut self,
-        context: &MemberContext,
+        replica: &Replica,
         membership: &Membership,
     ) -> BTreeMap<u64, HashReport> {
-        self.follow(context, membership);
-        let patience = context.timing.election_max();
-        let asked = self.0.iter_mut().map(|(node, (peer, client))| async move {
+        self.follow(replica, membership);
+        let patience = replica.timing.election_max();
+        let (refusals, log) = (&self.refusals, &self.log);
+        let asked = self.clients.iter_mut().map(|(node, (peer, client))| async move {
             let sent = Instant::now();
             let answer = client.call(method::HASH_CHECKPOINTS, Bytes::new(), patience).await;
             // Record the round-trip time. It measures the network better than that of a heartbeat does, because this
             // answer does not wait for a disk.
             if answer.is_ok() {
-                context
-                    .state
-                    .meters
-                    .labelled(Labelled::RoundTrip { peer: *node, took: sent.elapsed() });
+                let took = sent.elapsed();
+                replica.state.meters.labelled(Labelled::RoundTrip { peer: *node, took });
             }
             // Record a refusal, because it may say that this member was removed from the group. A learner needs this
             // call to find that out: unlike a voter, it never sends vote requests that could be refused.
-            context.refusals.note(*node, &answer);
-            context.connection_log.called(*node, peer, &answer);
+            refusals.note(*node, &answer);
+            log.called(*node, peer, &answer);
             Some((*node, answer.and_then(read_answer::<HashReport>).ok()?))
         });
         join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Keeps one connection for each other member in `membership`, and drops all other connections.
-    fn follow(&mut self, context: &MemberContext, membership: &Membership) {
-        let MemberContext { identity, timing, ref security, .. } = *context;
-        let others = membership.nodes().filter(|(node, _)| **node != identity.node);
+    fn follow(&mut self, replica: &Replica, membership: &Membership) {
+        let others = membership.nodes().filter(|(node, _)| **node != replica.identity.node);
         let others: BTreeMap<u64, &Peer> = others.map(|(node, peer)| (*node, peer)).collect();
-        self.0.retain(|node, (peer, _)| others.get(node).is_some_and(|now| *now == peer));
+        self.clients.retain(|node, (peer, _)| others.get(node).is_some_and(|now| *now == peer));
         for (node, peer) in others {
-            self.0.entry(node).or_insert_with(|| {
-                let level = context.level.clone();
-                let own = (identity, move || level.endpoint(identity));
-                let client = client(PeerKind::Raft, own, timing, security.clone(), (node, peer));
-                (peer.clone(), client)
-            });
+            self.clients
+                .entry(node)
+                .or_insert_with(|| (peer.clone(), replica.peer_client(node, peer)));
         }
     }
 }

@@ -23,7 +23,6 @@
 use crate::error::{Fault, Reason};
 use crate::lmdb::ScanMarker;
 use crate::mvcc::{FullScan, View};
-use crate::raft::context::MemberContext;
 use crate::raft::replication::rate_limit::RateLimiter;
 use crate::raft::state::State;
 use crate::raft::{drop_in_background, random_part_of, run_blocking};
@@ -85,16 +84,16 @@ impl ScanLimits {
     }
 }
 
-/// The background task that scans all rows periodically and on request.
-pub(crate) async fn scan_periodically(context: Arc<MemberContext>) {
+/// The background task that scans all rows periodically and on request. `node` is the id of this member.
+pub(crate) async fn scan_periodically(state: Arc<State>, node: u64) {
     let limits = ScanLimits::here();
     let mut rest = limits.first / 2 + random_part_of(limits.first / 2);
     loop {
         // If a scan was requested during the previous scan, this wait ends at once.
-        let is_doubted = timeout(rest, context.state.scan_requested.notified()).await.is_ok();
-        let rows = context.state.rows().await;
+        let is_doubted = timeout(rest, state.scan_requested.notified()).await.is_ok();
+        let rows = state.rows().await;
         let result = match rows {
-            Ok(rows) => context.state.scan_rows(rows, &limits).await,
+            Ok(rows) => state.scan_rows(rows, &limits).await,
             Err(fault) => Err(fault),
         };
         let is_answered = match result {
@@ -114,14 +113,14 @@ pub(crate) async fn scan_periodically(context: Arc<MemberContext>) {
             // Too many read transactions are open.
             Err(fault) if fault.reason() == &Reason::TooManyRequests => false,
             Err(fault) => {
-                context.state.report_damage(fault, &[context.identity.node]);
+                state.report_damage(fault, &[node]);
                 true
             }
         };
         if is_doubted && !is_answered {
-            context.state.request_scan();
+            state.request_scan();
         }
-        if context.state.check().is_err() || context.state.store().is_err() {
+        if state.check().is_err() || state.store().is_err() {
             return;
         }
         sleep(limits.rest_min).await;
@@ -136,7 +135,7 @@ struct RunningScan(Option<(ScanMarker, FullScan<View>)>);
 
 impl RunningScan {
     fn step(&mut self, bytes_max: usize) -> Result<usize, Fault> {
-        self.0.as_mut().map_or(Ok(0), |(_, scrub)| scrub.step(bytes_max))
+        self.0.as_mut().map_or(Ok(0), |(_, scan)| scan.step(bytes_max))
     }
 }
 

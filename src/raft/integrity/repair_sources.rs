@@ -1,5 +1,5 @@
-//! Copies of the state that leave this member: backups and repair sources. A repair source is the copy with which
-//! another member replaces its damaged or diverged state ([`crate::raft::integrity::repair`]).
+//! Repair sources: the copies of this member's state with which other members replace their damaged or diverged states
+//! ([`super::repair`]).
 //!
 //! A repair source has the format of a snapshot. The repairing member pulls it in chunks, from any member. The leader
 //! cannot push it like a snapshot, because the repairing member takes no part in Raft before it has a state. The chunks
@@ -23,13 +23,12 @@
 //! - Each chunk is sent once. If the response is lost, the repairing member begins a new transfer.
 
 use crate::error::{Fault, Reason};
-use crate::mvcc::{BackupReader, LoadError, SnapshotReader};
+use crate::mvcc::{LoadError, SnapshotReader};
 use crate::poison::IgnorePoison;
 use crate::raft::replication::rate_limit::{CHUNK_BYTES, CountGuard, RateLimiter, TransferLimit};
 use bytes::Bytes;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -162,72 +161,6 @@ impl RepairSources {
     }
 }
 
-/// The backups in progress. A backup keeps LMDB from reusing pages even if its future is no longer polled, so this list
-/// lets the member cancel it from outside.
-#[derive(Debug, Default)]
-pub(crate) struct Backups(Mutex<Vec<Weak<Reading>>>);
-
-/// A backup in progress.
-#[derive(Debug)]
-pub(crate) struct Reading {
-    /// `None` after the backup was completed or cancelled.
-    reader: Mutex<Option<BackupReader>>,
-    /// The size of the state's file at which the backup is cancelled.
-    file_max: u64,
-    /// Whether this member was shut down.
-    pub(crate) is_over: AtomicBool,
-}
-
-impl Reading {
-    pub(crate) fn reader(&self) -> MutexGuard<'_, Option<BackupReader>> {
-        self.reader.lock().ignore_poison()
-    }
-
-    pub(crate) fn is_too_large(&self, reader: &BackupReader) -> bool {
-        // Ignore an error here: reading the backup will then fail too, and report a more useful error.
-        reader.store().bytes().is_ok_and(|bytes| bytes > self.file_max)
-    }
-}
-
-impl Backups {
-    pub(crate) fn begin(&self, reader: BackupReader, file_max: u64) -> Arc<Reading> {
-        let reading = Arc::new(Reading {
-            reader: Mutex::new(Some(reader)),
-            file_max,
-            is_over: AtomicBool::new(false),
-        });
-        let mut all = self.0.lock().ignore_poison();
-        all.retain(|it| it.strong_count() > 0);
-        all.push(Arc::downgrade(&reading));
-        reading
-    }
-
-    fn all(&self) -> Vec<Arc<Reading>> {
-        let all = self.0.lock().ignore_poison();
-        all.iter().filter_map(Weak::upgrade).collect()
-    }
-
-    /// Cancels each backup during which the state's file has grown too much. Skips a backup that is reading from the
-    /// disk at this moment: that backup checks the file's size itself after the read.
-    pub(crate) fn drop_too_large(&self) {
-        for reading in self.all() {
-            if let Ok(mut reader) = reading.reader.try_lock() {
-                drop(reader.take_if(|reader| reading.is_too_large(reader)));
-            }
-        }
-    }
-
-    /// Cancels all backups without waiting for the disk. A backup that is reading ends after that read.
-    pub(crate) fn close(&self) {
-        for reading in self.all() {
-            reading.is_over.store(true, Ordering::SeqCst);
-            if let Ok(mut reader) = reading.reader.try_lock() {
-                drop(reader.take());
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -236,13 +169,7 @@ mod tests {
     use crate::raft::format::log_id;
     use crate::raft::replication::network::SNAPSHOT_RATE;
     use crate::raft::state::State;
-
-    impl State {
-        /// The number of backups in progress.
-        pub(crate) fn backups_for_test(&self) -> usize {
-            self.backups.all().iter().filter(|reading| reading.reader().is_some()).count()
-        }
-    }
+    use std::sync::Arc;
 
     const AT: LogPosition = LogPosition { term: 1, node: 1, index: 1 };
 

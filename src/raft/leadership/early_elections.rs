@@ -23,10 +23,11 @@ use crate::error::Reason;
 use crate::fault::{Point, point};
 use crate::logging::{Library, quietly};
 use crate::raft::Vote;
-use crate::raft::context::MemberContext;
+use crate::raft::exits::processes::ProcessExits;
+use crate::raft::replica::Replica;
 use crate::wire::{identify, is_own_shortage};
-use futures::FutureExt;
-use futures::future::{Either, select};
+use futures::future::select;
+use futures::{FutureExt, select_biased};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use std::collections::BTreeSet;
@@ -53,20 +54,20 @@ struct LostLeader {
 }
 
 /// Campaigns after the start, and again whenever the leader is unreachable.
-pub(crate) async fn elect_early(context: Arc<MemberContext>) {
+pub(crate) async fn elect_early(replica: Arc<Replica>, exits: ProcessExits) {
     let mut last: Option<LostLeader> = None;
     loop {
-        let campaign = campaign(&context, last.map(|lost| lost.vote));
+        let campaign = campaign(&replica, last.map(|lost| lost.vote));
         let (next, campaign) =
-            (pin!(next_loss(&context, last)), pin!(campaign.then(|_| pending())));
+            (pin!(next_loss(&replica, &exits, last)), pin!(campaign.then(|_| pending())));
         let (lost, _) = select(next, campaign).await.factor_first();
-        let (node, member) = (context.identity.node, lost.vote.leader_id.node_id);
-        context.vitals.note_unreachable(lost.vote.leader_id.term);
+        let (node, member) = (replica.identity.node, lost.vote.leader_id.node_id);
+        replica.leader.note_unreachable(lost.vote.leader_id.term);
         // Disable the old leader's Raft lease, so that this member can grant votes. openraft does that when it is told
         // of a leadership transfer, so report a transfer from the old leader to itself, which has no other effect.
         let nowhere = TransferLeaderRequest::new(lost.vote, member, None);
-        let disabled = quietly(Library::Openraft, context.raft.handle_transfer_leader(nowhere));
-        let _ = timeout(context.timing.patience(), disabled).await;
+        let disabled = quietly(Library::Openraft, replica.raft.handle_transfer_leader(nowhere));
+        let _ = timeout(replica.timing.patience(), disabled).await;
         point(Point::LeaderEnded);
         if last.replace(lost).is_none_or(|last| last.vote != lost.vote) {
             tracing::info!(node, member, "the leader is unreachable: this node starts an election");
@@ -76,23 +77,29 @@ pub(crate) async fn elect_early(context: Arc<MemberContext>) {
 
 /// Waits until the leader is unreachable and this member is a voter. `last` is the previous result. Its leader is not
 /// probed again for two election timeouts, so that campaigns against a leader that the others reach have pauses.
-async fn next_loss(context: &MemberContext, last: Option<LostLeader>) -> LostLeader {
-    let (mut left, mut leadership) = (context.exits.left(), context.leader.changes());
-    let (heartbeat, patience) = (context.timing.heartbeat, context.timing.patience());
+async fn next_loss(
+    replica: &Replica,
+    exits: &ProcessExits,
+    last: Option<LostLeader>,
+) -> LostLeader {
+    let (mut left, mut leadership) = (exits.left(), replica.leader.changes());
+    let (heartbeat, patience) = (replica.timing.heartbeat, replica.timing.patience());
     let is_new =
         |vote: &Vote| last.is_none_or(|it| it.vote != *vote || it.noticed.elapsed() > patience);
     let mut is_requested = false;
     loop {
         left.mark_unchanged();
         let (now, began) = (leadership.borrow_and_update().clone(), Instant::now());
-        let followed = vote_for(context, &now);
+        let followed = vote_for(replica, &now);
         let is_disconnected =
-            followed.is_some_and(|vote| !context.exits.is_connected(vote.leader_id.node_id));
+            followed.is_some_and(|vote| !exits.is_connected(vote.leader_id.node_id));
         if let Some(vote) = followed.filter(is_new).filter(|_| is_requested || is_disconnected) {
-            match select(pin!(is_unreachable(context, &now)), pin!(leadership.changed())).await {
-                Either::Left((true, _)) => return LostLeader { vote, noticed: Instant::now() },
-                Either::Left((false, _)) => {}
-                Either::Right(_) => continue,
+            let is_lost = select_biased! {
+                is_lost = is_unreachable(replica, &now).fuse() => is_lost,
+                _ = leadership.changed().fuse() => continue,
+            };
+            if is_lost {
+                return LostLeader { vote, noticed: Instant::now() };
             }
         }
         let again = async move {
@@ -103,28 +110,29 @@ async fn next_loss(context: &MemberContext, last: Option<LostLeader>) -> LostLea
             if is_requested {
                 sleep_until(began + heartbeat).await;
             }
-            context.leader.probe_requested().await;
+            replica.leader.probe_requested().await;
         };
-        // `context` owns the senders of both channels, so neither closes.
-        let changed = async {
-            select(pin!(left.changed()), pin!(leadership.changed())).await;
+        // `exits` and `replica` own the senders of the two channels, so neither closes.
+        is_requested = select_biased! {
+            () = again.fuse() => true,
+            _ = left.changed().fuse() => false,
+            _ = leadership.changed().fuse() => false,
         };
-        is_requested = matches!(select(pin!(again), pin!(changed)).await, Either::Left(_));
     }
 }
 
 /// This member's vote for the leader in `leadership`. `None` unless this member is a voter and follows that leader.
-fn vote_for(context: &MemberContext, leadership: &LeadershipTerm) -> Option<Vote> {
-    let vote = context.raft.server_metrics().borrow_watched().vote;
+fn vote_for(replica: &Replica, leadership: &LeadershipTerm) -> Option<Vote> {
+    let vote = replica.raft.server_metrics().borrow_watched().vote;
     let follows = !leadership.is_me && leadership.leader == Some(vote.leader_id.node_id);
-    (follows && vote.committed && turn(context, None).is_some()).then_some(vote)
+    (follows && vote.committed && turn(replica, None).is_some()).then_some(vote)
 }
 
 /// Whether a handshake with the leader fails. The time limit is long, so that a lost packet causes no election.
-async fn is_unreachable(context: &MemberContext, leadership: &LeadershipTerm) -> bool {
+async fn is_unreachable(replica: &Replica, leadership: &LeadershipTerm) -> bool {
     let Some(address) = &leadership.address else { return false };
-    let handshake = identify(address, &context.security, Levels::ALL);
-    match timeout(context.timing.patience(), handshake).await {
+    let handshake = identify(address, &replica.security, Levels::ALL);
+    match timeout(replica.timing.patience(), handshake).await {
         // A node that starts or shuts down does not answer with its id.
         Ok(Ok((_, callee))) => Some(callee.node) != leadership.leader,
         Ok(Err(error)) if is_own_shortage(&error) => false,
@@ -135,26 +143,26 @@ async fn is_unreachable(context: &MemberContext, leadership: &LeadershipTerm) ->
 
 /// For one election timeout, asks for votes whenever no member leads. `lost` is this member's vote for an unreachable
 /// leader, which does not count as leading.
-async fn campaign(context: &MemberContext, lost: Option<Vote>) -> Option<()> {
-    let heartbeat = context.timing.heartbeat;
-    let until = Instant::now() + context.timing.election_max();
-    let turn = turn(context, lost.map(|vote| vote.leader_id.node_id))?;
-    let mut vote = current_vote(context).await?;
+async fn campaign(replica: &Replica, lost: Option<Vote>) -> Option<()> {
+    let heartbeat = replica.timing.heartbeat;
+    let until = Instant::now() + replica.timing.election_max();
+    let turn = turn(replica, lost.map(|vote| vote.leader_id.node_id))?;
+    let mut vote = current_vote(replica).await?;
     let mut pause = heartbeat / FIRST_PAUSE_PART;
     sleep(turn).await;
     // Keep checking after a leader is elected, because a second election may be needed. A voter whose pre-vote was
     // granted just before the first election may still raise the term. That deposes the new leader, even if the voter's
     // log is too short to win.
     while Instant::now() < until {
-        let before = std::mem::replace(&mut vote, current_vote(context).await?);
+        let before = std::mem::replace(&mut vote, current_vote(replica).await?);
         if vote != before && !vote.committed {
             // This member or another one has become a candidate. Wait, so that the voters can write their votes to
             // disk: another pre-vote could restart the election.
             sleep(heartbeat + turn).await;
             continue;
         }
-        if lost == Some(vote) || context.leader.current().leader.is_none() {
-            quietly(Library::Openraft, context.raft.trigger().elect(true)).await.ok()?;
+        if lost == Some(vote) || replica.leader.current().leader.is_none() {
+            quietly(Library::Openraft, replica.raft.trigger().elect(true)).await.ok()?;
         }
         sleep(pause).await;
         pause = (pause * 2).min(heartbeat / LAST_PAUSE_PART);
@@ -164,17 +172,17 @@ async fn campaign(context: &MemberContext, lost: Option<Vote>) -> Option<()> {
 
 /// How long this member waits before it asks for votes, so that voters with lower ids, except `lost`, can ask first.
 /// `None` if this member is not a voter, or is the only voter, which openraft elects at once.
-fn turn(context: &MemberContext, lost: Option<u64>) -> Option<Duration> {
-    let own = context.identity.node;
-    let voters: BTreeSet<u64> = context.membership().voter_ids().collect();
+fn turn(replica: &Replica, lost: Option<u64>) -> Option<Duration> {
+    let own = replica.identity.node;
+    let voters: BTreeSet<u64> = replica.membership().voter_ids().collect();
     let before = voters.range(..own).filter(|id| Some(**id) != lost);
-    let turn = before.map(|_| context.timing.heartbeat / TURN_PART).sum();
+    let turn = before.map(|_| replica.timing.heartbeat / TURN_PART).sum();
     (voters.contains(&own) && voters.len() > 1).then_some(turn)
 }
 
 /// Returns this member's vote after openraft has finished its earlier work, such as writing a vote to the disk. `None`
 /// if openraft has ended.
-async fn current_vote(context: &MemberContext) -> Option<Vote> {
-    let vote = context.raft.with_raft_state(|state| *state.vote_ref());
+async fn current_vote(replica: &Replica) -> Option<Vote> {
+    let vote = replica.raft.with_raft_state(|state| *state.vote_ref());
     quietly(Library::Openraft, vote).await.ok()
 }

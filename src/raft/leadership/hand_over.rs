@@ -13,7 +13,8 @@ use crate::error::{Error, Reason};
 use crate::fault::{Point, point};
 use crate::logging::{Library, quietly};
 use crate::raft::Types;
-use crate::raft::context::MemberContext;
+use crate::raft::replica::Replica;
+use crate::raft::requests::forwarding::Admission;
 use crate::types::NodeId;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics};
@@ -28,14 +29,14 @@ const LOOKS_PER_HEARTBEAT: u32 = 50;
 /// leadership could circulate among members whose disks all stall now and then.
 const STALL_PAUSE_HEARTBEATS: u32 = 100;
 
-fn metrics(context: &MemberContext) -> RaftMetrics<Types> {
-    context.raft.metrics().borrow_watched().clone()
+fn metrics(replica: &Replica) -> RaftMetrics<Types> {
+    replica.raft.metrics().borrow_watched().clone()
 }
 
 /// The other voters that have answered this leader within the last `within`. Each comes with the last log index that
 /// it has on its disk.
 fn answering(
-    context: &MemberContext,
+    replica: &Replica,
     metrics: &RaftMetrics<Types>,
     within: Duration,
 ) -> Vec<(u64, Option<u64>)> {
@@ -45,16 +46,16 @@ fn answering(
         let matched = metrics.replication.as_ref()?.get(&voter)?.map(|id| id.index);
         (heard.elapsed() <= within).then_some((voter, matched))
     };
-    voters.filter(|voter| *voter != context.identity.node).filter_map(progress).collect()
+    voters.filter(|voter| *voter != replica.identity.node).filter_map(progress).collect()
 }
 
 /// Tells openraft to hand the leadership over. Returns `false` if openraft has ended.
-async fn begin(context: &MemberContext, successor: u64) -> bool {
-    let term = context.leader.current().term;
+async fn begin(replica: &Replica, successor: u64) -> bool {
+    let term = replica.leader.current().term;
     point(Point::HandOverBegins);
-    let trigger = context.raft.trigger();
+    let trigger = replica.raft.trigger();
     let has_begun = quietly(Library::Openraft, trigger.transfer_leader(successor)).await.is_ok();
-    context.vitals.note_hand_over(term);
+    replica.leader.note_hand_over(term);
     has_begun
 }
 
@@ -63,37 +64,37 @@ async fn begin(context: &MemberContext, successor: u64) -> bool {
 ///
 /// First refuses new writes, and waits for the running ones. An entry that is not committed before the hand-over would
 /// have an unknown outcome.
-pub(crate) async fn before_shutdown(context: &MemberContext) {
-    let limit = context.timing.patience();
-    context.admission.end(limit).await;
-    let mut leadership = context.leader.changes();
+pub(crate) async fn before_shutdown(replica: &Replica, admission: &Admission) {
+    let limit = replica.timing.patience();
+    admission.end(limit).await;
+    let mut leadership = replica.leader.changes();
     let until = Instant::now() + limit;
-    while context.leader.current().is_me && Instant::now() < until {
-        let metrics = metrics(context);
-        let voters = answering(context, &metrics, limit);
+    while replica.leader.current().is_me && Instant::now() < until {
+        let metrics = metrics(replica);
+        let voters = answering(replica, &metrics, limit);
         match voters.iter().find(|(_, matched)| *matched >= metrics.last_log_index) {
             Some((successor, _)) => {
-                if begin(context, *successor).await {
+                if begin(replica, *successor).await {
                     let _ = timeout(limit, leadership.wait_for(|now| !now.is_me)).await;
                 }
                 return;
             }
             None if voters.is_empty() => return,
-            None => sleep(context.timing.heartbeat / LOOKS_PER_HEARTBEAT).await,
+            None => sleep(replica.timing.heartbeat / LOOKS_PER_HEARTBEAT).await,
         }
     }
 }
 
 /// Hands the leadership to the member `to`, and waits until that member leads. Only on the leader.
-pub(crate) async fn move_leader(context: &MemberContext, to: NodeId) -> Result<Response, Error> {
-    let (own, asked, successor) = (context.identity.node, Instant::now(), to.get());
-    if context.read_index.confirm().await?.node != own {
+pub(crate) async fn move_leader(replica: &Replica, to: NodeId) -> Result<Response, Error> {
+    let (own, asked, successor) = (replica.identity.node, Instant::now(), to.get());
+    if replica.read_index.confirm().await?.node != own {
         return Err(Reason::LeaderChanged.into());
     }
     if successor == own {
         return Ok(Response::MoveLeader);
     }
-    let members = context.membership();
+    let members = replica.membership();
     if members.get_node(&successor).is_none() {
         return Err(Reason::MemberNotFound { node: to }.into());
     }
@@ -104,14 +105,14 @@ pub(crate) async fn move_leader(context: &MemberContext, to: NodeId) -> Result<R
         let detail = format!("member {to} is a learner, and cannot lead: choose a voter");
         return Err(Reason::BadMembers { detail }.into());
     }
-    wait_for_successor(context, successor, asked).await?;
-    let mut leadership = context.leader.changes();
+    wait_for_successor(replica, successor, asked).await?;
+    let mut leadership = replica.leader.changes();
     tracing::info!(node = own, successor, "handing the leadership over on request");
-    if !begin(context, successor).await {
-        return Err(context.stopped());
+    if !begin(replica, successor).await {
+        return Err(replica.stopped());
     }
     let replaced = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != own));
-    match timeout(context.timing.patience(), replaced).await {
+    match timeout(replica.timing.patience(), replaced).await {
         Ok(Ok(now)) if now.leader == Some(successor) => Ok(Response::MoveLeader),
         // This error is retryable, so the gateway repeats the request at the next leader.
         _ => Err(Reason::LeaderChanged.into()),
@@ -121,21 +122,21 @@ pub(crate) async fn move_leader(context: &MemberContext, to: NodeId) -> Result<R
 /// Waits until `successor` has all entries that the leader's log has now, and has answered a message that was sent
 /// after `asked`, the start of the request. An older answer does not count, because `successor` may have crashed since.
 async fn wait_for_successor(
-    context: &MemberContext,
+    replica: &Replica,
     successor: u64,
     asked: Instant,
 ) -> Result<(), Error> {
-    let last = metrics(context).last_log_index;
+    let last = metrics(replica).last_log_index;
     loop {
-        let voters = answering(context, &metrics(context), asked.elapsed());
+        let voters = answering(replica, &metrics(replica), asked.elapsed());
         let matched = voters.into_iter().find(|(voter, _)| *voter == successor).map(|it| it.1);
         if matched.is_some_and(|matched| matched >= last) {
             return Ok(());
         }
-        if !context.leader.current().is_me {
+        if !replica.leader.current().is_me {
             return Err(Reason::LeaderChanged.into());
         }
-        if asked.elapsed() > context.timing.election_max() {
+        if asked.elapsed() > replica.timing.election_max() {
             let Some(matched) = matched else {
                 let detail = format!(
                     "member {successor} does not answer the leader: start it, or choose another voter"
@@ -145,7 +146,7 @@ async fn wait_for_successor(
             let behind = Some(last.unwrap_or(0).saturating_sub(matched.unwrap_or(0)));
             return Err(Reason::NotCaughtUp { node: successor.into(), behind }.into());
         }
-        sleep(context.timing.heartbeat / LOOKS_PER_HEARTBEAT).await;
+        sleep(replica.timing.heartbeat / LOOKS_PER_HEARTBEAT).await;
     }
 }
 
@@ -160,18 +161,18 @@ pub(crate) struct StallGuard {
 
 impl StallGuard {
     /// Call this with every heartbeat.
-    pub(crate) async fn check(&mut self, context: &MemberContext) {
-        let heartbeat = context.timing.heartbeat;
+    pub(crate) async fn check(&mut self, replica: &Replica) {
+        let heartbeat = replica.timing.heartbeat;
         let pause = heartbeat * STALL_PAUSE_HEARTBEATS;
-        let may_hand_over = context.leader.current().is_me
+        let may_hand_over = replica.leader.current().is_me
             && self.handed_over.is_none_or(|at| at.elapsed() >= pause);
-        let Some(lasted) = context.disk_stall().filter(|_| may_hand_over) else {
+        let Some(lasted) = replica.disk_stall().filter(|_| may_hand_over) else {
             self.last_index = None;
             return;
         };
-        let metrics = metrics(context);
+        let metrics = metrics(replica);
         self.last_index = self.last_index.or(metrics.last_log_index);
-        let mut voters = answering(context, &metrics, heartbeat * 2);
+        let mut voters = answering(replica, &metrics, heartbeat * 2);
         voters.retain(|(_, matched)| *matched >= self.last_index);
         // This member cannot vote for the successor, because it would have to write the vote to its stalled disk. So
         // the other working voters must be a majority without it.
@@ -185,7 +186,7 @@ impl StallGuard {
         else {
             return;
         };
-        let node = context.identity.node;
+        let node = replica.identity.node;
         tracing::warn!(
             node,
             successor,
@@ -194,6 +195,6 @@ impl StallGuard {
         );
         self.handed_over = Some(Instant::now());
         // Limit the wait, so that a full queue in openraft does not block the monitor task, which calls this method.
-        let _ = timeout(heartbeat, begin(context, successor)).await;
+        let _ = timeout(heartbeat, begin(replica, successor)).await;
     }
 }

@@ -5,11 +5,9 @@
 //! | [`tracker`] | tells the other parts which member leads, and keeps a connection to the leader |
 //! | [`early_elections`] | begins an election at once after a start, and when the leader is unreachable |
 //! | [`hand_over`] | the leader transfers the leadership to another voter |
-//! | [`leader_tasks`] | what the tasks that run only on the leader have in common |
 
 pub(super) mod early_elections;
 pub(crate) mod hand_over;
-pub(super) mod leader_tasks;
 #[cfg(test)]
 mod tests;
 pub(super) mod tracker;

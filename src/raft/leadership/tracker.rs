@@ -24,12 +24,12 @@ use crate::raft::config::Timing;
 use crate::raft::leases::last_signs::LastSigns;
 use crate::raft::state::state_machine::Raft;
 use crate::wire::{Endpoint, RpcClient, Security};
-use futures::future::{Either, select};
+use futures::{FutureExt, select_biased};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ForwardToLeader;
 use openraft::{Instant as _, ServerState};
 use std::collections::{BTreeMap, HashMap};
-use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -79,8 +79,12 @@ pub(crate) struct LeaderTracker {
     heard_from_leader: Notify,
     /// Notified when this member should check whether it can still connect to the leader.
     probe_requested: Notify,
-    /// Since when only other members have got renewals through to the leader for this one.
+    /// Since when the leader has answered this member's renewals only through other members.
     relayed_since: Mutex<Option<Instant>>,
+    /// The latest term whose leader has begun to hand the leadership over.
+    handed_over: AtomicU64,
+    /// The latest term to whose leader this member could not connect.
+    unreachable: AtomicU64,
 }
 
 impl LeaderTracker {
@@ -100,6 +104,8 @@ impl LeaderTracker {
             heard_from_leader: Notify::new(),
             probe_requested: Notify::new(),
             relayed_since: Mutex::default(),
+            handed_over: AtomicU64::new(0),
+            unreachable: AtomicU64::new(0),
         }
     }
 
@@ -116,11 +122,6 @@ impl LeaderTracker {
         *self.changed.lock().ignore_poison()
     }
 
-    #[cfg(test)]
-    pub(crate) fn publish_for_test(&self, leadership: LeadershipTerm) {
-        self.published.send_replace(leadership);
-    }
-
     /// An RPC client for calls to the leader, if the leader is another member.
     pub(crate) fn client(&self, leadership: &LeadershipTerm) -> Option<RpcClient> {
         let address = leadership.address.as_ref().filter(|_| !leadership.is_me)?;
@@ -133,14 +134,38 @@ impl LeaderTracker {
         if let Some(client) = clients.get(address) {
             return client.clone();
         }
-        let own = Endpoint::new(self.identity.group, self.identity.node);
-        let client =
-            RpcClient::new(address.to_owned(), own, self.security.clone(), self.runtime.clone());
+        let client = self.new_client(address.to_owned());
         clients.insert(address.to_owned(), client.clone());
         client
     }
 
-    /// Has this member check soon whether it can still connect to the leader. If it cannot, it starts an election.
+    /// An RPC client for calls to the member at `address`, with a connection of its own.
+    pub(crate) fn new_client(&self, address: String) -> RpcClient {
+        let own = Endpoint::new(self.identity.group, self.identity.node);
+        RpcClient::new(address, own, self.security.clone(), self.runtime.clone())
+    }
+
+    /// Records that the leader of `term` hands the leadership over.
+    pub(crate) fn note_hand_over(&self, term: u64) {
+        self.handed_over.fetch_max(term, Ordering::Relaxed);
+    }
+
+    /// Whether the leader of `term` has handed the leadership over.
+    pub(crate) fn was_handed_over(&self, term: u64) -> bool {
+        self.handed_over.load(Ordering::Relaxed) == term
+    }
+
+    /// Records that this member could not connect to the leader of `term`.
+    pub(crate) fn note_unreachable(&self, term: u64) {
+        self.unreachable.fetch_max(term, Ordering::Relaxed);
+    }
+
+    /// Whether this member could not connect to the leader of `term`.
+    pub(crate) fn was_unreachable(&self, term: u64) -> bool {
+        self.unreachable.load(Ordering::Relaxed) == term
+    }
+
+    /// Requests a check whether this member can still connect to the leader. If it cannot, it starts an election.
     pub(crate) fn request_probe(&self) {
         self.probe_requested.notify_one();
     }
@@ -311,8 +336,13 @@ pub(crate) async fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) {
             *leader.changed.lock().ignore_poison() = Instant::now();
             leader.published.send_replace(now);
         }
-        let (changed, again) = (pin!(changes.changed()), pin!(leader.heard_from_leader.notified()));
-        if let Ok(Either::Left((Err(_), _))) = timeout(pause, select(changed, again)).await {
+        let has_ended = async {
+            select_biased! {
+                changed = changes.changed().fuse() => changed.is_err(),
+                () = leader.heard_from_leader.notified().fuse() => false,
+            }
+        };
+        if timeout(pause, has_ended).await == Ok(true) {
             return;
         }
     }
@@ -385,6 +415,12 @@ fn convert_leader_error(own: u64, error: Error) -> Error {
 mod tests {
     use super::*;
 
+    impl LeaderTracker {
+        pub(crate) fn publish_for_test(&self, leadership: LeadershipTerm) {
+            self.published.send_replace(leadership);
+        }
+    }
+
     /// If a follower passed on the leader's error unchanged, the client would believe that the follower was removed or
     /// shut down, and give up.
     #[test]
@@ -412,7 +448,7 @@ mod tests {
 
     /// Otherwise the next leader would let the sessions of a host that is cut off last longer than their time to live.
     #[tokio::test(start_paused = true)]
-    async fn a_message_of_a_replaced_leader_is_no_sign() {
+    async fn a_message_of_a_replaced_leader_is_not_recorded_as_a_confirmation() {
         let identity = Identity { group: 1, node: 1, incarnation: 1 };
         let tracker = LeaderTracker::new(identity, Timing::default(), Security::Loopback);
         tracker.publish_for_test(LeadershipTerm { term: 4, ..LeadershipTerm::default() });

@@ -21,11 +21,9 @@
 use crate::api::level::Level;
 use crate::codec::layout::Layout;
 use crate::fault::{Bug, bug};
-use crate::raft::context::MemberContext;
-use crate::raft::replication::network::{client, method, read_answer};
-use crate::wire::PeerKind;
+use crate::raft::replica::Replica;
+use crate::raft::replication::network::{method, read_answer};
 use futures::stream::{FuturesUnordered, StreamExt};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -35,36 +33,33 @@ const ELECTION_HEARTBEATS: u32 = 15;
 
 /// Counts the time to live of sessions from the last moment at which a leader before `term` can have renewed them. Call
 /// this only after a quorum has confirmed this member as the leader of `term`.
-pub(crate) async fn shorten_sessions(context: &Arc<MemberContext>, term: u64) {
-    let none_for = match none_for(context, term).await {
+pub(super) async fn shorten_sessions(replica: &Replica, term: u64) {
+    let unrenewed_for = match unrenewed_for(replica, term).await {
         _ if bug(Bug::EarlierRenewalsIgnored) => Duration::MAX,
-        outage if outage > context.timing.heartbeat * ELECTION_HEARTBEATS => return,
+        outage if outage > replica.timing.heartbeat * ELECTION_HEARTBEATS => return,
         election => election,
     };
-    context.state.lessor.shorten_sessions(term, none_for, context.sessions());
+    replica.state.lessor.shorten_sessions(term, unrenewed_for, replica.sessions());
 }
 
 /// Returns a time span, ending now, in which no leader before `term` has renewed a lease. Asks the other voters, and
 /// waits until those that have answered form a quorum with this member. Returns zero if the answers take longer than
 /// an election timeout.
-async fn none_for(context: &Arc<MemberContext>, term: u64) -> Duration {
-    let members = context.membership();
+async fn unrenewed_for(replica: &Replica, term: u64) -> Duration {
+    let members = replica.membership();
     // During joint consensus a quorum needs majorities of two sets of voters. Return zero, which is always safe.
     let [voters] = &members.get_joint_config()[..] else { return Duration::ZERO };
-    if context.level.current() == Level::FIRST {
+    if replica.level.current() == Level::FIRST {
         return Duration::ZERO;
     }
-    let (own, timing) = (context.identity, context.timing);
-    let mut shortest = context.leader.earlier_silent_for(term);
+    let (own, timing) = (replica.identity, replica.timing);
+    let mut shortest = replica.leader.earlier_silent_for(term);
     let mut missing = voters.len() / 2 + usize::from(!voters.contains(&own.node));
     let until = Instant::now() + timing.election_max();
     let others = members.nodes().filter(|(node, _)| **node != own.node && voters.contains(node));
     let mut asked: FuturesUnordered<_> = others
         .map(|(node, peer)| {
-            let level = context.level.clone();
-            let endpoint = (own, move || level.endpoint(own));
-            let security = context.security.clone();
-            let mut peer = client(PeerKind::Raft, endpoint, timing, security, (*node, peer));
+            let mut peer = replica.peer_client(*node, peer);
             async move {
                 let answer = peer.call(method::LAST_LEADER, term.to_bytes(), timing.election_max());
                 answer.await.and_then(read_answer::<Duration>)

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_earlier_terms_count_and_old_ones_are_joined() {
+    async fn only_leaders_of_earlier_terms_count_and_the_oldest_records_are_merged() {
         let signs = LastSigns::new();
         let second = Duration::from_secs(1);
         tokio::time::advance(second).await;

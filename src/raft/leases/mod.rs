@@ -6,11 +6,13 @@
 //! | [`lessor`] | keeps the deadlines in the leader's memory |
 //! | [`clock`] | the lessor's clock, which stops without a majority |
 //! | [`renewals`] | handles the requests that renew leases |
+//! | [`expiry`] | the leader's tasks that load the leases, run the clock, and propose expiries |
 //! | [`earlier_renewals`] | a new leader finds out when earlier leaders can last have renewed a lease |
 //! | [`last_signs`] | what each member records to answer that question |
 
 mod clock;
-pub(super) mod earlier_renewals;
+mod earlier_renewals;
+pub(super) mod expiry;
 pub(super) mod last_signs;
 pub(super) mod lessor;
 mod renewals;

@@ -1,4 +1,4 @@
-//! How the gateway, which handles client requests, checks and renews leases, and ends the sessions of remote clients.
+//! How the gateway, which handles client requests, checks and renews leases.
 //!
 //! The leader keeps the deadlines of all leases, so every other member forwards these requests. If the leader does not
 //! answer a renewal soon, the member also *relays* it through the other voters, which may still reach the leader.
@@ -7,7 +7,7 @@
 //! session to the connection that carried its latest renewal: soon after that connection closes, the session ends,
 //! without waiting for its time to live.
 
-use super::lessor::{Binding, log_early_end};
+use super::lessor::Binding;
 use crate::api::level::Level;
 use crate::api::{Call, Command, CommandKind, Request, Response, SessionRenewal};
 use crate::error::{Error, Reason};
@@ -15,9 +15,9 @@ use crate::fault::{Bug, Point, bug, point};
 use crate::raft::observation::meters::names::Count;
 use crate::raft::requests::gateway::Gateway;
 use crate::types::LeaseId;
-use futures::future::{Either, ready, select};
+use futures::future::ready;
 use futures::stream::{FuturesUnordered, StreamExt};
-use std::pin::pin;
+use futures::{FutureExt, select_biased};
 use tokio::time::{Instant, sleep};
 
 /// A renewal is relayed after a third of its timeout, or after this many heartbeats if that is sooner.
@@ -63,11 +63,10 @@ impl Gateway {
         if forwarded || self.is_of_member {
             return direct.await;
         }
-        let (answer, is_relayed) =
-            match select(pin!(direct), pin!(self.relay(&leases, deadline))).await {
-                Either::Left((answer, _)) => (answer?, false),
-                Either::Right((answer, _)) => (answer, true),
-            };
+        let (answer, is_relayed) = select_biased! {
+            answer = direct.fuse() => (answer?, false),
+            answer = self.relay(&leases, deadline).fuse() => (answer, true),
+        };
         self.context.leader.note_renewal(is_relayed);
         Ok(answer)
     }
@@ -184,15 +183,5 @@ impl Gateway {
         let accepted = renewed.iter().flatten().filter(|renewal| renewal.is_ok()).count();
         self.context.state.meters.count(Count::LeasesRenewed, accepted as u64);
         renewed.map(Response::KeepAlive).ok_or_else(|| Reason::NoLeader.into())
-    }
-
-    /// Ends the sessions that are bound to these connections.
-    pub(crate) fn end_sessions(&self, connections: &[u64]) -> Result<Response, Error> {
-        let connections = connections.iter().copied().collect();
-        let ended = self.context.state.lessor.end_bound_to(&connections).ok_or(Reason::NoLeader)?;
-        let why =
-            "the connection of their client has closed, and the client has not renewed them since";
-        log_early_end(self.context.identity.node, &ended, why);
-        Ok(Response::EndSessions)
     }
 }

@@ -7,8 +7,7 @@
 use crate::api::Command;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
-use crate::raft::context::MemberContext;
-use crate::raft::leadership::leader_tasks::{has_caught_up, propose};
+use crate::raft::replica::Replica;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -16,27 +15,27 @@ use tokio::time::{Instant, timeout_at};
 /// How often the leader compares the levels of the members.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-pub(crate) async fn raise_level(context: Arc<MemberContext>) {
-    let (own, fresh) = (context.identity.node, context.timing.election_min());
+pub(crate) async fn raise_level(replica: Arc<Replica>) {
+    let (own, fresh) = (replica.identity.node, replica.timing.election_min());
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
         let can_rise =
-            context.leader.current().is_me && context.level.current() < context.level.highest();
+            replica.leader.current().is_me && replica.level.current() < replica.level.highest();
         // Apply all committed entries first, because an entry of an earlier leader may have raised the level already.
-        if !can_rise || !has_caught_up(&context).await {
+        if !can_rise || replica.catch_up().await.is_err() {
             continue;
         }
         // From here to the proposal nothing is awaited, so that the answers of the members are still fresh.
-        let members = context.membership();
+        let members = replica.membership();
         let others = members.nodes().map(|(id, _)| *id).filter(|id| *id != own);
         let next = match bug(Bug::LevelRaisedTooEarly) {
-            true => context.level.next(std::iter::empty(), fresh),
-            false => context.level.next(others, fresh),
+            true => replica.level.next(std::iter::empty(), fresh),
+            false => replica.level.next(others, fresh),
         };
         let Some(level) = next else { continue };
         point(Point::LevelRaised);
         tracing::debug!(node = own, %level, "all members support a higher level of formats, which the group uses now");
-        propose(&context, Command::RaiseLevel { level }).await;
+        replica.propose(Command::RaiseLevel { level }).await;
     }
 }
 
@@ -44,19 +43,18 @@ pub(crate) async fn raise_level(context: Arc<MemberContext>) {
 /// apply it. A new group, and a member that has just joined, reach their level only after a moment, so this waits for
 /// three checks of the leader before it refuses.
 pub(crate) async fn wait_for_large_values(
-    context: &MemberContext,
+    replica: &Replica,
     bytes: usize,
     deadline: Instant,
 ) -> Result<(), Error> {
-    let limit = || context.level.current().value_bytes_max();
+    let limit = || replica.level.current().value_bytes_max();
     if bytes <= limit() {
         return Ok(());
     }
     // Catch up first. Otherwise a member without a leader would refuse the value, although the level may have risen.
-    let caught_up = async { context.applied(context.read_index.confirm().await?.index).await };
-    timeout_at(deadline, caught_up).await.map_err(|_| Reason::NoLeader)??;
+    timeout_at(deadline, replica.catch_up()).await.map_err(|_| Reason::NoLeader)??;
     let until = deadline.min(Instant::now() + CHECK_EVERY * 3);
-    let mut progress = context.state.progress_changes();
+    let mut progress = replica.state.progress_changes();
     while bytes > limit() {
         if !matches!(timeout_at(until, progress.changed()).await, Ok(Ok(()))) {
             let (actual, limit) = (bytes as u64, limit() as u64);

@@ -23,29 +23,25 @@
 //! does not answer, the leader logs that, and `Client::members` shows it.
 
 use super::reachable;
-use crate::api::{Call, Join, MembershipChange, Request, Response, address};
+use crate::api::{Join, MembershipChange, Response, address};
 use crate::codec;
 use crate::error::{Error, Fault, Reason};
 use crate::logging::{Library, quietly};
 use crate::raft::Types;
-use crate::raft::bootstrap::identity::{BootstrapRecord, FOUNDERS_MAX, id_after, is_removed};
+use crate::raft::bootstrap::identity::{BootstrapRecord, id_after};
 use crate::raft::config::Timing;
-use crate::raft::context::MemberContext;
-use crate::raft::space::log_limits::cut_log;
+use crate::raft::replica::Replica;
 use crate::raft::state::state_machine::Raft;
 use crate::raft::{Membership, Peer, StoredMembership};
 use crate::types::{Member, NodeId};
-use crate::wire::{Endpoint, RpcClient};
-use futures::future::{Either, join_all, select};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, Instant as _, RaftMetrics};
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// A learner can become a voter only if it lacks at most this many entries. The limit is not zero, because in a busy
 /// group about this many entries are always in transit.
@@ -69,15 +65,15 @@ enum Plan {
     Done,
 }
 
-fn metrics(raft: &Raft) -> RaftMetrics<Types> {
+pub(super) fn metrics(raft: &Raft) -> RaftMetrics<Types> {
     raft.metrics().borrow_watched().clone()
 }
 
 /// Confirms with a quorum that this member is the leader, and returns the read index. A follower can get a read index
 /// too, from its leader, so this function also checks the id of the confirmed leader.
-async fn confirm(context: &MemberContext) -> Result<u64, Error> {
-    let confirmed = context.read_index.confirm().await?;
-    match confirmed.node == context.identity.node {
+async fn confirm(replica: &Replica) -> Result<u64, Error> {
+    let confirmed = replica.read_index.confirm().await?;
+    match confirmed.node == replica.identity.node {
         true => Ok(confirmed.index),
         false => Err(Reason::LeaderChanged.into()),
     }
@@ -95,28 +91,28 @@ fn settled(metrics: &RaftMetrics<Types>) -> Result<Arc<StoredMembership>, Error>
 // ------------------------------------------------------------------------------------------------------------- joining
 
 /// Adds a joining node as a learner, or returns its id if it was added before. Call this only on the leader.
-pub(crate) async fn admit(context: &MemberContext, join: &Join) -> Result<Response, Error> {
-    let founding = context.bootstrap.founding().ok_or_else(|| Error::from(Reason::Starting))?;
+pub(crate) async fn admit(replica: &Replica, join: &Join) -> Result<Response, Error> {
+    let founding = replica.bootstrap.founding().ok_or_else(|| Error::from(Reason::Starting))?;
     // A node of an older version sends the address as the application passed it, possibly with `http://`.
     let join = &Join { address: address::parse_one(&join.address)?, ..join.clone() };
-    check(&founding, context.timing, join)?;
+    check(&founding, replica.timing, join)?;
     // Apply all committed entries first. One of them may raise the group's format level (the version of its log and
     // message formats), which the joining node has to support.
-    context.applied(confirm(context).await?).await?;
-    let settled = settled(&metrics(&context.raft))?;
+    replica.applied(confirm(replica).await?).await?;
+    let settled = settled(&metrics(&replica.raft))?;
     let node = match known(settled.membership(), join)? {
         Some(node) => node,
         None => {
-            let is_free = check_address(context, settled.membership(), join);
+            let is_free = check_address(replica, settled.membership(), join);
             let is_reached = reachable::check(
-                context.identity,
-                &context.security,
-                context.level.accepted(),
+                replica.identity,
+                &replica.security,
+                replica.level.accepted(),
                 join,
             );
             let (is_free, is_reached) = futures::join!(is_free, is_reached);
             is_free.and(is_reached)?;
-            add_learner(context, &settled, join).await?
+            add_learner(replica, &settled, join).await?
         }
     };
     Ok(Response::Join { node: node.into(), bootstrap: codec::encode(&founding).into() })
@@ -162,22 +158,18 @@ fn known(members: &Membership, join: &Join) -> Result<Option<u64>, Error> {
 /// If that member is silent, the node may join, because it may be that member's replacement. As in [`check_quorum`],
 /// only answers after the start of this check count, so that a node can take over the address of a member that has just
 /// stopped.
-async fn check_address(
-    context: &MemberContext,
-    members: &Membership,
-    join: &Join,
-) -> Result<(), Error> {
+async fn check_address(replica: &Replica, members: &Membership, join: &Join) -> Result<(), Error> {
     let there = members.nodes().filter(|(_, it)| address::is_same(&it.address, &join.address));
     let there: Vec<u64> = there.map(|(node, _)| *node).collect();
     let asked = Instant::now();
     // A new leader gets the first answer of a running member within two heartbeats. So after three, a member that has
     // never answered counts as gone.
-    let first_answer_limit = (context.timing.heartbeat * 3).min(FIRST_ANSWER_LIMIT);
+    let first_answer_limit = (replica.timing.heartbeat * 3).min(FIRST_ANSWER_LIMIT);
     loop {
-        let (metrics, so_far) = (metrics(&context.raft), asked.elapsed());
-        let silent_for = |node: &u64| lag(context.identity.node, &metrics, *node).1;
+        let (metrics, so_far) = (metrics(&replica.raft), asked.elapsed());
+        let silent_for = |node: &u64| lag(replica.identity.node, &metrics, *node).1;
         let answers = |node: &&u64| {
-            **node == context.identity.node || silent_for(node).is_some_and(|it| it < so_far)
+            **node == replica.identity.node || silent_for(node).is_some_and(|it| it < so_far)
         };
         if let Some(node) = there.iter().find(answers) {
             let address = &join.address;
@@ -188,18 +180,18 @@ async fn check_address(
             return Err(Reason::BadMembers { detail }.into());
         }
         let is_gone = |node: &u64| match silent_for(node) {
-            Some(silent_for) => !is_alive(context, Some(silent_for)),
+            Some(silent_for) => !is_alive(replica, Some(silent_for)),
             None => so_far > first_answer_limit,
         };
         if there.iter().all(is_gone) {
             return Ok(());
         }
-        sleep(context.timing.heartbeat / 4).await;
+        sleep(replica.timing.heartbeat / 4).await;
     }
 }
 
 async fn add_learner(
-    context: &MemberContext,
+    replica: &Replica,
     settled: &StoredMembership,
     join: &Join,
 ) -> Result<u64, Error> {
@@ -207,7 +199,7 @@ async fn add_learner(
     let node = id_after(at.index);
     let peer = Peer { address: join.address.clone(), incarnation: join.incarnation };
     let change = ChangeMembers::AddNodes(BTreeMap::from([(node, peer)]));
-    propose(context, change, settled).await?;
+    propose(replica, change, settled).await?;
     tracing::info!(node, address = join.address, "a member has joined, as a learner");
     Ok(node)
 }
@@ -215,14 +207,11 @@ async fn add_learner(
 // ------------------------------------------------------------------------------------------------- changing the voters
 
 /// Promotes, removes or replaces a member. Call this only on the leader.
-pub(crate) async fn change(
-    context: &MemberContext,
-    change: MembershipChange,
-) -> Result<Response, Error> {
-    confirm(context).await?;
-    let settled = settled(&metrics(&context.raft))?;
+pub(crate) async fn change(replica: &Replica, change: MembershipChange) -> Result<Response, Error> {
+    confirm(replica).await?;
+    let settled = settled(&metrics(&replica.raft))?;
     let founders =
-        context.bootstrap.founding().map_or(0, |founding| founding.founders.len() as u64);
+        replica.bootstrap.founding().map_or(0, |founding| founding.founders.len() as u64);
     let next = settled.log_id().map_or(0, |at| id_after(at.index));
     // If an id was assigned and is not in the membership, the member was removed.
     let was_assigned =
@@ -232,9 +221,9 @@ pub(crate) async fn change(
         Plan::Forget(node) => ChangeMembers::RemoveNodes([node].into()),
         Plan::Vote { voters, new } => {
             if let Some(new) = new {
-                check_caught_up(context, new)?;
+                check_caught_up(replica, new)?;
             }
-            check_quorum(context, &voters).await?;
+            check_quorum(replica, &voters).await?;
             if voters.len() % 2 == 0 {
                 tracing::warn!(
                     voters = voters.len(),
@@ -245,7 +234,7 @@ pub(crate) async fn change(
         }
     };
     tracing::info!(?change, "changing the members");
-    propose(context, change, &settled).await?;
+    propose(replica, change, &settled).await?;
     Ok(Response::ChangeMembers)
 }
 
@@ -321,8 +310,8 @@ fn lag(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> (Option<u64>, Optio
     (has.filter(|_| silent_for.is_some()).map(|has| next.saturating_sub(has)), silent_for)
 }
 
-fn is_alive(context: &MemberContext, silent_for: Option<Duration>) -> bool {
-    silent_for.is_some_and(|silent| silent < context.timing.patience())
+fn is_alive(replica: &Replica, silent_for: Option<Duration>) -> bool {
+    silent_for.is_some_and(|silent| silent < replica.timing.patience())
 }
 
 /// Whether a member receives entries from the log, and lags behind by at most [`LAG_MAX`]. A member without entries, or
@@ -338,10 +327,10 @@ fn follows(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> bool {
 }
 
 /// Refuses to promote a member that has not caught up.
-fn check_caught_up(context: &MemberContext, node: u64) -> Result<(), Error> {
-    let (own, metrics) = (context.identity.node, metrics(&context.raft));
+fn check_caught_up(replica: &Replica, node: u64) -> Result<(), Error> {
+    let (own, metrics) = (replica.identity.node, metrics(&replica.raft));
     let (behind, silent_for) = lag(own, &metrics, node);
-    let behind = behind.filter(|_| is_alive(context, silent_for));
+    let behind = behind.filter(|_| is_alive(replica, silent_for));
     if behind.is_some() && follows(own, &metrics, node) {
         return Ok(());
     }
@@ -351,10 +340,10 @@ fn check_caught_up(context: &MemberContext, node: u64) -> Result<(), Error> {
 /// Refuses the new `voters` unless a majority of them has caught up with the log and answers within
 /// [`Timing::patience`]. Answers from before this check do not count, because the member may have stopped since. If the
 /// new majority depended on that member, the group would wait for it for ever.
-async fn check_quorum(context: &MemberContext, voters: &BTreeSet<u64>) -> Result<(), Error> {
-    let (own, started) = (context.identity.node, Instant::now());
+async fn check_quorum(replica: &Replica, voters: &BTreeSet<u64>) -> Result<(), Error> {
+    let (own, started) = (replica.identity.node, Instant::now());
     loop {
-        let (metrics, so_far) = (metrics(&context.raft), started.elapsed());
+        let (metrics, so_far) = (metrics(&replica.raft), started.elapsed());
         let has_answered = |node: &&u64| {
             let silent_for = lag(own, &metrics, **node).1;
             let has = silent_for.is_some_and(|silent| silent < so_far);
@@ -364,7 +353,7 @@ async fn check_quorum(context: &MemberContext, voters: &BTreeSet<u64>) -> Result
         if alive * 2 > voters.len() {
             return Ok(());
         }
-        if voters.is_empty() || so_far > context.timing.patience() {
+        if voters.is_empty() || so_far > replica.timing.patience() {
             let detail = match voters.len() {
                 0 => "the last voter of a group cannot be removed".to_owned(),
                 all => format!(
@@ -375,35 +364,35 @@ async fn check_quorum(context: &MemberContext, voters: &BTreeSet<u64>) -> Result
             return Err(Reason::QuorumAtRisk { detail }.into());
         }
         // A caller would give up before a long heartbeat is due. If openraft has ended, the change fails later.
-        if context.timing.heartbeat > HEARTBEAT_WAIT_MAX {
-            let _ = context.raft.trigger().heartbeat().await;
+        if replica.timing.heartbeat > HEARTBEAT_WAIT_MAX {
+            let _ = replica.raft.trigger().heartbeat().await;
         }
-        sleep(context.timing.heartbeat.min(HEARTBEAT_WAIT_MAX) / 4).await;
+        sleep(replica.timing.heartbeat.min(HEARTBEAT_WAIT_MAX) / 4).await;
     }
 }
 
 /// Proposes a change of `members`, and waits until it is committed. A removed voter does not remain as a learner.
-async fn propose(
-    context: &MemberContext,
+pub(super) async fn propose(
+    replica: &Replica,
     change: ChangeMembers<u64, Peer>,
     members: &StoredMembership,
 ) -> Result<(), Error> {
     let decided_by =
         Precondition::LastMembershipLogId { last_membership_log_id: *members.log_id() };
-    let changed = context.raft.change_membership_if(change, false, [decided_by]);
+    let changed = replica.raft.change_membership_if(change, false, [decided_by]);
     match quietly(Library::Openraft, changed).await {
         Ok(_) => Ok(()),
-        Err(RaftError::APIError(error)) => Err(refused(context, &error)),
-        Err(RaftError::Fatal(_)) => Err(context.stopped().unknown_outcome()),
+        Err(RaftError::APIError(error)) => Err(refused(replica, &error)),
+        Err(RaftError::Fatal(_)) => Err(replica.stopped().unknown_outcome()),
     }
 }
 
 /// Converts openraft's error for a membership change. The outcome is unknown, because the first of the change's two
 /// steps, the joint membership, may have been committed.
-fn refused(context: &MemberContext, error: &ClientWriteError<Types>) -> Error {
+fn refused(replica: &Replica, error: &ClientWriteError<Types>) -> Error {
     let reason = match error {
         ClientWriteError::ForwardToLeader(forward) => {
-            return context.leader.not_leader(forward).unknown_outcome();
+            return replica.leader.not_leader(forward).unknown_outcome();
         }
         ClientWriteError::LogEntryDiscarded(_) => Reason::LeaderChanged,
         ClientWriteError::PreconditionFailed(_) => Reason::MembersAreChanging,
@@ -422,156 +411,23 @@ fn refused(context: &MemberContext, error: &ClientWriteError<Types>) -> Error {
 // ------------------------------------------------------------------------------------------------- listing the members
 
 /// Lists the members with their state. Call this only on the leader.
-pub(crate) async fn list(context: &MemberContext) -> Result<Response, Error> {
-    confirm(context).await?;
-    let metrics = metrics(&context.raft);
+pub(crate) async fn list(replica: &Replica) -> Result<Response, Error> {
+    confirm(replica).await?;
+    let metrics = metrics(&replica.raft);
     let members = metrics.membership_config.membership();
     let voters: BTreeSet<u64> = members.voter_ids().collect();
     let member = |(node, peer): (&u64, &Peer)| {
-        let (behind, silent_for) = lag(context.identity.node, &metrics, *node);
+        let (behind, silent_for) = lag(replica.identity.node, &metrics, *node);
         Member {
             id: NodeId::from(*node),
             address: peer.address.clone(),
             is_voter: voters.contains(node),
-            is_leader: *node == context.identity.node,
+            is_leader: *node == replica.identity.node,
             behind,
             silent_for,
         }
     };
     Ok(Response::Members(members.nodes().map(member).collect()))
-}
-
-impl MemberContext {
-    /// The newest membership that is known to be committed.
-    pub(crate) fn committed(&self) -> Arc<crate::raft::StoredMembership> {
-        Arc::clone(&self.raft.metrics().borrow_watched().committed_membership_config)
-    }
-
-    /// Whether a member was removed, according to the newest committed membership that this member knows.
-    pub(crate) fn is_removed(&self, node: u64) -> bool {
-        let members = self.committed();
-        let was_assigned = node > FOUNDERS_MAX as u64 || self.bootstrap.incarnation(node).is_some();
-        let at = members.log_id().as_ref().filter(|_| was_assigned);
-        at.is_some_and(|at| is_removed(node, members.membership(), at.index))
-    }
-}
-
-// ---------------------------------------------------------------------------------------------------- background tasks
-
-/// Finishes membership changes that an earlier leader has left incomplete.
-pub(crate) async fn reconcile(context: Arc<MemberContext>) {
-    let mut unfinished = None;
-    loop {
-        sleep(context.timing.patience()).await;
-        purge_restored_log(&context).await;
-        if !context.leader.current().is_me {
-            check_removal(&context).await;
-            unfinished = None;
-            continue;
-        }
-        let metrics = metrics(&context.raft);
-        let members = &metrics.membership_config;
-        let is_joint = members.membership().get_joint_config().len() > 1;
-        let seen = members.log_id().filter(|_| is_joint);
-        // Act only if the same joint membership was there one interval ago. Until then, the request that began the
-        // change may still be running.
-        if seen.is_some() && seen == unfinished {
-            tracing::info!("finishing a membership change that an earlier leader has begun");
-            let no_new_voters = ChangeMembers::AddVoterIds(BTreeSet::new());
-            let finished = propose(&context, no_new_voters, members);
-            // If this fails, the next interval tries again.
-            let _ = timeout(context.timing.patience(), finished).await;
-        }
-        unfinished = seen;
-    }
-}
-
-/// If the group began with a restored backup, purges the log once, so that a joining member has to begin with a
-/// snapshot. The backup's data is in no log entry, so a member that only replayed the log would lack it.
-async fn purge_restored_log(context: &MemberContext) {
-    if context.bootstrap.began_restored() && metrics(&context.raft).purged.is_none() {
-        cut_log(context).await;
-    }
-}
-
-/// If no leader has sent a message for long, asks the other members whether this member was removed. A voter learns of
-/// its removal when it asks for votes, but a learner never asks for votes.
-async fn check_removal(context: &MemberContext) {
-    if context.leader.silent_for() < 2 * context.timing.patience() {
-        return;
-    }
-    let own = context.identity;
-    let endpoint = Endpoint::new(own.group, own.node);
-    let known: Vec<(u64, Peer)> = match context.membership() {
-        none if none.nodes().next().is_none() => context.bootstrap.members().collect(),
-        members => members.nodes().map(|(id, peer)| (*id, peer.clone())).collect(),
-    };
-    let others = known.into_iter().filter(|(id, _)| *id != own.node);
-    join_all(others.map(|(id, peer)| async move {
-        // Use a new connection, because a removal is reported in the handshake.
-        let other = RpcClient::new(
-            peer.address,
-            endpoint,
-            context.security.clone(),
-            context.runtime.clone(),
-        );
-        let call = Call { request: Request::Status, timeout: context.timing.patience() };
-        let answer = other.call(call).await;
-        // Record only errors. Recording a success would clear an earlier refusal, but a member that answers a status
-        // request may still refuse this member's Raft messages.
-        if answer.is_err() {
-            context.refusals.note(id, &answer);
-        }
-    }))
-    .await;
-}
-
-/// Stops this member when the group has removed it. Otherwise it would call the others for ever, and answer clients
-/// with old data.
-pub(crate) async fn leave(context: Arc<MemberContext>) {
-    let node = context.identity.node;
-    let mut changes = context.raft.server_metrics();
-    loop {
-        // A leader that has removed itself keeps running until it has stepped down, so that the others get the entry.
-        if context.is_removed(node) && !context.leader.current().is_me {
-            break;
-        }
-        // If this member is missing from the newest membership in the log, check often whether that entry is committed.
-        let may_be_removed = context.membership().get_node(&node).is_none();
-        let pause =
-            if may_be_removed { context.timing.heartbeat } else { Duration::from_secs(3600) };
-        let (removed, changed) =
-            (pin!(context.refusals.removed()), pin!(timeout(pause, changes.changed())));
-        match select(removed, changed).await {
-            Either::Left(((), _)) => break,
-            Either::Right((Ok(Err(_)), _)) => return,
-            Either::Right(_) => {}
-        }
-    }
-    context.state.end_with(Fault::from_reason(Reason::MemberRemoved { node: node.into() }));
-}
-
-#[cfg(test)]
-impl MemberContext {
-    fn is_joint(members: &StoredMembership) -> bool {
-        members.membership().get_joint_config().len() > 1
-    }
-
-    /// Begins a change of the voters, and drops it before the first of its two steps is committed.
-    pub(crate) async fn begin_change_for_test(&self, voters: [u64; 3]) {
-        let mut change = std::pin::pin!(self.raft.change_membership(voters, false));
-        while !Self::is_joint(&metrics(&self.raft).membership_config) {
-            let ended = timeout(Duration::from_millis(10), change.as_mut()).await;
-            assert!(ended.is_err(), "the group has agreed");
-        }
-    }
-
-    /// Waits until the first step of the change is committed.
-    pub(crate) async fn has_begun_change_for_test(&self) {
-        while !Self::is_joint(&metrics(&self.raft).committed_membership_config) {
-            sleep(Duration::from_millis(10)).await;
-        }
-    }
 }
 
 #[cfg(test)]
@@ -580,6 +436,29 @@ mod tests {
     use crate::mvcc::LogPosition;
     use crate::raft::format::log_id;
     use openraft::metrics::SerdeInstant;
+    use tokio::time::timeout;
+
+    impl Replica {
+        fn is_joint(members: &StoredMembership) -> bool {
+            members.membership().get_joint_config().len() > 1
+        }
+
+        /// Begins a change of the voters, and drops it before the first of its two steps is committed.
+        pub(crate) async fn begin_change_for_test(&self, voters: [u64; 3]) {
+            let mut change = std::pin::pin!(self.raft.change_membership(voters, false));
+            while !Self::is_joint(&metrics(&self.raft).membership_config) {
+                let ended = timeout(Duration::from_millis(10), change.as_mut()).await;
+                assert!(ended.is_err(), "the group has agreed");
+            }
+        }
+
+        /// Waits until the first step of the change is committed.
+        pub(crate) async fn has_begun_change_for_test(&self) {
+            while !Self::is_joint(&metrics(&self.raft).committed_membership_config) {
+                sleep(Duration::from_millis(10)).await;
+            }
+        }
+    }
 
     /// A membership with the voters 1 to 3 and these learners.
     fn members(learners: &[u64]) -> Membership {
@@ -656,7 +535,7 @@ mod tests {
     /// A member without entries can seem to have caught up: it answers heartbeats, and its lag is small if the leader's
     /// log is short. But it may still be waiting for a snapshot.
     #[test]
-    fn a_member_without_log_entries_does_not_follow() {
+    fn a_member_without_log_entries_has_not_caught_up() {
         assert!(!follows_with(None, None, 1));
         assert!(!follows_with(None, None, 10));
         assert!(!follows_with(None, Some(5), 10));
@@ -666,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_lags_too_far_behind_does_not_follow() {
+    fn a_member_that_lags_too_far_behind_has_not_caught_up() {
         assert!(follows_with(Some(9), None, 10 + LAG_MAX));
         assert!(!follows_with(Some(9), None, 11 + LAG_MAX));
         let metrics = RaftMetrics::new_initial(1);

@@ -1,7 +1,12 @@
-//! Membership: adds, promotes, replaces and removes the members of a running group.
+//! Membership: adds, promotes, replaces and removes the members of a running group. The side of a joining node is in
+//! [`bootstrap`](super::bootstrap).
 //!
-//! The leader decides on all [`changes`]. Before it admits a node, it checks that the node is [`reachable`]. The side
-//! of the joining node is in [`bootstrap`](super::bootstrap).
+//! | file | what it does |
+//! |---|---|
+//! | [`changes`] | the leader decides on a requested change, and proposes it |
+//! | [`reachable`] | the leader checks the address of a joining node |
+//! | [`tasks`] | finish incomplete changes, and stop a removed member |
 
 pub(super) mod changes;
 mod reachable;
+pub(super) mod tasks;

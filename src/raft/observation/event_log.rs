@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subscriber_gets_the_present_first_and_old_events_are_dropped() {
+    fn a_subscriber_first_gets_the_current_state_and_old_events_are_dropped() {
         let log = EventLog::new();
         let found = |term| GroupEvent::LeaderFound { leader: 1.into(), term };
         let raised = |alarm| GroupEvent::AlarmRaised { alarm };

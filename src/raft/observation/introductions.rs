@@ -3,10 +3,11 @@
 //! A member without a profile does not run the task. It learns the profiles of the others from their introductions, which
 //! they repeat.
 
+use super::profiles::Profiles;
 use crate::api::{Call, Request, Response};
-use crate::raft::context::MemberContext;
+use crate::raft::replica::Replica;
 use crate::types::MemberProfile;
-use crate::wire::{Endpoint, RpcClient};
+use crate::wire::RpcClient;
 use futures::future::{join_all, pending};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,35 +22,34 @@ struct Recipient {
     due: Instant,
 }
 
-pub(crate) async fn introduce(context: Arc<MemberContext>) {
-    let own = Endpoint::new(context.identity.group, context.identity.node);
+pub(crate) async fn introduce(replica: Arc<Replica>, profiles: Arc<Profiles>) {
     let mut recipients = BTreeMap::new();
     loop {
-        let (members, now) = (context.membership(), Instant::now());
+        let (members, now) = (replica.membership(), Instant::now());
         recipients.retain(|id, _| members.get_node(id).is_some());
-        for (id, peer) in members.nodes().filter(|(id, _)| **id != context.identity.node) {
+        for (id, peer) in members.nodes().filter(|(id, _)| **id != replica.identity.node) {
             recipients.entry(*id).or_insert_with(|| {
-                let (security, runtime) = (context.security.clone(), context.runtime.clone());
-                let client = RpcClient::new(peer.address.clone(), own, security, runtime);
+                let client = replica.leader.new_client(peer.address.clone());
                 Recipient { client, due: now }
             });
         }
         let due = recipients.iter_mut().filter(|(_, recipient)| recipient.due <= now);
-        join_all(due.map(|(id, recipient)| introduce_to(&context, *id, recipient))).await;
-        sleep(context.timing.heartbeat).await;
+        join_all(due.map(|(id, recipient)| introduce_to(&replica, &profiles, *id, recipient)))
+            .await;
+        sleep(replica.timing.heartbeat).await;
     }
 }
 
-async fn introduce_to(context: &MemberContext, id: u64, recipient: &mut Recipient) {
-    let profile = &context.profiles.own;
+async fn introduce_to(replica: &Replica, profiles: &Profiles, id: u64, recipient: &mut Recipient) {
+    let profile = &profiles.own;
     let request = Request::Introduce(Box::new(profile.clone()));
-    let call = Call { request, timeout: context.timing.election_max() };
+    let call = Call { request, timeout: replica.timing.election_max() };
     match recipient.client.call_until(call, pending()).await {
         Ok(Response::Profiles(known)) => {
             // The recipient ignores the profile as long as its membership lacks this member.
             let has_learned = known.contains(profile);
-            let members = context.membership();
-            let learn = |known: MemberProfile| context.profiles.learn(id.into(), known, &members);
+            let members = replica.membership();
+            let learn = |known: MemberProfile| profiles.learn(id.into(), known, &members);
             known.into_iter().filter(|known| known.check().is_ok()).for_each(learn);
             if !has_learned {
                 return;
@@ -59,5 +59,5 @@ async fn introduce_to(context: &MemberContext, id: u64, recipient: &mut Recipien
         // The recipient runs a version that does not know the request, or it refuses this member.
         Ok(_) | Err(_) => {}
     }
-    recipient.due = Instant::now() + context.timing.heartbeat * REPEAT_HEARTBEATS;
+    recipient.due = Instant::now() + replica.timing.heartbeat * REPEAT_HEARTBEATS;
 }

@@ -18,7 +18,9 @@ pub(crate) use nothing::Meters;
 
 #[cfg(not(feature = "metrics"))]
 mod nothing {
-    use super::names::{Count, Gauged, Labelled, RequestKind, RequestOutcome, Timed};
+    use crate::raft::observation::meters::names::{
+        Count, Gauged, Labelled, RequestKind, RequestOutcome, Timed,
+    };
     use std::time::Duration;
 
     /// The same methods as with the feature `metrics`. They do nothing.

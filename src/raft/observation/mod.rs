@@ -2,6 +2,7 @@
 //!
 //! | file | what it does |
 //! |---|---|
+//! | [`status`] | computes the status and the health |
 //! | [`vitals`] | the times and indexes from which the health is computed |
 //! | [`monitor`] | inspects the member once per heartbeat, and reports what has changed |
 //! | [`event_log`] | keeps the events and alarms that the monitor reports |
@@ -20,5 +21,18 @@ pub(super) mod monitor;
 pub(super) mod profiles;
 pub(super) mod record;
 pub(super) mod slow_requests;
+mod status;
 pub(super) mod trace;
 pub(super) mod vitals;
+
+use std::sync::Arc;
+
+/// What a member records for its operator. The metrics are in the state, whose threads record many of them.
+#[derive(Debug)]
+pub(crate) struct Observation {
+    pub(crate) vitals: vitals::Vitals,
+    pub(crate) events: event_log::EventLog,
+    pub(crate) slow_requests: slow_requests::SlowRequests,
+    pub(crate) connection_log: connection_log::ConnectionLog,
+    pub(crate) profiles: Arc<profiles::Profiles>,
+}

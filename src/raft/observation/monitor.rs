@@ -18,6 +18,7 @@ use crate::raft::context::MemberContext;
 use crate::raft::integrity::hash_checkpoints::Verdict;
 use crate::raft::leadership::hand_over::StallGuard;
 use crate::raft::log::LogStore;
+use crate::raft::replica::Replica;
 use crate::raft::space::log_limits::DiskSpeed;
 use crate::types::{Alarm, GroupEvent, LeaderLoss, Role};
 use crate::wire::Traffic;
@@ -84,15 +85,19 @@ impl Monitor {
         }
     }
 
+    fn report(&self, event: GroupEvent) {
+        self.context.observation.events.push(event);
+    }
+
     fn look(&mut self) {
-        self.context.vitals.note_monitored();
+        self.context.observation.vitals.note_monitored();
         self.check_leader();
         self.report_members();
         self.report_leader();
         self.report_alarms();
         if let Some(error) = self.context.failure().filter(|_| !self.has_failed) {
             self.has_failed = true;
-            self.context.events.push(GroupEvent::Failed { cause: error.to_string() });
+            self.report(GroupEvent::Failed { cause: error.to_string() });
         }
         // Watches are *stale*, that is, may lack committed changes, while this member is not ready. Mark them only if
         // it was not ready at the previous look either. Otherwise each short election would wake all watching clients
@@ -114,16 +119,16 @@ impl Monitor {
         let leadership = self.context.leader.current();
         let Some(leader) = leadership.leader.filter(|_| !leadership.is_me) else { return };
         if self.context.leader.is_silent(leader) {
-            self.context.vitals.doubt(leadership.term);
+            self.context.observation.vitals.doubt(leadership.term);
         }
         while self.confirmation.try_join_next().is_some() {}
         if self.confirmation.is_empty()
-            && self.context.vitals.doubted_since(leadership.term).is_some()
+            && self.context.observation.vitals.doubted_since(leadership.term).is_some()
         {
             let context = Arc::clone(&self.context);
             self.confirmation.spawn(async move {
                 if context.read_index.confirm().await.is_ok() {
-                    context.vitals.end_doubt(leadership.term);
+                    context.observation.vitals.end_doubt(leadership.term);
                 }
             });
         }
@@ -138,10 +143,10 @@ impl Monitor {
         // Report no `LeaderLost` if this member has failed: the leader may still be leading the others.
         if let Some((leader, term)) = before.filter(|_| context.failure().is_none()) {
             let cause = cause_of_loss(context, leader, term);
-            context.events.push(GroupEvent::LeaderLost { leader: leader.into(), cause });
+            self.report(GroupEvent::LeaderLost { leader: leader.into(), cause });
         }
         if let Some((leader, term)) = now {
-            context.events.push(GroupEvent::LeaderFound { leader: leader.into(), term });
+            self.report(GroupEvent::LeaderFound { leader: leader.into(), term });
             if std::mem::replace(&mut self.counted_term, term) != term {
                 context.state.meters.count(Count::LeaderChanges, 1);
             }
@@ -163,30 +168,29 @@ impl Monitor {
         let now = membership.nodes().map(|(id, _)| (*id, is_voter(id))).collect();
         let before = std::mem::replace(&mut self.members, now);
         // A member that catches up after its start goes through old changes, which are no news.
-        if before.is_empty() || !self.context.vitals.has_caught_up() {
+        if before.is_empty() || !self.context.observation.vitals.has_caught_up() {
             return;
         }
-        let push = |event| self.context.events.push(event);
         for (id, peer) in membership.nodes() {
             let member = (*id).into();
             if !before.contains_key(id) {
-                push(GroupEvent::MemberJoined { member, address: peer.address.clone() });
+                self.report(GroupEvent::MemberJoined { member, address: peer.address.clone() });
             }
             if is_voter(id) && before.get(id) != Some(&true) {
-                push(GroupEvent::MemberPromoted { member });
+                self.report(GroupEvent::MemberPromoted { member });
             }
         }
         for id in before.keys().filter(|id| !self.members.contains_key(id)) {
-            push(GroupEvent::MemberRemoved { member: (*id).into() });
+            self.report(GroupEvent::MemberRemoved { member: (*id).into() });
         }
     }
 
     fn report_alarms(&mut self) {
-        let before = self.context.events.alarms();
+        let before = self.context.observation.events.alarms();
         let now = self.alarms(&before);
         let (context, meters) = (&self.context, &self.context.state.meters);
         for alarm in before.symmetric_difference(&now).copied() {
-            context.events.push(match now.contains(&alarm) {
+            self.report(match now.contains(&alarm) {
                 true => GroupEvent::AlarmRaised { alarm },
                 false => GroupEvent::AlarmCleared { alarm },
             });
@@ -198,7 +202,7 @@ impl Monitor {
             self.nearly_full.ends();
         } else if self.nearly_full.holds().is_some() {
             let (node, used, quota) =
-                (context.identity.node, context.state.used(), context.quota.0);
+                (context.identity.node, context.state.used(), context.space.quota.0);
             tracing::warn!(node, used, quota, "most of the quota is used");
         }
     }
@@ -207,9 +211,9 @@ impl Monitor {
     fn alarms(&mut self, before: &BTreeSet<Alarm>) -> BTreeSet<Alarm> {
         let context = &self.context;
         let flags = [
-            (Alarm::NoSpace, context.is_short_of_room()),
-            (Alarm::QuotasDiffer, context.quotas_differ.load(Ordering::Relaxed)),
-            (Alarm::DiskNearlyFull, context.is_disk_short()),
+            (Alarm::NoSpace, context.space.is_short_of_room()),
+            (Alarm::QuotasDiffer, context.comparison.quotas_differ.load(Ordering::Relaxed)),
+            (Alarm::DiskNearlyFull, context.space.is_disk_short()),
             (Alarm::SlowDisk, self.disk_speed.check(context, &self.log)),
         ];
         let mut alarms: BTreeSet<Alarm> =
@@ -217,12 +221,12 @@ impl Monitor {
         for percent in QUOTA_MARKS {
             let alarm = Alarm::QuotaNearlyUsed { percent };
             let mark = if before.contains(&alarm) { percent - QUOTA_MARGIN } else { percent };
-            if context.state.used() >= context.quota.0 / 100 * u64::from(mark) {
+            if context.state.used() >= context.space.quota.0 / 100 * u64::from(mark) {
                 alarms.insert(alarm);
             }
         }
         let is_member = |id: &u64| self.members.contains_key(id);
-        let verdict = context.compared.borrow().clone();
+        let verdict = context.comparison.verdict.borrow().clone();
         match verdict {
             Verdict::Undecided { .. } => drop(alarms.insert(Alarm::StatesDiffer)),
             Verdict::Others { nodes, .. } => {
@@ -231,7 +235,8 @@ impl Monitor {
             }
             Verdict::Unknown | Verdict::Equal | Verdict::OwnFault { .. } => {}
         }
-        let unreachable = context.connection_log.unreachable().into_iter().filter(is_member);
+        let unreachable =
+            context.observation.connection_log.unreachable().into_iter().filter(is_member);
         alarms.extend(unreachable.map(|id| Alarm::Unreachable { member: id.into() }));
         alarms
     }
@@ -281,28 +286,28 @@ impl Drop for Monitor {
         }
         // Clear the gauges of the alarms. If the member is started again in this process, its new monitor knows nothing
         // of these alarms, and would never clear them.
-        for alarm in self.context.events.alarms() {
+        for alarm in self.context.observation.events.alarms() {
             meters.labelled(Labelled::Alarms { name: alarm.name(), raised: 0 });
         }
         // Report a failure that `look` has not seen yet, because the application may shut a failed node down at once.
         if let Some(error) = self.context.failure().filter(|_| !self.has_failed) {
-            self.context.events.push(GroupEvent::Failed { cause: error.to_string() });
+            self.report(GroupEvent::Failed { cause: error.to_string() });
         }
-        self.context.events.close();
+        self.context.observation.events.close();
     }
 }
 
 /// Why `leader`, which has led in `term`, does not lead any more.
-fn cause_of_loss(context: &MemberContext, leader: u64, term: u64) -> LeaderLoss {
-    let is_own = leader == context.identity.node;
-    let own_term = context.raft.server_metrics().borrow_watched().vote.leader_id.term;
-    if context.vitals.was_handed_over(term) {
+fn cause_of_loss(replica: &Replica, leader: u64, term: u64) -> LeaderLoss {
+    let is_own = leader == replica.identity.node;
+    let own_term = replica.raft.server_metrics().borrow_watched().vote.leader_id.term;
+    if replica.leader.was_handed_over(term) {
         LeaderLoss::HandedOver
-    } else if context.membership().get_node(&leader).is_none() {
+    } else if replica.membership().get_node(&leader).is_none() {
         LeaderLoss::Removed
-    } else if context.vitals.was_unreachable(term) {
+    } else if replica.leader.was_unreachable(term) {
         LeaderLoss::ProcessEnded
-    } else if !is_own && context.leader.is_silent(leader) {
+    } else if !is_own && replica.leader.is_silent(leader) {
         LeaderLoss::Silent
     } else if own_term == term {
         LeaderLoss::NoMajority

@@ -61,11 +61,11 @@ fn log_if_slow(
 ) {
     // Requests of the kind `Members` never count as slow. They include changes of the members or of the leader, which
     // wait for another member to catch up.
-    if took < context.slow_requests.from || kind == RequestKind::Members {
+    if took < context.observation.slow_requests.from || kind == RequestKind::Members {
         return;
     }
     context.state.meters.count(Count::SlowRequests, count as u64);
-    let Some(skipped) = context.slow_requests.may_log() else { return };
+    let Some(skipped) = context.observation.slow_requests.may_log() else { return };
     let Phases { wait, forward, sync, commit, quorum, apply, read } = phases();
     tracing::warn!(
         node = context.identity.node,
@@ -90,7 +90,7 @@ pub(crate) fn record_immediate<T>(
     txn: &TxnOp,
     read: impl FnOnce() -> Result<T, Error>,
 ) -> Result<T, Error> {
-    context.vitals.count_requests(1);
+    context.observation.vitals.count_requests(1);
     // Read the clock only if metrics are on. A read of one key takes half a microsecond, so the clock would slow it
     // down by a tenth.
     let arrived = Meters::ARE_ON.then(Instant::now);
@@ -110,7 +110,7 @@ pub(crate) fn record_invalid(context: &MemberContext, request: &Request) {
         other => kind_at_leader(other).map(|(kind, _)| kind),
     };
     if let Some(kind) = kind {
-        context.vitals.count_requests(1);
+        context.observation.vitals.count_requests(1);
         context.state.meters.requests(kind, RequestOutcome::InvalidInput, Duration::ZERO, 1);
     }
 }
@@ -164,7 +164,7 @@ impl<'a> RequestRecord<'a> {
     /// Records one of the requests of the call with an outcome of its own.
     fn record_apart(&mut self, outcome: RequestOutcome) {
         self.count = self.count.saturating_sub(1);
-        self.context.vitals.count_requests(1);
+        self.context.observation.vitals.count_requests(1);
         self.context.state.meters.requests(self.kind, outcome, self.times.arrived.elapsed(), 1);
     }
 
@@ -186,7 +186,7 @@ impl Drop for RequestRecord<'_> {
         let (context, now) = (self.context, Instant::now());
         let outcome = self.outcome.unwrap_or_else(|| self.times.outcome_if_dropped());
         let took = now - self.times.arrived;
-        context.vitals.count_requests(self.count);
+        context.observation.vitals.count_requests(self.count);
         context.state.meters.requests(self.kind, outcome, took, self.count);
         log_if_slow(context, (self.kind, outcome), (took, self.count), || self.phases(now));
     }
@@ -279,7 +279,7 @@ impl WriteRecord {
             });
         let count = if self.forwarded { 0 } else { writes.clone().count() };
         if count > 0 {
-            context.vitals.count_requests(count);
+            context.observation.vitals.count_requests(count);
             for (kind, outcome) in writes.clone().filter(|_| Meters::ARE_ON) {
                 meters.requests(kind, outcome, took, 1);
                 if outcome.is_failure_of_group() {

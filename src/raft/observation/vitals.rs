@@ -14,10 +14,6 @@ pub(crate) struct Vitals {
     /// One more than the highest commit index that a leader has sent; 0 if none was sent. openraft's own commit index
     /// is not enough, because it does not advance while openraft waits for the disk or installs a snapshot.
     committed_end: AtomicU64,
-    /// The latest term whose leader has begun to hand the leadership over.
-    handed_over: AtomicU64,
-    /// The latest term to whose leader this member could not connect.
-    unreachable: AtomicU64,
     /// The number of requests that clients have sent.
     requests: AtomicU64,
     /// When the monitor task has last run. That task runs once per heartbeat, so an old time here means that the
@@ -47,8 +43,6 @@ impl Vitals {
     pub(crate) fn new() -> Self {
         Self {
             committed_end: AtomicU64::new(0),
-            handed_over: AtomicU64::new(0),
-            unreachable: AtomicU64::new(0),
             requests: AtomicU64::new(0),
             monitored: Mutex::new(Instant::now()),
             progress: Mutex::default(),
@@ -64,26 +58,6 @@ impl Vitals {
     /// The highest commit index that a leader has sent.
     pub(crate) fn committed(&self) -> Option<u64> {
         self.committed_end.load(Ordering::Relaxed).checked_sub(1)
-    }
-
-    /// Records that the leader of `term` hands the leadership over.
-    pub(crate) fn note_hand_over(&self, term: u64) {
-        self.handed_over.fetch_max(term, Ordering::Relaxed);
-    }
-
-    /// Whether the leader of `term` has handed the leadership over.
-    pub(crate) fn was_handed_over(&self, term: u64) -> bool {
-        self.handed_over.load(Ordering::Relaxed) == term
-    }
-
-    /// Records that this member could not connect to the leader of `term`.
-    pub(crate) fn note_unreachable(&self, term: u64) {
-        self.unreachable.fetch_max(term, Ordering::Relaxed);
-    }
-
-    /// Whether this member could not connect to the leader of `term`.
-    pub(crate) fn was_unreachable(&self, term: u64) -> bool {
-        self.unreachable.load(Ordering::Relaxed) == term
     }
 
     pub(crate) fn count_requests(&self, count: usize) {

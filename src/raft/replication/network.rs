@@ -40,8 +40,9 @@ use crate::raft::state::state_machine::{SnapshotData, SnapshotOf};
 use crate::raft::{Peer, Types, Vote};
 use crate::wire::{Endpoint, Hello, PeerClient, PeerKind, Security};
 use bytes::Bytes;
-use futures::future::{BoxFuture, Either, select};
+use futures::future::{BoxFuture, select};
 use futures::stream::{BoxStream, Stream};
+use futures::{FutureExt, select_biased};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
@@ -616,10 +617,11 @@ impl RaftNetworkV2<Types> for PeerConnection {
             connection_log.sent_snapshot(target, &sent);
             sent
         });
-        match select(pin!(sent), pin!(cancel)).await {
-            Either::Left((Ok(vote), _)) => Ok(SnapshotResponse::new(vote)),
-            Either::Left((Err(error), _)) => Err(rpc_error(&error).into()),
-            Either::Right((closed, _)) => Err(StreamingError::Closed(closed)),
+        select_biased! {
+            vote = sent.fuse() => {
+                vote.map(SnapshotResponse::new).map_err(|error| rpc_error(&error).into())
+            }
+            closed = cancel.fuse() => Err(StreamingError::Closed(closed)),
         }
     }
 

@@ -154,7 +154,7 @@ impl PeerServer {
         speaks_for(from, &request.vote)?;
         self.check_levels(&request)?;
         if let Some(committed) = request.leader_commit {
-            self.context.vitals.note_committed(committed.index);
+            self.context.observation.vitals.note_committed(committed.index);
         }
         if self.needs_snapshot && request.prev_log_id.is_none() && !request.entries.is_empty() {
             return Err(Reason::Starting.into());
@@ -208,7 +208,7 @@ impl PeerServer {
         // The candidate is the successor in a hand-over of the leadership. Record the hand-over here as well as in
         // `transfer`, because this vote request can arrive before the old leader's own message.
         if request.leadership_transfer {
-            self.context.vitals.note_hand_over(request.vote.leader_id.term.saturating_sub(1));
+            self.context.leader.note_hand_over(request.vote.leader_id.term.saturating_sub(1));
         }
         // The candidate may have found the leader unreachable. This member votes for it only after finding the same.
         if pre_vote {
@@ -226,7 +226,7 @@ impl PeerServer {
         let request: TransferLeaderRequest<Types> = read(body)?;
         speaks_for(from, request.from_leader())?;
         point(Point::HandOverArrives);
-        self.context.vitals.note_hand_over(request.from_leader().leader_id.term);
+        self.context.leader.note_hand_over(request.from_leader().leader_id.term);
         let answer = self.context.raft.handle_transfer_leader(request);
         let answer = quietly(Library::Openraft, answer).await;
         answer.map(|accepted| accepted.is_ok().to_bytes()).map_err(|_| self.context.stopped())
@@ -236,7 +236,7 @@ impl PeerServer {
     fn hash_checkpoints(&self, body: &Bytes) -> Result<Bytes, Error> {
         is_empty(body)?;
         self.context.state.check()?;
-        Ok(self.context.report().to_bytes())
+        Ok(self.context.comparison.report().to_bytes())
     }
 
     /// Tells a new leader for how long this member has certainly not counted towards the quorum of an earlier leader. A
@@ -264,7 +264,7 @@ impl PeerServer {
         // The member `from` wants to repair its state by copying this member's. Refuse if the members' state hashes
         // differ and no hash has a majority: this member's state may be wrong, and a second copy could give it a
         // majority.
-        if matches!(*self.context.compared.borrow(), Verdict::Undecided { .. }) {
+        if matches!(*self.context.comparison.verdict.borrow(), Verdict::Undecided { .. }) {
             return Err(malformed("repair: no majority has the state of this member"));
         }
         let state = &self.context.state;

@@ -47,12 +47,6 @@ impl RateLimiter {
         Self { bytes_per_second, floor: FLOOR, due: Arc::new(Mutex::new(Instant::now())) }
     }
 
-    /// A rate limiter for which [`FLOOR`] is zero.
-    #[cfg(test)]
-    pub(crate) fn impatient(self) -> Self {
-        Self { floor: Duration::ZERO, ..self }
-    }
-
     /// How long `bytes` take at this rate.
     fn time_of(&self, bytes: u64) -> Duration {
         let seconds = bytes as f64 / self.bytes_per_second.get() as f64;
@@ -146,6 +140,13 @@ impl TransferLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl RateLimiter {
+        /// A rate limiter for which [`FLOOR`] is zero.
+        pub(crate) fn impatient(self) -> Self {
+            Self { floor: Duration::ZERO, ..self }
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn pieces_go_at_their_rate_and_never_faster() {

@@ -231,7 +231,9 @@ impl Gateway {
                 let own = || within(deadline, hand_over::move_leader(&self.context, to));
                 self.on_leader(own, to_leader, forwarded, deadline).await
             }),
-            Request::Events => ready(Ok(Response::Events(self.context.events.recent()))).boxed(),
+            Request::Events => {
+                ready(Ok(Response::Events(self.context.observation.events.recent()))).boxed()
+            }
             Request::GroupName => {
                 ready(Ok(Response::GroupName(self.context.bootstrap.name()))).boxed()
             }
@@ -239,7 +241,8 @@ impl Gateway {
                 Box::pin(async move { self.backup(transfer, offset).await })
             }
             Request::Introduce(profile) => {
-                let (profiles, members) = (&self.context.profiles, self.context.membership());
+                let (profiles, members) =
+                    (&self.context.observation.profiles, self.context.membership());
                 profiles.learn(profile.id, *profile, &members);
                 ready(Ok(Response::Profiles(profiles.of(&members)))).boxed()
             }
@@ -360,7 +363,7 @@ impl Gateway {
     /// While the quota or the leader's disk is exhausted, refuses the proposals that need space. The other proposals
     /// count as not appended. Returns an empty list if there is enough space.
     fn refuse_without_space(&self, payloads: &[Payload]) -> Vec<Attempt> {
-        if !self.context.is_short_of_room() {
+        if !self.context.space.is_short_of_room() {
             return Vec::new();
         }
         let attempt = |Payload { proposal, .. }: &Payload| {

@@ -22,8 +22,8 @@ use crate::logging::{Library, quietly};
 use crate::poison::IgnorePoison;
 use crate::raft::state::state_machine::Raft;
 use crate::raft::{Payload, Types};
-use futures::future::{Either, select};
 use futures::stream::BoxStream;
+use futures::{FutureExt, select_biased};
 use openraft::errors::Fatal;
 use openraft::raft::WriteResult;
 use std::pin::pin;
@@ -203,11 +203,12 @@ impl GroupCommit {
         let _open = Open::new(&self);
         loop {
             for (HeldCall { payloads, mut appended }, in_round) in self.next_round().await {
-                let append = pin!(quietly(Library::Openraft, raft.client_write_many(payloads)));
-                let answers = match select(pin!(unconstrained(appended.closed())), append).await {
-                    Either::Right((Ok(answers), _)) => answers,
-                    Either::Left(_) | Either::Right((Err(_), _)) => continue,
+                let append = quietly(Library::Openraft, raft.client_write_many(payloads));
+                let answers = select_biased! {
+                    () = unconstrained(appended.closed()).fuse() => continue,
+                    answers = append.fuse() => answers,
                 };
+                let Ok(answers) = answers else { continue };
                 drop(appended.send((answers, in_round)));
             }
         }

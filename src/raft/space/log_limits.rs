@@ -4,11 +4,12 @@
 //! synced its own. So a sync that takes as long as an election timeout slows down all writes, or costs the leader its
 //! leadership. Without the warning of `DiskSpeed`, an operator would not see that the disk is the cause.
 
+use super::quota::Space;
 use crate::logging::{Due, Library, LoggedCondition, quietly};
 use crate::raft::Types;
 use crate::raft::config::Retention;
-use crate::raft::context::MemberContext;
 use crate::raft::log::LogStore;
+use crate::raft::replica::Replica;
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
 use std::sync::Arc;
@@ -35,21 +36,21 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(if cfg!(test) { 1 } else {
 /// openraft does not purge entries that a reachable follower still needs, so a slow follower could block the purge for
 /// ever. This task therefore stores the index of the purge in `log_cut`. If a follower is behind that index, the
 /// [`network`](crate::raft::replication::network) reports it to openraft as unreachable, and it gets a snapshot.
-pub(crate) async fn bound_log(context: Arc<MemberContext>, log: LogStore, retention: Retention) {
-    let state = &context.state;
+pub(crate) async fn bound_log(space: Arc<Space>, log: LogStore, retention: Retention) {
+    let (replica, state) = (&space.replica, &space.replica.state);
     // The log can free only whole files, so a small or full disk does not lower the limit below two files.
     let least = 2 * retention.segment_bytes();
     loop {
         let disk = state.disk().map_or(u64::MAX, |(disk, _)| disk.all);
         let most = retention.bytes.min((disk / 8).max(least));
-        let most = if context.is_disk_short() { most.min((most / 16).max(least)) } else { most };
+        let most = if space.is_disk_short() { most.min((most / 16).max(least)) } else { most };
         state.log_bytes_max.store(most, Ordering::Relaxed);
         if log.bytes() <= most {
             state.log_cut.store(0, Ordering::Relaxed);
-        } else if let Some(upto) = cut_log(&context).await {
+        } else if let Some(upto) = cut_log(replica).await {
             state.log_cut.store(upto, Ordering::Relaxed);
             // Wait until the purge is done. Otherwise the next `cut_log` could ask for a lower index than `upto`.
-            let mut metrics = context.raft.metrics();
+            let mut metrics = replica.raft.metrics();
             let is_purged = async {
                 let is_behind =
                     |it: &RaftMetrics<Types>| it.purged.as_ref().is_none_or(|id| id.index < upto);
@@ -60,7 +61,7 @@ pub(crate) async fn bound_log(context: Arc<MemberContext>, log: LogStore, retent
             };
             // openraft may delay the purge until a running call to a follower has ended. So wait at least
             // `timing.patience()`, which is twice the usual timeout of such a call.
-            let patience = PURGE_LIMIT.max(context.timing.patience());
+            let patience = PURGE_LIMIT.max(replica.timing.patience());
             let _ = timeout(patience, is_purged).await;
             // Force the log to write the purge and remove the purged files. It would otherwise defer both until a later
             // write, which may never come: on a full disk client writes are refused.
@@ -72,10 +73,10 @@ pub(crate) async fn bound_log(context: Arc<MemberContext>, log: LogStore, retent
 
 /// Creates a snapshot of the applied entries, and purges the older three quarters of the log. Returns the index up to
 /// which the log is being purged.
-pub(crate) async fn cut_log(context: &MemberContext) -> Option<u64> {
-    let applied = context.progress().applied?;
-    quietly(Library::Openraft, context.raft.trigger().snapshot()).await.ok()?;
-    let mut metrics = context.raft.metrics();
+pub(crate) async fn cut_log(replica: &Replica) -> Option<u64> {
+    let applied = replica.progress().applied?;
+    quietly(Library::Openraft, replica.raft.trigger().snapshot()).await.ok()?;
+    let mut metrics = replica.raft.metrics();
     let created = async {
         loop {
             let (snapshot, purged) = {
@@ -93,10 +94,10 @@ pub(crate) async fn cut_log(context: &MemberContext) -> Option<u64> {
     let (snapshot, purged) = timeout(SNAPSHOT_LIMIT, created).await.ok()??;
     // Purge at least as far as openraft does by itself after a snapshot, which leaves only the last `kept` entries.
     // openraft would ignore a request for a lower index.
-    let kept = context.raft.config().max_in_snapshot_log_to_keep;
+    let kept = replica.raft.config().max_in_snapshot_log_to_keep;
     let upto = (applied - applied.saturating_sub(purged) / 4).max(snapshot.saturating_sub(kept));
     // This fails only if openraft has ended.
-    quietly(Library::Openraft, context.raft.trigger().purge_log(upto)).await.ok()?;
+    quietly(Library::Openraft, replica.raft.trigger().purge_log(upto)).await.ok()?;
     Some(upto)
 }
 
@@ -114,10 +115,10 @@ impl DiskSpeed {
     }
 
     /// Returns whether the disk counts as slow. Call this with every heartbeat.
-    pub(crate) fn check(&mut self, context: &MemberContext, log: &LogStore) -> bool {
-        let (node, folder) = (context.identity.node, log.folder().display());
+    pub(crate) fn check(&mut self, replica: &Replica, log: &LogStore) -> bool {
+        let (node, folder) = (replica.identity.node, log.folder().display());
         let took = log.slowest_flush();
-        if took < context.timing.election_max() / 2 {
+        if took < replica.timing.election_max() / 2 {
             let was_slow = self.last.is_some_and(|last| last.elapsed() < RECOVERED_AFTER);
             if !was_slow && self.slow.ends().is_some() {
                 tracing::warn!(node, %folder, "the disk is fast enough again");
@@ -125,7 +126,7 @@ impl DiskSpeed {
             return was_slow;
         }
         self.last = Some(Instant::now());
-        let effect = if context.leader.current().is_me {
+        let effect = if replica.leader.current().is_me {
             "writes wait for it, and another member may take the lead"
         } else {
             "this member answers its leader late, and writes may wait for it"

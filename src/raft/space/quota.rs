@@ -23,11 +23,12 @@
 
 use crate::api::Command;
 use crate::lmdb;
-use crate::raft::config::History;
-use crate::raft::context::MemberContext;
-use crate::raft::leadership::leader_tasks::{has_caught_up, propose};
+use crate::raft::config::{History, Quota};
+use crate::raft::replica::Replica;
 use crate::types::Revision;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How often the free space is checked.
@@ -38,6 +39,39 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// of the log) and `RESERVE`, and never more than a quarter of the disk.
 const RESERVE: u64 = 256 << 20;
 pub(crate) const RESERVE_MIN: u64 = 96 << 20;
+
+/// The limits of this member's space, and whether it has reached them.
+#[derive(Debug)]
+pub(crate) struct Space {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) quota: Quota,
+    /// The folder of the log, if it is not in the data folder.
+    log_dir: Option<PathBuf>,
+    is_disk_short: AtomicBool,
+}
+
+impl Space {
+    pub(crate) fn new(replica: Arc<Replica>, quota: Quota, log_dir: Option<PathBuf>) -> Self {
+        Self { replica, quota, log_dir, is_disk_short: AtomicBool::new(false) }
+    }
+
+    /// Whether this member refuses writes that need space. Every member does so while the *space alarm*, a flag in the
+    /// replicated state, is raised. A leader whose quota or disk is exhausted refuses them even before it has raised
+    /// the alarm.
+    pub(crate) fn is_short_of_room(&self) -> bool {
+        let Ok(version) = self.replica.state.version() else { return false };
+        // Only the space of the leader counts. Otherwise a follower without space could go on refusing writes that the
+        // leader would accept.
+        let used = self.replica.state.used() + version.bytes_ahead();
+        let is_full = || self.quota.is_short(used, false) || self.is_disk_short();
+        version.is_short_of_room() || (self.replica.leader.current().is_me && is_full())
+    }
+
+    /// Whether this member's disk was nearly full at the latest check.
+    pub(crate) fn is_disk_short(&self) -> bool {
+        self.is_disk_short.load(Ordering::Relaxed)
+    }
+}
 
 /// The kinds of space that are exhausted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,11 +87,12 @@ struct Shortage {
 impl Shortage {
     /// Measures the space of this member. If there was a shortage before (`was_short`), requires an extra margin of
     /// free space to end it, so that the alarm does not flap.
-    fn of(context: &MemberContext, was_short: bool) -> Self {
-        let rows = context.quota.is_short(context.state.used(), was_short);
+    fn of(space: &Space, was_short: bool) -> Self {
+        let state = &space.replica.state;
+        let rows = space.quota.is_short(state.used(), was_short);
         // The entries that are applied but not flushed will need space too.
-        let ahead = context.state.version().map_or(0, |version| version.bytes_ahead());
-        let (tables, log) = match context.state.disk() {
+        let ahead = state.version().map_or(0, |version| version.bytes_ahead());
+        let (tables, log) = match state.disk() {
             Some((disk, free)) => {
                 let left = disk.left.saturating_sub(ahead);
                 disk_shortage(lmdb::DiskSpace { left, ..disk }, free, was_short)
@@ -65,7 +100,7 @@ impl Shortage {
             None => (false, false),
         };
         // A log in a folder of its own can be on another disk.
-        let log_disk = context.log_dir.as_deref().and_then(lmdb::disk_space);
+        let log_disk = space.log_dir.as_deref().and_then(lmdb::disk_space);
         let log = log || log_disk.is_some_and(|disk| disk_shortage(disk, 0, was_short).1);
         Self { rows, tables, log }
     }
@@ -84,15 +119,16 @@ fn disk_shortage(disk: lmdb::DiskSpace, free: u64, was_short: bool) -> (bool, bo
 }
 
 /// Raises and clears the alarm, while this member leads.
-pub(crate) async fn watch_space(context: Arc<MemberContext>) {
+pub(crate) async fn watch_space(space: Arc<Space>) {
+    let replica = &space.replica;
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        let Ok(version) = context.state.version() else { return };
+        let Ok(version) = replica.state.version() else { return };
         let was_short = version.is_short_of_room();
-        let shortage = Shortage::of(&context, was_short);
-        context.set_disk_short(shortage.tables || shortage.log);
-        if shortage.is_any() != was_short && context.leader.current().is_me {
-            let (used, quota) = (context.state.used(), context.quota.0);
+        let shortage = Shortage::of(&space, was_short);
+        space.is_disk_short.store(shortage.tables || shortage.log, Ordering::Relaxed);
+        if shortage.is_any() != was_short && replica.leader.current().is_me {
+            let (used, quota) = (replica.state.used(), space.quota.0);
             match shortage {
                 Shortage { rows: true, .. } => tracing::warn!(used, quota, "the quota is used up"),
                 Shortage { rows: false, .. } if shortage.is_any() => {
@@ -100,40 +136,41 @@ pub(crate) async fn watch_space(context: Arc<MemberContext>) {
                 }
                 Shortage { .. } => tracing::info!(used, quota, "there is free space again"),
             }
-            propose(&context, Command::SpaceAlarm { is_raised: shortage.is_any() }).await;
+            replica.propose(Command::SpaceAlarm { is_raised: shortage.is_any() }).await;
         }
     }
 }
 
 /// While the alarm lasts and this member leads, repeatedly compacts the older half of the remaining history, if that
 /// can help to end the alarm. Accepting writes again is more important than keeping history.
-pub(crate) async fn compact_for_space(context: Arc<MemberContext>, history: History) {
+pub(crate) async fn compact_for_space(space: Arc<Space>, history: History) {
     if matches!(history, History::All) {
         return;
     }
+    let replica = &space.replica;
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        let Ok(version) = context.state.version() else { return };
-        let before = context.leader.current();
-        if !version.is_short_of_room() || !before.is_me || !has_caught_up(&context).await {
+        let Ok(version) = replica.state.version() else { return };
+        let before = replica.leader.current();
+        if !version.is_short_of_room() || !before.is_me || replica.catch_up().await.is_err() {
             continue;
         }
         // Flush, because the rows of compacted history are deleted only after the `Compact` command was flushed.
-        if context.state.flush().await.is_err() {
+        if replica.state.flush().await.is_err() {
             return;
         }
         // Check that the rows of earlier compactions are deleted, and only then measure the space. In the other order,
         // rows deleted between the two steps would count as used, and more history would be compacted than needed.
-        let is_removed = !context.state.has_history_to_remove();
-        let Ok(version) = context.state.version() else { return };
-        let Shortage { rows, tables, log } = Shortage::of(&context, true);
+        let is_removed = !replica.state.has_history_to_remove();
+        let Ok(version) = replica.state.version() else { return };
+        let Shortage { rows, tables, log } = Shortage::of(&space, true);
         // Compaction frees pages for the tables, but no disk space. So it cannot end a shortage of the log.
         let would_help = version.is_short_of_room() && (rows || (tables && !log));
         let (newest, first) = (version.revision().get(), version.compact_revision().get());
         let half = (newest - first).div_ceil(2);
-        let still_leads = context.leader.current().has_lasted_since(&before);
+        let still_leads = replica.leader.current().has_lasted_since(&before);
         if is_removed && would_help && half > 0 && still_leads {
-            propose(&context, Command::Compact(Revision::from(first + half))).await;
+            replica.propose(Command::Compact(Revision::from(first + half))).await;
         }
     }
 }

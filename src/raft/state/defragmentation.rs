@@ -356,12 +356,6 @@ impl State {
         self.flush_recorder.with_tail(|tail| tail.is_some())
     }
 
-    /// Simulates a copy in progress until the guard is dropped.
-    #[cfg(test)]
-    pub(crate) fn pretend_to_copy(self: &Arc<Self>) -> impl Sized + use<> {
-        RecordingGuard::begin(self, self.store().unwrap(), TAIL_BYTES)
-    }
-
     /// Keeps removing replaced files, without defragmenting again, until this member ends.
     async fn remove_older_only(self: &Arc<Self>, limits: &DefragmentLimits) {
         while self.check().is_ok() {

@@ -7,7 +7,7 @@
 //!   check with an outdated size.
 //! - The collected entries have become large. A large flush delays the syncs of the log, for which all writes wait.
 
-use crate::raft::context::MemberContext;
+use crate::raft::space::quota::Space;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -42,19 +42,20 @@ impl Unflushed {
     }
 }
 
-pub(crate) async fn flush_in_time(context: Arc<MemberContext>) {
-    let mut progress = context.state.progress_changes();
+pub(crate) async fn flush_in_time(space: Arc<Space>) {
+    let state = &space.replica.state;
+    let mut progress = state.progress_changes();
     while progress.changed().await.is_ok() {
         let first = Instant::now();
         let mut bytes_before = 0;
         loop {
             sleep(CHECK_EVERY).await;
             let is_growing = progress.borrow_and_update().has_changed();
-            let bytes = context.state.version().map_or(0, |version| version.bytes_ahead());
+            let bytes = state.version().map_or(0, |version| version.bytes_ahead());
             let new_bytes = bytes.saturating_sub(bytes_before);
             bytes_before = bytes;
-            let is_space_short = context.is_short_of_room()
-                || context.quota.is_short(context.state.used() + bytes, true);
+            let is_space_short =
+                space.is_short_of_room() || space.quota.is_short(state.used() + bytes, true);
             let unflushed =
                 Unflushed { age: first.elapsed(), bytes, new_bytes, is_growing, is_space_short };
             // Simulations and crash tests flush at each check, so that more of their faults hit a flush.
@@ -63,7 +64,7 @@ pub(crate) async fn flush_in_time(context: Arc<MemberContext>) {
             }
         }
         // The flush reports its own errors.
-        let _ = context.state.flush().await;
+        let _ = state.flush().await;
     }
 }
 

@@ -38,10 +38,11 @@ mod threads;
 pub(crate) mod watches;
 
 use super::LogId;
+use super::backup::in_progress::Backups;
 use super::bootstrap::identity::Base;
 use super::format::log_id;
 use super::integrity::hash_checkpoints::{HashCheckpoints, HashReport};
-use super::integrity::repair_sources::{Backups, RepairSources};
+use super::integrity::repair_sources::RepairSources;
 use super::leases::lessor::Lessor;
 use super::log::LogStore;
 use super::observation::meters::Meters;
@@ -238,15 +239,6 @@ impl State {
             #[cfg(feature = "sim")]
             installed: 0.into(),
         }))
-    }
-
-    /// Opens a state that does not sync its LMDB commits, to speed up tests.
-    #[cfg(test)]
-    pub(crate) fn open_unsynced(folder: &Path) -> Arc<Self> {
-        let open = |folder: &Path, map_bytes| {
-            Store::open_with(folder, map_bytes, crate::lmdb::Sync::Never)
-        };
-        Self::open_with(folder, 256 << 20, open).unwrap()
     }
 
     /// Keeps the lock of the data folder for as long as this state can write to it.

@@ -6,7 +6,7 @@
 use super::compaction::compact_in_steps;
 use super::draft::CLOSING;
 use super::state_machine::copy;
-use super::threads::FLUSH_BYTES;
+use super::threads::{ApplyBatch, FLUSH_BYTES};
 use super::*;
 use crate::api::Command;
 use crate::mvcc::{EntryBody, Generations};
@@ -24,6 +24,26 @@ fn entry(index: u64) -> mvcc::CommittedEntry {
 }
 
 impl State {
+    /// Opens a state that does not sync its LMDB commits, to speed up tests.
+    pub(crate) fn open_unsynced(folder: &Path) -> Arc<Self> {
+        let open = |folder: &Path, map_bytes| {
+            Store::open_with(folder, map_bytes, crate::lmdb::Sync::Never)
+        };
+        Self::open_with(folder, 256 << 20, open).unwrap()
+    }
+
+    /// Submits entries, and blocks until they are applied.
+    pub(crate) fn apply_for_test(self: &Arc<Self>, entries: &[mvcc::CommittedEntry]) {
+        let (state, entries) = (Arc::clone(self), entries.to_vec());
+        let batch = ApplyBatch { state, entries, responders: Vec::new(), bytes: 0, permit: None };
+        self.send(ApplyJob::Apply(batch)).unwrap();
+        let (done, applied) = std::sync::mpsc::channel();
+        let tell = move |_: &Arc<Self>| done.send(()).unwrap();
+        self.send(ApplyJob::Look(Arc::clone(self), Box::new(tell))).unwrap();
+        applied.recv().unwrap();
+        self.check().unwrap();
+    }
+
     /// Applies and flushes `times` blank entries, one by one. If a reader keeps LMDB from reusing pages, the file grows
     /// each time.
     pub(crate) fn rewrite_for_test(self: &Arc<Self>, times: u64) {

@@ -231,20 +231,6 @@ impl State {
         }
     }
 
-    /// Submits entries, and blocks until they are applied.
-    #[cfg(test)]
-    pub(crate) fn apply_for_test(self: &Arc<Self>, entries: &[mvcc::CommittedEntry]) {
-        let (state, entries) = (Arc::clone(self), entries.to_vec().into());
-        let batch =
-            ApplyBatch { state, entries, responders: vec![].into(), bytes: 0, permit: None };
-        self.send(ApplyJob::Apply(batch)).unwrap();
-        let (done, applied) = std::sync::mpsc::channel();
-        let tell = move |_: &Arc<Self>| done.send(()).unwrap();
-        self.send(ApplyJob::Look(Arc::clone(self), Box::new(tell))).unwrap();
-        applied.recv().unwrap();
-        self.check().unwrap();
-    }
-
     pub(super) fn send(&self, work: ApplyJob) -> Result<(), Fault> {
         match self.applier.lock().ignore_poison().as_ref() {
             Some(applier) => applier.send(work),

@@ -137,7 +137,7 @@ async fn the_vote_is_raised_to_the_term_of_the_state_and_never_lowered() {
 }
 
 #[test]
-fn a_mark_is_valid_with_and_without_members() {
+fn the_untrusted_file_is_readable_with_and_without_a_membership() {
     let peer = |id: u64| (id, Peer { address: format!("a:{id}"), incarnation: id });
     let voters = vec![BTreeSet::from([1, 2])];
     let members = Membership::new(voters, BTreeMap::from([1, 2].map(peer))).unwrap();
@@ -263,11 +263,10 @@ async fn a_member_without_known_members_asks_for_the_current_ones() {
                 tokio::task::yield_now().await;
             }
         });
-        let first = futures::future::select(run, is_asked).await;
-        assert!(
-            matches!(first, futures::future::Either::Right(_)),
-            "the repair ended before it asked for the state"
-        );
+        futures::select_biased! {
+            _ = run.fuse() => panic!("the repair ended before it asked for the state"),
+            () = is_asked.fuse() => {}
+        }
     }
 }
 

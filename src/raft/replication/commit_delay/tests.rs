@@ -92,7 +92,7 @@ async fn a_caller_that_waits_for_the_follower_is_rarely_delayed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn useless_waits_are_forgotten_after_a_pause() {
+async fn useless_delays_of_commit_messages_are_forgotten_after_a_pause() {
     let mut replication = Replication::new();
     for _ in 0..2 * NEEDED_MAX {
         replication.commit_and_wait(Duration::ZERO).await;

@@ -304,15 +304,12 @@ async fn a_snapshot_is_sent_at_the_configured_rate() {
     kit.connection.source.rate_limiter = RateLimiter::new(NonZeroU64::new(RATE).unwrap());
     let sending = kit.connection.source.state.sending.clone();
     assert!(!sending.is_any());
-    let sent = pin!(send(&mut kit, snapshot));
-    let sent = match select(sent, pin!(tokio::task::yield_now())).await {
-        Either::Right(((), sent)) => {
-            assert!(sending.is_any());
-            sent.await
-        }
-        Either::Left(_) => panic!("the transfer cannot be complete already"),
-    };
-    sent.unwrap();
+    let mut sent = pin!(send(&mut kit, snapshot).fuse());
+    select_biased! {
+        _ = sent => panic!("the transfer cannot be complete already"),
+        () = tokio::task::yield_now().fuse() => assert!(sending.is_any()),
+    }
+    sent.await.unwrap();
     assert!(!sending.is_any());
     let least = Duration::from_secs_f64(expected.len() as f64 / RATE as f64);
     assert!(begun.elapsed() >= least, "{:?} for {} bytes", begun.elapsed(), expected.len());

@@ -238,9 +238,9 @@ async fn a_member_shares_its_checkpoints_and_state_until_it_fails() {
     leader.append(0, 20, Some(19)).await;
     timeout(LONG, member.context.applied(19)).await.expect("it ends in time").unwrap();
     let said = leader.call(PeerKind::Raft, method::HASH_CHECKPOINTS, Bytes::new()).await;
-    assert_eq!(said, member.context.report().to_bytes());
+    assert_eq!(said, member.context.comparison.report().to_bytes());
     let report = crate::raft::integrity::hash_checkpoints::HashReport::from_bytes(said).unwrap();
-    assert_eq!(report.quota, Some(member.context.quota.0));
+    assert_eq!(report.quota, Some(member.context.space.quota.0));
     assert_eq!(report.checkpoints, member.context.state.report().checkpoints);
     let at = leader.call(PeerKind::Snapshot, method::REPAIR_BEGIN, 7_u64.to_bytes()).await;
     assert_eq!(LogId::from_bytes(at).unwrap(), log_id(leader.at(19)), "the position of the state");
@@ -316,7 +316,7 @@ async fn a_state_is_not_sent_for_a_repair_while_no_hash_has_a_majority() {
     let others = Verdict::Others { index: 3, nodes: [1].into() };
     let verdicts = [Verdict::Unknown, Verdict::Equal, Verdict::Undecided { index: 3 }, others];
     for verdict in verdicts {
-        member.context.compared.send_replace(verdict.clone());
+        member.context.comparison.verdict.send_replace(verdict.clone());
         let answer = leader.try_call(method::REPAIR_BEGIN, 7_u64.to_bytes()).await;
         match verdict {
             Verdict::Undecided { .. } => {

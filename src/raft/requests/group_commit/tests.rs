@@ -89,7 +89,7 @@ async fn enough_writes_do_not_wait_for_the_latest_round() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_the_task_no_call_is_held() {
+async fn no_write_is_held_unless_the_appending_task_runs() {
     let owner = GroupCommit::default();
     let open = Open::new(&owner);
     let second = two_callers(&owner).await;

@@ -17,6 +17,13 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 
+impl State {
+    /// Simulates a copy in progress until the guard is dropped.
+    pub(crate) fn pretend_to_copy(self: &Arc<Self>) -> impl Sized + use<> {
+        RecordingGuard::begin(self, self.store().unwrap(), TAIL_BYTES)
+    }
+}
+
 const LONG: Duration = Duration::from_secs(20);
 
 /// Defragments files of any size, without a rate limit.

@@ -64,18 +64,6 @@ impl WatchIndex {
     fn candidates<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a Waiter, &'a KeyRange)> {
         self.others.of(key).flatten()
     }
-
-    #[cfg(test)]
-    pub(super) fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.prefixes.is_empty() && self.others.is_empty()
-    }
-
-    /// The largest number of cursors for one key or prefix.
-    #[cfg(test)]
-    pub(super) fn largest(&self) -> usize {
-        let of_prefixes = self.prefixes.entries.values();
-        self.keys.values().chain(of_prefixes).map(Waiters::count).max().unwrap_or(0)
-    }
 }
 
 /// The part of the index that a range belongs to.
@@ -142,11 +130,6 @@ impl<T: Default> ByPrefix<T> {
         let lengths = self.lengths.range(..=key.len()).map(|(length, _)| *length);
         lengths.filter_map(|length| self.entries.get(&key[..length]))
     }
-
-    #[cfg(test)]
-    fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.lengths.is_empty()
-    }
 }
 
 /// The cursors of one key or prefix. Mostly there is only one, which needs no allocation.
@@ -189,20 +172,33 @@ impl Waiters {
             Self::Many(many) => many.iter().for_each(|waiter| wake(*waiter)),
         }
     }
-
-    #[cfg(test)]
-    fn count(&self) -> usize {
-        match self {
-            Self::One(_) => 1,
-            Self::Many(many) => many.len(),
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    impl<T> ByPrefix<T> {
+        fn is_empty(&self) -> bool {
+            self.entries.is_empty() && self.lengths.is_empty()
+        }
+    }
+
+    impl WatchIndex {
+        pub(crate) fn is_empty(&self) -> bool {
+            self.keys.is_empty() && self.prefixes.is_empty() && self.others.is_empty()
+        }
+
+        /// The largest number of cursors for one key or prefix.
+        pub(crate) fn largest(&self) -> usize {
+            let count = |waiters: &Waiters| match waiters {
+                Waiters::One(_) => 1,
+                Waiters::Many(many) => many.len(),
+            };
+            self.keys.values().chain(self.prefixes.entries.values()).map(count).max().unwrap_or(0)
+        }
+    }
 
     fn woken(index: &WatchIndex, key: &[u8]) -> Vec<u64> {
         let mut woken = Vec::new();

@@ -191,17 +191,17 @@ async fn an_outdated_call_does_not_begin_the_stream_again() {
 
 /// A wake-up reaches only one waiting call of a stream. An outdated call must pass the wake-up on to the newer call.
 #[tokio::test]
-async fn an_outdated_call_passes_its_wake_up_on() {
+async fn an_outdated_call_that_is_woken_wakes_the_current_call() {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
     let watch_streams = state.watch_streams();
     let first = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
     taken(watch_streams.follow(first).await.unwrap());
     let mut old = std::pin::pin!(watch_streams.follow(step(1, vec![], LONG)));
-    let version = Duration::from_millis(1);
-    assert!(tokio::time::timeout(version, old.as_mut()).await.is_err());
+    let moment = Duration::from_millis(1);
+    assert!(tokio::time::timeout(moment, old.as_mut()).await.is_err());
     let mut new = std::pin::pin!(watch_streams.follow(step(1, vec![], LONG)));
-    assert!(tokio::time::timeout(version, new.as_mut()).await.is_err());
+    assert!(tokio::time::timeout(moment, new.as_mut()).await.is_err());
     commit(&state, 0..1, |_| "k".into());
     let new = tokio::time::timeout(LONG / 10, new);
     let (old, new) = futures::join!(old, new);
@@ -354,8 +354,8 @@ async fn shutdown_ends_waiting_calls() {
     let watch_streams = state.watch_streams();
     taken(watch_streams.follow(step(0, vec![(CursorId(1), cursor("k", 2))], NOW)).await.unwrap());
     let mut waiting = std::pin::pin!(watch_streams.follow(step(1, vec![], LONG)));
-    let version = Duration::from_millis(1);
-    assert!(tokio::time::timeout(version, waiting.as_mut()).await.is_err());
+    let moment = Duration::from_millis(1);
+    assert!(tokio::time::timeout(moment, waiting.as_mut()).await.is_err());
     state.watches.close();
     let ended = tokio::time::timeout(LONG / 10, waiting).await.expect("the call ends at once");
     assert_eq!(*ended.unwrap_err().reason(), Reason::Closed);

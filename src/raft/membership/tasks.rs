@@ -1,0 +1,104 @@
+//! The background tasks of the membership: the leader finishes incomplete changes, and a removed member stops.
+
+use super::changes::{metrics, propose};
+use crate::api::{Call, Request};
+use crate::error::{Fault, Reason};
+use crate::raft::Peer;
+use crate::raft::replica::Replica;
+use crate::raft::replication::network::Refusals;
+use crate::raft::space::log_limits::cut_log;
+use futures::future::join_all;
+use futures::{FutureExt, select_biased};
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Finishes membership changes that an earlier leader has left incomplete.
+pub(crate) async fn reconcile(replica: Arc<Replica>, refusals: Refusals) {
+    let mut unfinished = None;
+    loop {
+        sleep(replica.timing.patience()).await;
+        purge_restored_log(&replica).await;
+        if !replica.leader.current().is_me {
+            check_removal(&replica, &refusals).await;
+            unfinished = None;
+            continue;
+        }
+        let metrics = metrics(&replica.raft);
+        let members = &metrics.membership_config;
+        let is_joint = members.membership().get_joint_config().len() > 1;
+        let seen = members.log_id().filter(|_| is_joint);
+        // Act only if the same joint membership was there one interval ago. Until then, the request that began the
+        // change may still be running.
+        if seen.is_some() && seen == unfinished {
+            tracing::info!("finishing a membership change that an earlier leader has begun");
+            let no_new_voters = ChangeMembers::AddVoterIds(BTreeSet::new());
+            let finished = propose(&replica, no_new_voters, members);
+            // If this fails, the next interval tries again.
+            let _ = timeout(replica.timing.patience(), finished).await;
+        }
+        unfinished = seen;
+    }
+}
+
+/// If the group began with a restored backup, purges the log once, so that a joining member has to begin with a
+/// snapshot. The backup's data is in no log entry, so a member that only replayed the log would lack it.
+async fn purge_restored_log(replica: &Replica) {
+    if replica.bootstrap.began_restored() && metrics(&replica.raft).purged.is_none() {
+        cut_log(replica).await;
+    }
+}
+
+/// If no leader has sent a message for long, asks the other members whether this member was removed. A voter learns of
+/// its removal when it asks for votes, but a learner never asks for votes.
+async fn check_removal(replica: &Replica, refusals: &Refusals) {
+    if replica.leader.silent_for() < 2 * replica.timing.patience() {
+        return;
+    }
+    let known: Vec<(u64, Peer)> = match replica.membership() {
+        none if none.nodes().next().is_none() => replica.bootstrap.members().collect(),
+        members => members.nodes().map(|(id, peer)| (*id, peer.clone())).collect(),
+    };
+    let others = known.into_iter().filter(|(id, _)| *id != replica.identity.node);
+    join_all(others.map(|(id, peer)| async move {
+        // Use a new connection, because a removal is reported in the handshake.
+        let other = replica.leader.new_client(peer.address);
+        let call = Call { request: Request::Status, timeout: replica.timing.patience() };
+        let answer = other.call(call).await;
+        // Record only errors. Recording a success would clear an earlier refusal, but a member that answers a status
+        // request may still refuse this member's Raft messages.
+        if answer.is_err() {
+            refusals.note(id, &answer);
+        }
+    }))
+    .await;
+}
+
+/// Stops this member when the group has removed it. Otherwise it would call the others for ever, and answer clients
+/// with old data.
+pub(crate) async fn leave(replica: Arc<Replica>, refusals: Refusals) {
+    let node = replica.identity.node;
+    let mut changes = replica.raft.server_metrics();
+    loop {
+        // A leader that has removed itself keeps running until it has stepped down, so that the others get the entry.
+        if replica.is_removed(node) && !replica.leader.current().is_me {
+            break;
+        }
+        // If this member is missing from the newest membership in the log, check often whether that entry is committed.
+        let may_be_removed = replica.membership().get_node(&node).is_none();
+        let pause =
+            if may_be_removed { replica.timing.heartbeat } else { Duration::from_secs(3600) };
+        select_biased! {
+            () = refusals.removed().fuse() => break,
+            changed = timeout(pause, changes.changed()).fuse() => {
+                if let Ok(Err(_)) = changed {
+                    return;
+                }
+            }
+        }
+    }
+    replica.state.end_with(Fault::from_reason(Reason::MemberRemoved { node: node.into() }));
+}

@@ -1,0 +1,170 @@
+//! The replica: the core of a running member, which most of its tasks work with. It joins openraft, the applied state
+//! and the connection to the leader, and knows why the member has stopped.
+//!
+//! A task gets the replica, and the parts of its own subject as further arguments. A part that only one subject uses
+//! does not belong here.
+
+use super::bootstrap::BootstrapState;
+use super::bootstrap::identity::{FOUNDERS_MAX, Identity, is_removed};
+use super::config::Timing;
+use super::leadership::tracker::LeaderTracker;
+use super::levels::group_level::GroupLevel;
+use super::log::LogHealth;
+use super::replication::network::client;
+use super::requests::read_index::ReadIndexQueue;
+use super::runtime::Panic;
+use super::state::state_machine::Raft;
+use super::state::{State, StateProgress};
+use super::{Membership, Peer, StoredMembership, ended};
+use crate::api::member_leases::MemberLeases;
+use crate::api::{Command, Proposal};
+use crate::error::{Error, Reason};
+use crate::logging::{Library, quietly};
+use crate::types::LeaseId;
+use crate::wire::{PeerClient, PeerKind, Security};
+use futures::{FutureExt, select_biased};
+use openraft::async_runtime::WatchReceiver;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// A flush of the tables counts as stalled after this many heartbeats. The limit is high because a large flush can take
+/// seconds even on a healthy disk. A member whose tasks have not run for this long counts as dead.
+pub(super) const LONG_HEARTBEATS: u32 = 50;
+
+/// This member as a participant in Raft.
+#[derive(Debug)]
+pub(crate) struct Replica {
+    pub(crate) identity: Identity,
+    pub(crate) bootstrap: BootstrapState,
+    pub(crate) timing: Timing,
+    pub(crate) level: GroupLevel,
+    pub(crate) security: Security,
+    pub(crate) raft: Raft,
+    pub(crate) disk: LogHealth,
+    pub(crate) state: Arc<State>,
+    pub(crate) leader: Arc<LeaderTracker>,
+    pub(crate) read_index: ReadIndexQueue,
+    /// The fault that has stopped this member.
+    pub(crate) failed: watch::Receiver<Option<Error>>,
+    /// The panic of openraft, if there was one.
+    pub(crate) panic: Panic,
+}
+
+impl Replica {
+    /// The newest membership that this member knows, committed or not.
+    pub(crate) fn membership(&self) -> Membership {
+        self.raft.server_metrics().borrow_watched().membership_config.membership().clone()
+    }
+
+    /// The newest membership that is known to be committed.
+    pub(crate) fn committed(&self) -> Arc<StoredMembership> {
+        Arc::clone(&self.raft.metrics().borrow_watched().committed_membership_config)
+    }
+
+    /// Whether a member was removed, according to the newest committed membership that this member knows.
+    pub(crate) fn is_removed(&self, node: u64) -> bool {
+        let members = self.committed();
+        let was_assigned = node > FOUNDERS_MAX as u64 || self.bootstrap.incarnation(node).is_some();
+        let at = members.log_id().as_ref().filter(|_| was_assigned);
+        at.is_some_and(|at| is_removed(node, members.membership(), at.index))
+    }
+
+    /// Returns a function that tells whether a lease is a session, of a current member or of a remote client.
+    pub(crate) fn sessions(&self) -> impl Fn(LeaseId) -> bool + use<> {
+        let group = self.identity.group;
+        let mut all = vec![MemberLeases::of_remote_clients(group)];
+        all.extend(self.membership().nodes().map(|(node, _)| MemberLeases::new(group, *node)));
+        // A member that has just started may not know the membership yet.
+        all.push(MemberLeases::new(group, self.identity.node));
+        move |lease| all.iter().any(|leases| leases.contains(lease))
+    }
+
+    /// A client for Raft messages to another member, with a connection of its own.
+    pub(crate) fn peer_client(&self, node: u64, peer: &Peer) -> PeerClient {
+        let (own, level) = (self.identity, self.level.clone());
+        let endpoint = (own, move || level.endpoint(own));
+        client(PeerKind::Raft, endpoint, self.timing, self.security.clone(), (node, peer))
+    }
+
+    pub(crate) fn progress(&self) -> StateProgress {
+        self.state.progress()
+    }
+
+    /// Waits until this member has applied the log up to `index`.
+    pub(crate) async fn applied(&self, index: u64) -> Result<(), Error> {
+        self.reached(|progress| progress.applied >= Some(index)).await
+    }
+
+    /// Waits until `has_reached` accepts the progress of this member, or until the member fails.
+    pub(crate) async fn reached(
+        &self,
+        mut has_reached: impl FnMut(&StateProgress) -> bool,
+    ) -> Result<(), Error> {
+        if has_reached(&self.progress()) {
+            return Ok(());
+        }
+        let (mut progress, mut failed) = (self.state.progress_changes(), self.failed.clone());
+        select_biased! {
+            reached = progress.wait_for(has_reached).fuse() => {
+                reached.map(drop).map_err(|_| Reason::Closed.into())
+            }
+            _ = failed.wait_for(Option::is_some).fuse() => Err(self.stopped()),
+        }
+    }
+
+    /// Confirms the leader with a quorum, and waits until all entries that are committed now are applied here.
+    pub(crate) async fn catch_up(&self) -> Result<(), Error> {
+        self.applied(self.read_index.confirm().await?.index).await
+    }
+
+    /// Proposes a command of the leader itself. Errors are ignored, because the calling task decides again later.
+    pub(crate) async fn propose(&self, command: Command) {
+        let proposed = self.raft.client_write(Proposal::from(command).into());
+        let _ = timeout(self.timing.patience(), quietly(Library::Openraft, proposed)).await;
+    }
+
+    /// If a running write to the disk takes so long that the disk counts as stalled, returns how long it has run.
+    pub(crate) fn disk_stall(&self) -> Option<Duration> {
+        let log = self.disk.writing_for().filter(|time| *time > self.timing.election_max());
+        let long = self.timing.heartbeat * LONG_HEARTBEATS;
+        log.max(self.state.flushing_for().filter(|time| *time > long))
+    }
+
+    /// The error that has stopped this member, once it was published to the application.
+    pub(crate) fn failure(&self) -> Option<Error> {
+        self.failed.borrow().clone()
+    }
+
+    /// The error for callers after openraft has ended.
+    pub(crate) fn stopped(&self) -> Error {
+        self.fault().unwrap_or_else(|| Reason::Closed.into())
+    }
+
+    /// The fault of this member, if it has failed. Prefers a fault of the state or of the log to openraft's error,
+    /// which has fewer details.
+    pub(crate) fn fault(&self) -> Option<Error> {
+        let fault = self.state.fault().borrow().clone();
+        let fault = fault.or_else(|| self.disk.fault().map(Error::from));
+        fault.or_else(|| self.end_of_raft())
+    }
+
+    /// The reason why openraft has ended, if that was a fault.
+    fn end_of_raft(&self) -> Option<Error> {
+        let state = self.raft.metrics().borrow_watched().running_state.clone();
+        state.err().and_then(|end| ended(&end, &self.panic)).map(Error::from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Replica {
+        /// The log index up to which the log is purged.
+        pub(crate) fn purged(&self) -> Option<u64> {
+            self.raft.metrics().borrow_watched().purged.map(|id| id.index)
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! The leader's tasks that compact history (the old revisions of keys), and that forget inactive clients. To forget a
+//! client is to drop the record that deduplicates its retried writes.
+//!
+//! Every member runs these tasks, and they wait unless the member leads. Each decision becomes a command in the log, so
+//! that all members make the same change. A *tick* is a command that tells the state that a fixed interval has passed;
+//! the state measures the age of history and clients in ticks.
+//!
+//! Invariant: history ages by the clock of one leader. The leader starts measuring only after a quorum has confirmed
+//! it, and its tick is valid only in its term.
+
+use crate::api::{CLIENT_TICKS, Command, HISTORY_TICKS, Proposal};
+use crate::logging::{Library, quietly};
+use crate::mvcc::StateVersion;
+use crate::raft::config::History;
+use crate::raft::replica::Replica;
+use crate::types::{Revision, limits};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How often the number of revisions in the history is checked.
+const CHECK_HISTORY_EVERY: Duration = Duration::from_secs(1);
+/// `wait_interval` measures the time between two ticks in pieces of at most this length. If the leader changes, only
+/// the current piece goes uncounted.
+const PIECE_MAX: Duration = Duration::from_secs(60);
+/// The time without writes after which a client is forgotten. It is short in the simulation, where hours take too long.
+const CLIENT_IDLE: Duration =
+    if cfg!(feature = "sim") { Duration::from_secs(30) } else { limits::CLIENT_IDLE };
+
+/// Compacts history according to the configuration, while this member leads.
+pub(crate) async fn compact_history(replica: Arc<Replica>, history: History) {
+    match history {
+        History::All => {}
+        History::For(time) => compact_by_age(&replica, time).await,
+        History::Revisions(kept) => compact_by_count(&replica, kept).await,
+    }
+}
+
+/// Keeps history for the period `time`. Proposes a `HistoryTick` ten times per period, and each tick compacts the
+/// revisions that have become older than the period.
+async fn compact_by_age(replica: &Replica, time: Duration) {
+    while let Some(deciding_term) =
+        wait_interval(replica, time / HISTORY_TICKS as u32, StateVersion::history_ticks).await
+    {
+        if replica.state.version().is_ok_and(|version| version.has_aging_history()) {
+            let tick = Proposal::from(Command::HistoryTick { deciding_term });
+            let _ = quietly(Library::Openraft, replica.raft.client_write(tick.into())).await;
+        }
+    }
+}
+
+/// Waits until this member has led for `time` since the last tick, and returns its current term. `mark` reads a value
+/// from the state that changes when a tick takes effect. Returns `None` after the shutdown.
+///
+/// `time` is measured in equal pieces, so that a short loss of the leadership discards only the current piece. A tick
+/// of any leader resets the count of pieces.
+///
+/// A piece counts only if this member has led throughout it, and had applied all earlier entries when it began.
+/// Otherwise this member could overlook a tick among those entries.
+async fn wait_interval<M: PartialEq>(
+    replica: &Replica,
+    time: Duration,
+    mark: impl Fn(&StateVersion) -> M,
+) -> Option<u64> {
+    let pieces = pieces(time);
+    let (mut led, mut last) = (0, None);
+    loop {
+        let before = replica.leader.current();
+        let has_begun = before.is_me && replica.catch_up().await.is_ok();
+        let begin = mark(&*replica.state.version().ok()?);
+        sleep(time / pieces).await;
+        let end = mark(&*replica.state.version().ok()?);
+        if last.as_ref() != Some(&begin) || begin != end {
+            led = 0;
+        }
+        let counts =
+            has_begun && begin == end && replica.leader.current().has_lasted_since(&before);
+        last = Some(end);
+        if counts {
+            led += 1;
+            if led == pieces {
+                return Some(before.term);
+            }
+        }
+    }
+}
+
+/// The number of pieces into which an interval is divided.
+fn pieces(time: Duration) -> u32 {
+    let pieces = time.as_secs().div_ceil(PIECE_MAX.as_secs());
+    u32::try_from(pieces).unwrap_or(u32::MAX).max(2)
+}
+
+/// Compacts the history to the newest `kept` revisions.
+async fn compact_by_count(replica: &Replica, kept: u64) {
+    loop {
+        sleep(CHECK_HISTORY_EVERY).await;
+        let Ok(version) = replica.state.version() else { return };
+        let first = version.revision().get().saturating_sub(kept);
+        let old = first.saturating_sub(version.compact_revision().get());
+        if replica.leader.current().is_me && old > kept / HISTORY_TICKS as u64 {
+            replica.propose(Command::Compact(Revision::from(first))).await;
+        }
+    }
+}
+
+/// Proposes the ticks after which inactive clients are forgotten, while this member leads.
+pub(crate) async fn forget_clients(replica: Arc<Replica>) {
+    let time = CLIENT_IDLE / u32::try_from(CLIENT_TICKS).unwrap_or(1);
+    while let Some(deciding_term) = wait_interval(&replica, time, StateVersion::client_ticks).await
+    {
+        if replica.state.version().is_ok_and(|version| version.has_clients()) {
+            replica.propose(Command::ClientTick { deciding_term }).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A change of the leader discards the current piece, so longer pieces could keep history for longer than promised.
+    #[test]
+    fn pieces_of_an_interval_last_a_minute_at_most() {
+        for seconds in [1, 59, 119, 121, 126, 360, 8640, 10 * 86_400] {
+            let pieces = pieces(Duration::from_secs(seconds));
+            let piece = Duration::from_secs(seconds) / pieces;
+            assert!(
+                pieces >= 2 && piece < PIECE_MAX + Duration::from_secs(1),
+                "{seconds}: {piece:?}"
+            );
+        }
+    }
+}

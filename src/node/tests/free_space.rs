@@ -157,15 +157,20 @@ async fn the_log_is_compacted_although_a_slow_member_needs_it() {
     seam::of(&log).set(Disk::Slow(Duration::from_millis(150)));
     let leader = nodes.iter().find(|node| is_leader(node)).unwrap();
     let (client, value) = (leader.client(), vec![7; 512 << 10]);
-    // Send all writes at once, so that the slow member falls behind even on a busy test machine.
     let put = |number| client.put(format!("k{number}"), value.clone()).timeout(3 * LONG);
-    let puts = (0..64).map(|number| put(number).into_future());
-    try_join_all(puts).await.unwrap();
     let applied = |node: &Node| node.status().applied_index.unwrap_or(0);
-    let last = applied(leader);
-    until("the log is cut", || leader.shared().purged() >= Some(last / 2)).await;
-    assert!(applied(&nodes[slow]) < last / 2, "before it has read that");
-    until("it comes as far", || applied(&nodes[slow]) >= last).await;
+    // A snapshot is installed as a new state, which the file `CURRENT` then names.
+    let current_state = || std::fs::read(log.with_file_name("CURRENT")).unwrap();
+    let first_state = current_state();
+    // On a busy machine the leader can be so slow that the member keeps up with it. Write until it has fallen behind.
+    let falls_behind = async {
+        while current_state() == first_state {
+            try_join_all((0..64).map(|number| put(number).into_future())).await.unwrap();
+            let last = applied(leader);
+            until("the slow member catches up", || applied(&nodes[slow]) >= last).await;
+        }
+    };
+    timeout(3 * LONG, falls_behind).await.expect("the slow member gets no snapshot");
     for node in nodes {
         node.shutdown().await.unwrap();
     }

@@ -55,7 +55,7 @@ use crate::types::MemberProfile;
 use crate::wire::{Security, Traffic};
 use futures::{FutureExt, select_biased};
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{InitializeError, RaftError};
+use openraft::errors::{Fatal, InitializeError, RaftError};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -328,6 +328,11 @@ async fn watch_health(replica: Arc<Replica>, failed: watch::Sender<Option<Error>
         ended = select_biased! {
             changed = metrics.changed().fuse() => changed.is_err(),
             changed = faults.changed().fuse() => changed.is_err(),
+            () = replica.panic.happened().fuse() => {
+                let cause = super::ended(&Fatal::Panicked, &replica.panic);
+                cause.into_iter().for_each(|cause| replica.state.fail(cause));
+                false
+            }
         };
     }
 }

@@ -13,10 +13,14 @@ use openraft_rt_tokio::TokioRuntime;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// The message of the first panic in the openraft tasks of one member.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Panic(Arc<OnceLock<String>>);
+pub(crate) struct Panic {
+    text: Arc<OnceLock<String>>,
+    happened: Arc<Notify>,
+}
 
 tokio::task_local! {
     /// Where the current task records a panic. Each task passes the value on to the tasks that it spawns.
@@ -30,7 +34,12 @@ impl Panic {
     }
 
     pub(crate) fn text(&self) -> Option<&str> {
-        self.0.get().map(String::as_str)
+        self.text.get().map(String::as_str)
+    }
+
+    /// Waits for a panic. openraft itself may notice it only with the next write.
+    pub(crate) async fn happened(&self) {
+        self.happened.notified().await;
     }
 }
 
@@ -62,7 +71,8 @@ impl AsyncRuntime for Runtime {
         let task = async move {
             let ended = AssertUnwindSafe(future).catch_unwind().await;
             ended.unwrap_or_else(|payload| {
-                let _ = panic.0.set(panic_text(&*payload));
+                let _ = panic.text.set(panic_text(&*payload));
+                panic.happened.notify_one();
                 resume_unwind(payload)
             })
         };

@@ -274,7 +274,6 @@ async fn a_panic_in_a_task_of_openraft_is_reported_as_a_bug_and_not_as_damage() 
     let raft = node.shared().raft.clone();
     let panics = raft.external_state_machine_request(|_| panic!("this panic is part of the test"));
     panics.await.unwrap();
-    let _ = node.client().put("k", "v").timeout(LONG / 2).await;
     let cause = timeout(LONG, node.failed()).await.expect("it hangs");
     assert!(matches!(cause.reason(), Reason::AssertionFailed { .. }), "{cause:?}");
     let text = cause.to_string();

@@ -40,7 +40,7 @@ use super::runtime::RuntimeHandle;
 use crate::api::{self, Applied, Call, Command, EncodedProposal, Request, RequestOrigin, Response};
 use crate::error::{Error, Reason, Result};
 use crate::types::{Consistency, OpKind, PutOp, Revision, TxnOp, TxnOutcome, limits};
-use crate::wire::Batcher;
+use crate::wire::{BatchLimits, Batcher};
 use futures::{FutureExt, select_biased};
 use std::fmt;
 use std::sync::Arc;
@@ -71,6 +71,16 @@ const BUDGET_PER_SECOND: u32 = 10;
 const BUDGET_PART: f32 = 0.2;
 /// If the retry budget is used up, the client waits about this long before a retry.
 const OVER_BUDGET_PAUSE: Duration = Duration::from_secs(1);
+
+/// A write is batched only if it has this much time left, because its deadline ends the call for all writes in it.
+const BATCH_TIME_MIN: Duration = Duration::from_secs(1);
+/// Two calls with batches overlap, so that the leader's disk is not idle between them.
+const BATCH_LIMITS: BatchLimits = BatchLimits {
+    calls: 2,
+    slow: Duration::from_millis(20),
+    slow_calls: 16,
+    parts: limits::BATCH_MAX,
+};
 
 /// A member in this process, or the stub of a remote one.
 pub(crate) type Service = BoxCloneSyncService<Call, Response, Error>;
@@ -109,7 +119,9 @@ impl SharedWrites {
         runtime: &RuntimeHandle,
         is_remote: bool,
     ) -> Arc<Self> {
-        let batcher = Some(batches::batcher(service, runtime, is_remote));
+        let sender = RequestSender::new(service, runtime.clone(), TIMEOUT_DEFAULT, Arc::default());
+        let sender = RequestSender { is_remote, ..sender };
+        let batcher = Some(Batcher::new(sender, BATCH_LIMITS, runtime.tokio().clone()));
         Arc::new(Self { request_ids: RequestIds::default(), batcher })
     }
 
@@ -324,7 +336,7 @@ impl RequestSender {
         let wait = write.deadline.saturating_duration_since(now).min(attempt_max(total));
         let mut failed = None;
         if let (Some(batcher), Some((_, true))) = (batcher, &in_flight)
-            && wait >= batches::TIME_MIN
+            && wait >= BATCH_TIME_MIN
         {
             let answer = batcher.submit(write.proposal.clone(), now + wait);
             match answer.instrument(request_span("propose", wait, origin)).await {

@@ -3,35 +3,14 @@
 //! A batched write has no timer of its own. Its call ends at the earliest deadline of the batch, so no write waits
 //! beyond its deadline. If the call fails, each caller retries its write in calls of its own.
 
-use super::{RequestSender, Service, TIMEOUT_DEFAULT, time_left};
+use super::{RequestSender, time_left};
 use crate::api::{Applied, EncodedProposal};
 use crate::client::answers::is_transient;
-use crate::client::runtime::RuntimeHandle;
 use crate::error::Error;
-use crate::types::limits::BATCH_MAX;
-use crate::wire::{BatchLimits, BatchOutcome, BatchSender, Batcher};
+use crate::wire::{BatchOutcome, BatchSender};
 use futures::future::BoxFuture;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// A write is batched only if it has this much time left, because its deadline ends the call for all writes in it.
-pub(super) const TIME_MIN: Duration = Duration::from_secs(1);
-
-/// Two calls overlap, so that the leader's disk is not idle between them.
-const LIMITS: BatchLimits =
-    BatchLimits { calls: 2, slow: Duration::from_millis(20), slow_calls: 16, parts: BATCH_MAX };
-
-/// Creates the batcher for the writes of a remote client, or of all clients of a node.
-pub(super) fn batcher(
-    service: Service,
-    runtime: &RuntimeHandle,
-    is_remote: bool,
-) -> Batcher<RequestSender> {
-    let sender = RequestSender::new(service, runtime.clone(), TIMEOUT_DEFAULT, Arc::default());
-    Batcher::new(RequestSender { is_remote, ..sender }, LIMITS, runtime.tokio().clone())
-}
 
 impl BatchSender for RequestSender {
     type Request = EncodedProposal;
@@ -69,6 +48,8 @@ mod tests {
     use super::*;
     use crate::api::{Call, Command};
     use crate::client::fake::Fake;
+    use crate::client::runtime::RuntimeHandle;
+    use crate::client::sender::{BATCH_TIME_MIN, Service, SharedWrites};
     use crate::error::Reason;
     use futures::{FutureExt, poll};
     use tokio::runtime::Handle;
@@ -82,12 +63,17 @@ mod tests {
         ] {
             let answer = error.clone();
             let service = Service::new(tower::service_fn(move |call: Call| {
-                assert_eq!(call.timeout, TIME_MIN);
+                assert_eq!(call.timeout, BATCH_TIME_MIN);
                 std::future::ready(Err(answer.clone()))
             }));
-            let batcher = batcher(service, &RuntimeHandle::new(Handle::current()), true);
+            let writes =
+                SharedWrites::batching(service, &RuntimeHandle::new(Handle::current()), true);
+            let batcher = writes.batcher.as_ref().unwrap();
             let write = |part| {
-                batcher.submit(Command::Revoke(7.into()).into(), Instant::now() + TIME_MIN * part)
+                batcher.submit(
+                    Command::Revoke(7.into()).into(),
+                    Instant::now() + BATCH_TIME_MIN * part,
+                )
             };
             for outcome in futures::future::join_all([2, 1].map(write)).await {
                 let reason = outcome.map(|outcome| outcome.unwrap_err().reason().clone());

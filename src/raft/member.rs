@@ -329,8 +329,9 @@ async fn watch_health(replica: Arc<Replica>, failed: watch::Sender<Option<Error>
             changed = metrics.changed().fuse() => changed.is_err(),
             changed = faults.changed().fuse() => changed.is_err(),
             () = replica.panic.happened().fuse() => {
-                let cause = super::ended(&Fatal::Panicked, &replica.panic);
-                cause.into_iter().for_each(|cause| replica.state.fail(cause));
+                if let Some(cause) = super::ended(&Fatal::Panicked, &replica.panic) {
+                    replica.state.fail(cause);
+                }
                 false
             }
         };

@@ -263,7 +263,9 @@ impl ClientBuilder {
                         &status,
                     );
                     let runtime = RuntimeHandle::of_remote_client(runtime, status.group, renewals);
-                    let service = Service::new(router.clone());
+                    let shared = router.clone();
+                    let service =
+                        Service::new(tower::service_fn(move |call| shared.clone().send(call)));
                     return Ok(Client::remote(service, Some(router), runtime, timeout));
                 }
                 Err(error) if error.is_retryable() => tried.push((address, error)),

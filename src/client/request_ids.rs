@@ -33,7 +33,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -247,12 +247,12 @@ impl RequestIds {
 
     /// Why the latest registration failed, if it did.
     pub(super) fn last_error(&self) -> Option<Error> {
-        lock(&self.last_error).clone()
+        self.last_error.lock().ignore_poison().clone()
     }
 
     /// Takes the next sequence number of a client id.
     fn take(&self, client: u64, deadline: Instant) -> Result<RequestId, Unavailable> {
-        let mut sequences = lock(&self.sequences);
+        let mut sequences = self.sequences.lock().ignore_poison();
         // Refuse an older client id. Its counter is gone, so its sequence numbers would be given out a second time.
         if client < sequences.client {
             return Err(Unavailable::Outdated);
@@ -305,7 +305,7 @@ impl RequestIds {
         let task = async move {
             let answer = registered.await;
             let error = |error: &Error| error.clone().unknown_outcome_if(false);
-            *lock(&last_error) = answer.as_ref().err().map(error);
+            *last_error.lock().ignore_poison() = answer.as_ref().err().map(error);
             guard.finish(match answer {
                 Ok(Applied::Registered { client, .. }) => ClientId::Known(client),
                 Ok(_) => ClientId::Failed(malformed("outcome of a registration")),
@@ -318,7 +318,7 @@ impl RequestIds {
                 Err(error) => ClientId::Failed(error.unknown_outcome_if(false)),
             });
         };
-        let mut registration = lock(&self.registration);
+        let mut registration = self.registration.lock().ignore_poison();
         while registration.try_join_next().is_some() {}
         registration.spawn_on(task, &tokio);
     }
@@ -350,7 +350,7 @@ impl Drop for RegistrationGuard {
 impl RequestId {
     /// The part of the request that identifies the write. `again` is true if an earlier attempt may have been applied.
     pub(super) fn origin(&self, again: bool) -> RequestOrigin {
-        let sequences = lock(&self.sequences);
+        let sequences = self.sequences.lock().ignore_poison();
         let is_current = sequences.client == self.client;
         let lowest = sequences.outstanding.keys().next().filter(|_| is_current).copied();
         let lowest_outstanding =
@@ -377,7 +377,7 @@ fn replace_client_id(client_id: &watch::Sender<ClientId>, old: u64, new: ClientI
 
 impl Drop for RequestId {
     fn drop(&mut self) {
-        let mut sequences = lock(&self.sequences);
+        let mut sequences = self.sequences.lock().ignore_poison();
         let is_current = sequences.client == self.client;
         let before = sequences.lowest_outstanding();
         if is_current {
@@ -395,8 +395,4 @@ impl Drop for RequestId {
 
 fn malformed(what: &str) -> Error {
     Error::new(Reason::Malformed { what: what.to_owned() })
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().ignore_poison()
 }

@@ -40,12 +40,11 @@ use crate::types::{Consistency, Status, TxnOp};
 use crate::wire::{
     Endpoint as WireEndpoint, RenewalConnections, RpcClient, Security, propose_blocking,
 };
-use futures::future::{BoxFuture, ready, select_ok};
+use futures::future::{ready, select_ok};
 use futures::stream::{FuturesUnordered, StreamExt};
 use futures::{FutureExt, select_biased};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -127,12 +126,13 @@ impl Router {
             router.0.failed.notify_one();
         }
         let refresh = refresh(Arc::downgrade(&router.0), Arc::clone(&router.0.failed));
-        lock(&router.0.task).spawn_on(refresh, runtime);
+        router.0.task.lock().ignore_poison().spawn_on(refresh, runtime);
         if uses_members
             && !router.0.configured.iter().any(|address| router.0.is_advertised(address))
         {
             router.0.endpoints().is_behind_proxy = true;
-            lock(&router.0.task).spawn_on(notice_proxy(Arc::downgrade(&router.0)), runtime);
+            let notice = notice_proxy(Arc::downgrade(&router.0));
+            router.0.task.lock().ignore_poison().spawn_on(notice, runtime);
         }
         router
     }
@@ -152,7 +152,7 @@ impl Router {
         propose_blocking(addresses, (self.0.caller(), self.0.security.clone()), requests, limit);
     }
 
-    async fn send(self, call: Call) -> Result<Response, Error> {
+    pub(super) async fn send(self, call: Call) -> Result<Response, Error> {
         // A lease renewal can have a short timeout, but an unanswered renewal still counts as a failure of the
         // endpoint: if the client stayed with an endpoint that hangs, it would lose its sessions.
         let is_renewal =
@@ -262,23 +262,9 @@ impl Drop for DroppedCall {
     }
 }
 
-impl tower::Service<Call> for Router {
-    type Response = Response;
-    type Error = Error;
-    type Future = BoxFuture<'static, Result<Response, Error>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, call: Call) -> Self::Future {
-        self.clone().send(call).boxed()
-    }
-}
-
 impl Inner {
     fn endpoints(&self) -> MutexGuard<'_, Endpoints> {
-        lock(&self.endpoints)
+        self.endpoints.lock().ignore_poison()
     }
 
     fn current(&self) -> (String, RpcClient) {
@@ -564,10 +550,6 @@ async fn check_quorum(stub: &RpcClient) -> Result<(), Error> {
     let (txn, consistency) = (TxnOp::default(), Consistency::Linearizable);
     let request = Request::Query(Query { txn, consistency, revision_min: None });
     stub.call(Call { request, timeout: REFRESH_TIMEOUT }).await.map(drop)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().ignore_poison()
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ use std::fmt;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -380,7 +380,7 @@ impl Session {
         self.inner.closed.send_replace(true);
         self.lose();
         let _closing = Closing(&self.inner);
-        let successors = std::mem::take(&mut *lock(&self.inner.successors));
+        let successors = std::mem::take(&mut *self.inner.successors.lock().ignore_poison());
         let successors: Vec<_> =
             successors.iter().filter_map(|it| Some(Self { inner: it.upgrade()? })).collect();
         let successors = successors.iter().map(async |successor| {
@@ -437,7 +437,7 @@ impl Session {
 
     /// Records `successor`, so that `close` ends it as well. Returns `false` if this session has been closed already.
     fn add_successor(&self, successor: &Self) -> bool {
-        let mut successors = lock(&self.inner.successors);
+        let mut successors = self.inner.successors.lock().ignore_poison();
         // Remove the dropped successors only when the vector is at its capacity. There can be many successors, one for
         // each service registration, so doing it at every call would take quadratic time.
         if successors.len() == successors.capacity() {
@@ -509,10 +509,6 @@ impl Session {
 /// means that the answer to the grant arrived after the new session's deadline.
 fn may_open_later(error: &Error) -> bool {
     error.is_retryable() || matches!(error.reason(), Reason::NoSpace | Reason::SessionLost)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().ignore_poison()
 }
 
 #[cfg(test)]

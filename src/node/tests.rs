@@ -1,6 +1,7 @@
 //! Tests of a whole node: failing disks, shutdowns, compaction, and changes of the members.
 
 mod free_space;
+mod group;
 mod integrity;
 mod large_values;
 mod levels;
@@ -13,6 +14,8 @@ mod reports;
 mod secure;
 mod tracing_writes;
 
+use self::free_space::{is_leader, three, until};
+use self::group::Group;
 use super::*;
 use crate::api::{Command, Request};
 use crate::client::Session;
@@ -97,7 +100,7 @@ async fn all_clients_of_a_node_share_one_client_id() {
     node.client().put("k", "v").await.unwrap();
     // A new group raises its format level with one log entry. Wait for that entry, so that it is not counted below.
     let level = &node.shared().level;
-    free_space::until("the level rises", || level.current() == level.highest()).await;
+    until("the level rises", || level.current() == level.highest()).await;
     let applied = node.status().applied_index.unwrap();
     for _ in 0..5 {
         node.client().put("k", "v").await.unwrap();
@@ -135,31 +138,24 @@ async fn a_panic_in_openraft_is_reported_as_the_cause_of_the_failure() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ready_fails_when_the_disk_fails_instead_of_waiting() {
-    let folders: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
-    let addresses = free_addresses(3);
-    let starts = folders.iter().zip(&addresses).map(|(folder, address)| {
-        let builder = Node::builder(folder.path()).listen(address.clone()).heartbeat(HEARTBEAT * 2);
-        builder.form(addresses.clone())
-    });
-    let nodes: Vec<Node> = futures::future::try_join_all(starts).await.unwrap();
-    for node in &nodes {
-        timeout(LONG, node.ready()).await.unwrap().unwrap();
-    }
+    let folder = tempfile::tempdir().unwrap();
+    let nodes = three(folder.path(), |builder| builder.heartbeat(HEARTBEAT * 2)).await;
+    let disk = |index: usize| disk(&folder.path().join(index.to_string()));
     // With the disks of both followers stalled there is no quorum. Later the disk of one follower fails.
-    let leader = nodes.iter().position(|node| node.status().leader == Some(node.id())).unwrap();
+    let leader = nodes.iter().position(is_leader).unwrap();
     let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    disk(folders[slow].path()).set(Disk::Holds);
-    disk(folders[other].path()).set(Disk::Holds);
+    disk(slow).set(Disk::Holds);
+    disk(other).set(Disk::Holds);
     let client = nodes[leader].client();
     let mut write = pin!(client.put("k", "v").into_future());
     assert!(timeout(HEARTBEAT, write.as_mut()).await.is_err(), "no majority has it");
     let ready = nodes[slow].ready();
     let mut ready = pin!(ready);
     assert!(timeout(HEARTBEAT * 10, ready.as_mut()).await.is_err(), "there is no quorum");
-    disk(folders[slow].path()).set(Disk::Fails);
+    disk(slow).set(Disk::Fails);
     let error = timeout(LONG, ready).await.expect("it hangs").unwrap_err();
     assert!(is_the_disk(&error), "{error:?}");
-    disk(folders[other].path()).set(Disk::Works);
+    disk(other).set(Disk::Works);
     write.await.unwrap();
 }
 
@@ -291,12 +287,7 @@ async fn a_log_of_large_entries_is_compacted_by_its_size() {
     for number in 0..64 {
         client.put(format!("k{number}"), value.clone()).await.unwrap();
     }
-    let purged = async {
-        while node.shared().purged() < Some(30) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(LONG, purged).await.expect("the log is never cut");
+    until("the log is cut", || node.shared().purged() >= Some(30)).await;
     node.shutdown().await.unwrap();
     let node = solo(folder.path()).await.unwrap();
     assert_eq!(node.client().range("k".."l").keys_only().await.unwrap().count, 64);
@@ -348,8 +339,7 @@ async fn old_history_is_compacted_automatically() {
 #[tokio::test]
 async fn expired_leases_with_many_keys_end_in_several_entries() {
     let folder = tempfile::tempdir().unwrap();
-    let start = || Node::builder(folder.path()).heartbeat(HEARTBEAT).solo();
-    let node = start().await.unwrap();
+    let node = solo(folder.path()).await.unwrap();
     let client = node.client();
     for _ in 0..4 {
         let lease = client.lease_grant(Duration::from_secs(3)).await.unwrap().id;
@@ -368,7 +358,7 @@ async fn expired_leases_with_many_keys_end_in_several_entries() {
     assert!(listed.len() == 4 && listed.iter().all(|lease| lease.keys.is_empty()));
     node.shutdown().await.unwrap();
     // A new leader gives all leases their full time, so they expire together.
-    let node = start().await.unwrap();
+    let node = solo(folder.path()).await.unwrap();
     let client = node.client();
     let all_gone = async {
         while client.range(..).count_only().await.unwrap().count > 0 {
@@ -385,7 +375,7 @@ async fn expired_leases_with_many_keys_end_in_several_entries() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_are_never_polled_again_do_not_block_others() {
     let folder = tempfile::tempdir().unwrap();
-    let node = Node::builder(folder.path()).heartbeat(HEARTBEAT).solo().await.unwrap();
+    let node = solo(folder.path()).await.unwrap();
     let client = node.client();
     client.put("k", "v").await.unwrap();
     // Block the core of openraft, so that writes and reads queue up.
@@ -459,15 +449,15 @@ fn requests_work_on_a_nested_executor() {
 async fn a_member_is_identified_by_the_committed_membership_only() {
     let folder = tempfile::tempdir().unwrap();
     let slow = |builder: NodeBuilder| builder.heartbeat(HEARTBEAT * 10);
-    let mut nodes = free_space::three(folder.path(), slow).await;
-    let leader = nodes.iter().position(free_space::is_leader).unwrap();
+    let mut nodes = three(folder.path(), slow).await;
+    let leader = nodes.iter().position(is_leader).unwrap();
     let node = nodes.swap_remove(leader);
     drop(nodes);
     let shared = Arc::clone(node.shared());
     let (raft, other) = (shared.raft.clone(), crate::raft::Peer::default());
     let mut adding = JoinSet::new();
     adding.spawn(async move { raft.add_learner(2000, other, false).await.is_ok() });
-    free_space::until("it is not appended", || shared.membership().get_node(&2000).is_some()).await;
+    until("it is not appended", || shared.membership().get_node(&2000).is_some()).await;
     let joining = Identity { group: 1, node: 2000, incarnation: 7 };
     let own = shared.identity;
     let hello =
@@ -479,8 +469,7 @@ async fn a_member_is_identified_by_the_committed_membership_only() {
 #[tokio::test]
 async fn a_lock_with_twenty_thousand_waiters_accepts_another() {
     let folder = tempfile::tempdir().unwrap();
-    let node = timeout(LONG, Node::builder(folder.path()).heartbeat(HEARTBEAT).solo()).await;
-    let node = node.expect("it hangs").unwrap();
+    let node = solo(folder.path()).await.unwrap();
     let client = node.client();
     for some in 0..=200 {
         let entries = (0..100).map(|n| Op::put(format!("quorate/lock/l/x{some:03}-{n:02}"), ""));
@@ -505,21 +494,20 @@ async fn a_member_recovers_after_its_disk_stalled_for_long() {
         builder.retention.notifications = 400;
         builder
     };
-    let nodes = free_space::three(folder.path(), hasty).await;
-    let slow = nodes.iter().position(|node| !free_space::is_leader(node)).unwrap();
+    let nodes = three(folder.path(), hasty).await;
+    let slow = nodes.iter().position(|node| !is_leader(node)).unwrap();
     let disk = disk(&folder.path().join(slow.to_string()));
     disk.set(Disk::Holds);
-    let other =
-        nodes.iter().position(|node| node.id() != nodes[slow].id() && !free_space::is_leader(node));
+    let other = nodes.iter().position(|node| node.id() != nodes[slow].id() && !is_leader(node));
     let other = &nodes[other.unwrap()];
-    let leader = nodes.iter().find(|node| free_space::is_leader(node)).unwrap();
+    let leader = nodes.iter().find(|node| is_leader(node)).unwrap();
     leader.shared().raft.trigger().transfer_leader(other.id().get()).await.unwrap();
-    free_space::until("another leads", || free_space::is_leader(other)).await;
+    until("another leads", || is_leader(other)).await;
     // openraft's timer ticks five times per heartbeat, so this wait is long enough to fill the channel's 400 slots.
     tokio::time::sleep(HEARTBEAT * 130).await;
     disk.set(Disk::Works);
     let revision = other.client().put("k", "v").await.unwrap();
-    free_space::until("it comes as far", || nodes[slow].status().revision >= revision).await;
+    until("it comes as far", || nodes[slow].status().revision >= revision).await;
     for node in nodes {
         node.shutdown().await.unwrap();
     }
@@ -529,7 +517,7 @@ async fn a_member_recovers_after_its_disk_stalled_for_long() {
 #[tokio::test]
 async fn a_backup_is_given_up_when_its_writer_stalls() {
     let folder = tempfile::tempdir().unwrap();
-    let node = Node::builder(folder.path()).heartbeat(HEARTBEAT).solo().await.unwrap();
+    let node = solo(folder.path()).await.unwrap();
     node.client().put("k", vec![7; 10_000]).await.unwrap();
     let (writer, reader) = tokio::io::duplex(100);
     let written = node.backup_within(Duration::from_millis(50), writer);
@@ -599,8 +587,7 @@ async fn a_new_leader_completes_an_interrupted_change_of_the_members() {
     let mut nodes: Vec<Node> = futures::future::try_join_all(founders).await.unwrap();
     let new = builder(3).join(&addresses[..3]).await.unwrap();
     timeout(LONG, new.ready()).await.unwrap().unwrap();
-    let leads = |node: &Node| node.status().leader == Some(node.id());
-    let leader = nodes.remove(nodes.iter().position(leads).unwrap());
+    let leader = nodes.remove(nodes.iter().position(is_leader).unwrap());
     let [goes, stays] = <[Node; 2]>::try_from(nodes).unwrap();
 
     // Stall the disks of the two other voters. The joint membership cannot be committed, so the leader does not begin

@@ -31,7 +31,7 @@ use futures::future::BoxFuture;
 use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -173,13 +173,9 @@ impl Baton {
         Arc::new(Self { state, changed, runtime, wanted: Notify::new() })
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, BatonState> {
-        self.state.lock().ignore_poison()
-    }
-
     /// On the worker's thread: suspends the worker until it is resumed.
     fn give(&self, why: BatonState) {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock().ignore_poison();
         *state = why;
         self.changed.notify_all();
         while *state != BatonState::Worker {
@@ -189,7 +185,7 @@ impl Baton {
 
     /// Runs the worker until it is suspended.
     fn resume(&self) -> BatonState {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock().ignore_poison();
         if *state == BatonState::Ended {
             return BatonState::Ended;
         }
@@ -226,7 +222,7 @@ impl Baton {
 
     /// Returns control to the pump for good. The worker thread calls this before it exits.
     pub(crate) fn end(&self) {
-        *self.lock_state() = BatonState::Ended;
+        *self.state.lock().ignore_poison() = BatonState::Ended;
         self.changed.notify_all();
     }
 }
@@ -279,7 +275,7 @@ struct Drained(Arc<Baton>);
 impl Drained {
     /// Waits until the new worker thread has suspended itself in `Baton::hold`, and registers the worker.
     fn new(baton: Arc<Baton>) -> Self {
-        let mut state = baton.lock_state();
+        let mut state = baton.state.lock().ignore_poison();
         while *state == BatonState::Worker {
             state = baton.changed.wait(state).ignore_poison();
         }

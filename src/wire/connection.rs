@@ -296,6 +296,7 @@ impl Watchdog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::tests::encoded;
     use bytes::Bytes;
     use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 
@@ -313,16 +314,10 @@ mod tests {
         Frame { frame_type: FrameType::Request, method: 1, id: 2, payload }
     }
 
-    fn encoded(len: usize) -> BytesMut {
-        let mut out = BytesMut::new();
-        frame(len).encode(&mut out);
-        out
-    }
-
     #[tokio::test(start_paused = true)]
     async fn a_peer_that_stops_within_a_frame_is_disconnected() {
         let (mut connection, mut far) = pair(1024);
-        far.write_all(&encoded(100)[..50]).await.unwrap();
+        far.write_all(&encoded(&frame(100))[..50]).await.unwrap();
         let start = Instant::now();
         assert!(matches!(connection.next().await, Err(ConnectionError::Stalled)));
         assert_eq!(start.elapsed().as_secs(), 10);
@@ -332,7 +327,7 @@ mod tests {
     async fn a_slow_peer_stays_connected_while_bytes_arrive() {
         let (mut connection, mut far) = pair(1024);
         let slow = async {
-            for byte in &encoded(20)[..] {
+            for byte in &encoded(&frame(20))[..] {
                 tokio::time::sleep(Duration::from_secs(9)).await;
                 far.write_u8(*byte).await.unwrap();
             }
@@ -371,7 +366,7 @@ mod tests {
         assert!(matches!(other.next().await, Err(ConnectionError::Closed)));
 
         let (mut connection, mut far) = pair(1000);
-        far.write_all(&encoded(100)[..50]).await.unwrap();
+        far.write_all(&encoded(&frame(100))[..50]).await.unwrap();
         drop(far);
         assert!(matches!(connection.next().await, Err(ConnectionError::Truncated)));
     }

@@ -199,6 +199,7 @@ pub(crate) fn unframed(buffer: &mut BytesMut) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::tests::encoded;
     use proptest::prelude::*;
 
     const STRICT: FrameLimits = FrameLimits { payload_max: 100, crc_required: true };
@@ -209,12 +210,6 @@ mod tests {
         Frame { frame_type: FrameType::Request, method: 0x0102, id: 9, payload }
     }
 
-    fn bytes_of(frame: &Frame) -> BytesMut {
-        let mut out = BytesMut::new();
-        frame.encode(&mut out);
-        out
-    }
-
     #[test]
     fn frames_have_the_golden_bytes() {
         let golden: &[u8] = &[
@@ -223,9 +218,9 @@ mod tests {
             0x85, 0xf9, 0xf3, 0xdb, // crc32c
             b'h', b'i',
         ];
-        assert_eq!(bytes_of(&frame(b"hi")), golden);
+        assert_eq!(encoded(&frame(b"hi")), golden);
         assert_eq!(Frame::decode(&mut golden.into(), STRICT), Ok(Some(frame(b"hi"))));
-        let goodbye = bytes_of(&Frame::bare(FrameType::Goodbye));
+        let goodbye = encoded(&Frame::bare(FrameType::Goodbye));
         assert_eq!(goodbye[..16], [0, 0, 0, 16, 5, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(goodbye.len(), 20);
     }
@@ -248,7 +243,7 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_is_detected() {
-        let good = bytes_of(&frame(b"payload"));
+        let good = encoded(&frame(b"payload"));
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
@@ -260,7 +255,7 @@ mod tests {
 
     #[test]
     fn frames_are_decoded_whole_when_bytes_arrive_one_by_one() {
-        let stream = [bytes_of(&frame(b"one")), bytes_of(&frame(b"")), bytes_of(&frame(b"three"))];
+        let stream = [encoded(&frame(b"one")), encoded(&frame(b"")), encoded(&frame(b"three"))];
         let (mut buffer, mut frames) = (BytesMut::new(), Vec::new());
         for byte in stream.concat() {
             buffer.put_u8(byte);

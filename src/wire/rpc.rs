@@ -36,11 +36,8 @@ use super::preamble::Endpoint;
 use super::security::Security;
 use crate::api::{Call, Response};
 use crate::error::{Error, Reason};
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use std::future::{Future, pending};
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use tokio::runtime::Handle;
 
 /// A client of one server. Clones share its connections, which close when the last clone is dropped.
@@ -119,21 +116,5 @@ impl RpcClient {
     /// state for these watches.
     pub(crate) fn close_follows(&self) {
         self.0.sender.close_follows();
-    }
-}
-
-impl tower::Service<Call> for RpcClient {
-    type Response = Response;
-    type Error = Error;
-    type Future = BoxFuture<'static, Result<Response, Error>>;
-
-    /// Always ready. If too many calls are in flight, the call itself waits, and the wait counts against its timeout.
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, call: Call) -> Self::Future {
-        let client = self.clone();
-        async move { Self::call(&client, call).await }.boxed()
     }
 }

@@ -19,7 +19,7 @@ use crate::poison::IgnorePoison;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
 
@@ -47,7 +47,7 @@ impl Spares {
         if crate::sim::world().is_some() {
             return true;
         }
-        let mut spares = self.lock();
+        let mut spares = self.0.lock().ignore_poison();
         while spares.len() < SPARES {
             match TcpSocket::new_v4() {
                 Ok(spare) => spares.push(spare),
@@ -59,11 +59,7 @@ impl Spares {
 
     /// Closes a spare. Returns false if none is left.
     pub(super) fn release(&self) -> bool {
-        self.lock().pop().is_some()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<TcpSocket>> {
-        self.0.lock().ignore_poison()
+        self.0.lock().ignore_poison().pop().is_some()
     }
 }
 

@@ -330,7 +330,7 @@ async fn read_frame(socket: &mut Socket) -> Option<Frame> {
     }
 }
 
-fn encoded(frame: &Frame) -> BytesMut {
+pub(super) fn encoded(frame: &Frame) -> BytesMut {
     let mut out = BytesMut::new();
     frame.encode(&mut out);
     out

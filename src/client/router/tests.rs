@@ -65,7 +65,7 @@ async fn the_error_is_final_when_all_endpoints_belong_to_another_group() {
 async fn one_endpoint_of_another_group_is_final_only_after_half_a_minute_without_the_own_group() {
     let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
     let router = router_of(&configured);
-    lock(&router.0.task).abort_all();
+    router.0.task.lock().unwrap().abort_all();
     let is_final = || {
         let refused = Error::new(Reason::Unreachable { detail: "refused".to_owned() });
         router.0.mark_failed(&configured[0], &Reason::GroupMismatch.into());

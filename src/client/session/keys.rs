@@ -1,7 +1,8 @@
 //! The keys that a recipe attaches to a session: their unique names, and their deletion by a destructor.
 
-use super::{KeyNumbers, Session, lock};
+use super::{KeyNumbers, Session};
 use crate::api;
+use crate::poison::IgnorePoison;
 use crate::types::{LeaseId, Revision};
 use bytes::Bytes;
 use std::fmt;
@@ -32,7 +33,7 @@ impl KeySuffix {
     /// This is optional. A deleted key stays in the history until a compaction, and reads of its range have to skip it.
     /// So a busy recipe is faster if it uses few different keys.
     pub fn reuse(self) {
-        *lock(&self.numbers.free) = Some(self.number);
+        *self.numbers.free.lock().ignore_poison() = Some(self.number);
     }
 }
 
@@ -47,7 +48,7 @@ impl Session {
     #[must_use]
     pub fn key_suffix(&self) -> KeySuffix {
         let numbers = Arc::clone(&self.inner.key_numbers);
-        let free = lock(&numbers.free).take();
+        let free = numbers.free.lock().ignore_poison().take();
         let number = free.unwrap_or_else(|| numbers.next.fetch_add(1, Ordering::Relaxed));
         KeySuffix { lease: self.lease_id(), number, numbers }
     }

@@ -12,7 +12,7 @@ use super::cleanup::{CLEANUPS_PER_CALL, Cleanup};
 use crate::api::Request;
 use crate::client::router::Router;
 use crate::poison::IgnorePoison;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// How long all destructors of one client together wait for the group.
@@ -41,24 +41,20 @@ impl LastCleanups {
         Self { router, state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, Pending> {
-        self.state.lock().ignore_poison()
-    }
-
     pub(super) fn note_opened(&self) {
-        self.state().sessions += 1;
+        self.state.lock().ignore_poison().sessions += 1;
     }
 
     /// Records that the last clone of a session was dropped. Blocks only if [`Self::send`] has left cleanups.
     pub(super) fn note_dropped(&self) {
-        self.state().sessions -= 1;
+        self.state.lock().ignore_poison().sessions -= 1;
         self.send([]);
     }
 
     /// Sends cleanups, and blocks until the group has answered.
     pub(super) fn send(&self, cleanups: impl IntoIterator<Item = Cleanup>) {
         // The lock is held during the wait, so that destructors on several threads share one limit.
-        let mut state = self.state();
+        let mut state = self.state.lock().ignore_poison();
         state.cleanups.extend(cleanups);
         if state.sessions > 0 && state.waited >= SINGLY_MAX {
             return;

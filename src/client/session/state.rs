@@ -31,8 +31,8 @@ use crate::types::{LeaseId, limits};
 use futures::future::{poll_fn, select};
 use std::future::Future;
 use std::pin::pin;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -169,7 +169,7 @@ impl SessionState {
     /// Marks the session as lost because its deadline has passed.
     fn expire(&self) {
         if self.end() {
-            let (lease, error) = (self.lease, self.last_error().clone());
+            let (lease, error) = (self.lease, self.last_error.lock().ignore_poison().clone());
             match error {
                 Some(error) => {
                     tracing::warn!(%lease, %error, "a session is lost: its lease could not be renewed");
@@ -182,13 +182,9 @@ impl SessionState {
         }
     }
 
-    fn last_error(&self) -> MutexGuard<'_, Option<Error>> {
-        self.last_error.lock().ignore_poison()
-    }
-
     /// Records why a renewal failed, or `None` after a successful one.
     pub(super) fn set_last_error(&self, error: Option<Error>) {
-        *self.last_error() = error;
+        *self.last_error.lock().ignore_poison() = error;
     }
 
     /// The error for work that needs the session after its loss, with the cause if that is known.
@@ -197,7 +193,7 @@ impl SessionState {
         if self.process.is_forked() {
             return lost.because(sender.closed());
         }
-        match self.last_error().clone() {
+        match self.last_error.lock().ignore_poison().clone() {
             Some(error) if *error.reason() == Reason::SessionLost => error,
             Some(error) => lost.because(error),
             None => lost,

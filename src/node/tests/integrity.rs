@@ -10,63 +10,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 const MARK: &str = "UNTRUSTED";
 
-struct Group {
-    folder: tempfile::TempDir,
-    addresses: Vec<String>,
-    nodes: Vec<Option<Node>>,
+async fn start(count: usize) -> Group {
+    Group::start_with(count, |_, builder| builder.map_size(64 << 20).snapshot_every(50)).await
 }
 
 impl Group {
-    async fn start(count: usize) -> Self {
-        let addresses = free_addresses(count);
-        let folder = tempfile::tempdir().unwrap();
-        let mut group = Self { folder, addresses, nodes: (0..count).map(|_| None).collect() };
-        group.start_all().await;
-        group
-    }
-
-    async fn start_all(&mut self) {
-        let starts = (0..self.nodes.len()).map(|index| self.starting(index));
-        let nodes = timeout(LONG, try_join_all(starts)).await.expect("it hangs").unwrap();
-        self.nodes = nodes.into_iter().map(Some).collect();
-        for node in self.nodes.iter().flatten() {
-            timeout(LONG, node.ready()).await.expect("it hangs").unwrap();
-        }
-    }
-
-    fn data(&self, index: usize) -> PathBuf {
-        self.folder.path().join(index.to_string())
-    }
-
-    fn builder(&self, index: usize) -> NodeBuilder {
-        Node::builder(self.data(index))
-            .listen(&*self.addresses[index])
-            .heartbeat(HEARTBEAT)
-            .map_size(64 << 20)
-            .snapshot_every(50)
-    }
-
-    fn starting(&self, index: usize) -> impl Future<Output = Result<Node>> + use<> {
-        self.builder(index).form(self.addresses.clone())
-    }
-
-    fn node(&self, index: usize) -> &Node {
-        self.nodes[index].as_ref().expect("it runs")
-    }
-
-    async fn stop(&mut self, index: usize) {
-        self.nodes[index].take().expect("it runs").shutdown().await.unwrap();
-    }
-
-    async fn restart(&mut self, index: usize) {
-        let started = timeout(LONG, self.starting(index)).await.expect("it hangs");
-        self.nodes[index] = Some(started.unwrap());
-    }
-
     fn follower(&self) -> usize {
-        let leads = |node: &Node| node.status().leader == Some(node.id());
-        let nodes = self.nodes.iter().flatten();
-        nodes.map(leads).position(|leads| !leads).expect("not all of them lead")
+        self.running().position(|node| !is_leader(node)).expect("not all of them lead")
     }
 
     /// Stops a member, writes a key through another member, and applies a different value to the stopped member's state
@@ -88,12 +38,6 @@ impl Group {
         let judged = compared.wait_for(|found| verdict(found));
         timeout(LONG, judged).await.expect("it is never found").unwrap();
     }
-
-    async fn shutdown(self) {
-        for node in self.nodes.into_iter().flatten() {
-            node.shutdown().await.unwrap();
-        }
-    }
 }
 
 async fn local(node: &Node, key: String) -> Result<Option<String>> {
@@ -113,7 +57,7 @@ async fn write(client: Client, stop: Arc<AtomicBool>, written: Arc<AtomicU64>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_different_state_stops_and_is_repaired_from_another() {
-    let mut group = Group::start(3).await;
+    let mut group = start(3).await;
     // Write a large value, so that the repair has to transfer the state in several chunks.
     group.node(0).client().put("large", "v".repeat(900 << 10)).await.unwrap();
     let different = group.follower();
@@ -152,21 +96,16 @@ async fn a_member_with_a_different_state_stops_and_is_repaired_from_another() {
         let read = local(node, format!("k{number}")).await.unwrap();
         assert_eq!(read, Some(number.to_string()), "of {all}");
     }
-    let same = async {
-        let hash = |index: usize| {
-            (group.node(index).status().applied_index, group.node(index).status().state_hash)
-        };
-        while hash(different) != hash(healthy) {
-            tokio::time::sleep(HEARTBEAT).await;
-        }
+    let hash = |index: usize| {
+        (group.node(index).status().applied_index, group.node(index).status().state_hash)
     };
-    timeout(LONG, same).await.expect("they stay different");
+    until("the states are equal", || hash(different) == hash(healthy)).await;
     group.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_majority_for_one_state_all_members_go_on_and_report_it() {
-    let mut group = Group::start(2).await;
+    let mut group = start(2).await;
     let different = group.follower();
     group.stop(different).await;
     group.stop(1 - different).await;
@@ -194,17 +133,14 @@ async fn without_a_majority_for_one_state_all_members_go_on_and_report_it() {
 /// failure to forward, and resend the write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forgotten_client_gets_that_answer_from_every_member() {
-    let group = Group::start(3).await;
+    let mut group = start(3).await;
     let follower = group.follower();
     let client = group.node(follower).client();
     client.put("k", "1").await.unwrap();
     let leader = (0..3).find(|it| group.node(*it).shared().leader.current().is_me).unwrap();
     let shared = group.node(leader).shared();
     // A new group raises its format level with one log entry. Wait for that entry, so that it is not counted below.
-    super::free_space::until("the level rises", || {
-        shared.level.current() == shared.level.highest()
-    })
-    .await;
+    until("the level rises", || shared.level.current() == shared.level.highest()).await;
     for _ in 0..=CLIENT_TICKS {
         let deciding_term = shared.leader.current().term;
         let age = Proposal::from(Command::ClientTick { deciding_term });
@@ -221,7 +157,7 @@ async fn a_forgotten_client_gets_that_answer_from_every_member() {
 /// A failed member still answers requests with its failure, so that remote clients use another member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_remote_client_leaves_a_failed_member() {
-    let group = Group::start(3).await;
+    let mut group = start(3).await;
     let failing = group.follower();
     let client = Client::connect([group.addresses[failing].clone()]).await.unwrap();
     client.put("k", "0").await.unwrap();
@@ -240,7 +176,7 @@ async fn a_remote_client_leaves_a_failed_member() {
 /// replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_untrusted_state_is_not_opened_while_no_member_has_another() {
-    let mut group = Group::start(3).await;
+    let mut group = start(3).await;
     group.node(0).client().put("k", "v").await.unwrap();
     for index in 0..3 {
         group.stop(index).await;
@@ -275,7 +211,7 @@ async fn an_untrusted_state_is_not_opened_while_no_member_has_another() {
 /// must be at least the term of the state that it has copied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repaired_member_raises_its_vote_to_the_term_of_the_state() {
-    let mut group = Group::start(3).await;
+    let mut group = start(3).await;
     let away = group.follower();
     let others = [(away + 1) % 3, (away + 2) % 3];
     let identity = group.node(away).shared().identity;
@@ -334,7 +270,7 @@ enum Finder {
 /// Covers damage that happens while the member is stopped, and damage that happens while it runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_damaged_state_stops_and_is_repaired_from_another() {
-    let mut group = Group::start(3).await;
+    let mut group = start(3).await;
     group.node(0).client().put("k", VALUE).await.unwrap();
     for finder in [Finder::Start, Finder::Reader, Finder::Scrub] {
         let damaged = group.follower();
@@ -375,7 +311,7 @@ async fn a_member_with_a_damaged_state_stops_and_is_repaired_from_another() {
 /// not notice missing rows. Here the verification fails, so the start must fail too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_incomplete_state_stays_closed_although_no_member_can_repair_it() {
-    let mut group = Group::start(3).await;
+    let mut group = start(3).await;
     group.node(0).client().put("k", VALUE).await.unwrap();
     // Wait until this member has applied the write, and not only a majority.
     timeout(LONG, group.node(0).ready()).await.expect("it hangs").unwrap();
@@ -394,7 +330,7 @@ async fn an_incomplete_state_stays_closed_although_no_member_can_repair_it() {
 /// operator had restored them, so the members must start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_marked_as_damaged_is_opened_if_it_proves_to_be_intact() {
-    let mut group = Group::start(3).await;
+    let mut group = start(3).await;
     group.node(0).client().put("k", VALUE).await.unwrap();
     for member in 0..3 {
         group.stop(member).await;
@@ -416,7 +352,7 @@ async fn a_state_marked_as_damaged_is_opened_if_it_proves_to_be_intact() {
 /// A repair copies only the state from another member. So it cannot fix a damaged log, or help a group of one member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_state_is_not_marked_for_repair_if_the_log_is_damaged_or_there_is_no_other_member() {
-    let mut group = Group::start(3).await;
+    let mut group = start(3).await;
     group.node(0).client().put("k", VALUE).await.unwrap();
     group.stop(0).await;
     let logs = std::fs::read_dir(group.data(0).join("raft")).unwrap();
@@ -435,7 +371,7 @@ async fn a_state_is_not_marked_for_repair_if_the_log_is_damaged_or_there_is_no_o
     }
     group.shutdown().await;
 
-    let mut alone = Group::start(1).await;
+    let mut alone = start(1).await;
     alone.node(0).client().put("k", VALUE).await.unwrap();
     alone.stop(0).await;
     rot(&alone.data(0), VALUE);
@@ -450,20 +386,15 @@ async fn a_state_is_not_marked_for_repair_if_the_log_is_damaged_or_there_is_no_o
 /// must report the removal. Otherwise the start would wait until its time limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_member_with_a_damaged_state_is_told_that_it_was_removed() {
-    let mut group = Group::start(3).await;
+    let mut group = start(3).await;
     let removed = group.follower();
     let (id, other) = (group.node(removed).id(), (removed + 1) % 3);
     group.stop(removed).await;
     diverged::distrust(&group.data(removed));
     group.node(other).client().remove_member(id).await.unwrap();
-    let both_know = async {
-        for index in [other, (removed + 2) % 3] {
-            while !group.node(index).shared().is_removed(id.get()) {
-                tokio::time::sleep(HEARTBEAT).await;
-            }
-        }
-    };
-    timeout(LONG, both_know).await.expect("it stays");
+    for index in [other, (removed + 2) % 3] {
+        until("it knows of the removal", || group.node(index).shared().is_removed(id.get())).await;
+    }
     let starting = group.builder(removed).patience(LONG * 100).form(group.addresses.clone());
     let error = timeout(LONG, starting).await.expect("it waits").unwrap_err();
     assert_eq!(*error.reason(), Reason::MemberRemoved { node: id });

@@ -1,6 +1,5 @@
 //! Tests of values that fill a whole request, and of the ranges that have them.
 
-use super::reports::Group;
 use super::*;
 use crate::types::{OpResult, SortBy, TxnOp, limits};
 

@@ -1,66 +1,46 @@
 //! Tests of a group's format level: the number that says which formats of log entries, rows and messages it uses.
 
-use super::free_space::until;
 use super::*;
-use futures::future::try_join_all;
 use std::collections::BTreeMap;
 
 /// Enough time for the group to raise its level, unless a member was started with `hold_format_level`.
 const SETTLED: Duration = Duration::from_secs(3);
 
-/// Starts three members in their folders, as a group with these addresses.
-async fn three(folder: &Path, addresses: &[String; 3], is_held: bool) -> Vec<Node> {
-    let start = |(index, address): (usize, &String)| {
-        let builder = Node::builder(folder.join(index.to_string())).heartbeat(HEARTBEAT);
-        let builder = if is_held { builder.hold_format_level() } else { builder };
-        builder.listen(address).form(addresses.clone())
-    };
-    let nodes = try_join_all(addresses.iter().enumerate().map(start));
-    let nodes = timeout(LONG, nodes).await.expect("it hangs").unwrap();
-    timeout(LONG, try_join_all(nodes.iter().map(Node::ready))).await.expect("it hangs").unwrap();
-    nodes
-}
-
-async fn shutdown(nodes: Vec<Node>) {
-    for node in nodes {
-        node.shutdown().await.unwrap();
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_level_rises_as_soon_as_no_member_holds_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let addresses = [(); 3].map(|()| free_address());
-    let nodes = three(folder.path(), &addresses, true).await;
-    nodes[0].client().put("k", "v").await.unwrap();
+    let held = |_, builder: NodeBuilder| builder.hold_format_level();
+    let mut group = Group::start_with(3, held).await;
+    group.node(0).client().put("k", "v").await.unwrap();
     tokio::time::sleep(SETTLED).await;
-    assert_eq!(nodes.iter().map(|it| it.status().format_level).max(), Some(1));
-    shutdown(nodes).await;
+    assert_eq!(group.running().map(|it| it.status().format_level).max(), Some(1));
+    group.shutdown().await;
 
-    let nodes = three(folder.path(), &addresses, false).await;
+    group.options = Box::new(|_, builder| builder);
+    group.start_all().await;
     let newest = crate::api::level::Level::NEWEST.get();
-    until("the level stays", || nodes.iter().all(|it| it.status().format_level == newest)).await;
-    let remote = Client::connect([nodes[1].local_address().unwrap().to_string()]).await.unwrap();
+    until("the level stays", || group.running().all(|it| it.status().format_level == newest)).await;
+    let remote =
+        Client::connect([group.node(1).local_address().unwrap().to_string()]).await.unwrap();
     assert_eq!(remote.status().await.unwrap().format_level, newest);
-    nodes[0].client().put("k", "w").await.unwrap();
+    group.node(0).client().put("k", "w").await.unwrap();
     let hashes = || -> Vec<_> {
-        nodes.iter().map(Node::status).map(|it| (it.applied_index, it.state_hash)).collect()
+        group.running().map(Node::status).map(|it| (it.applied_index, it.state_hash)).collect()
     };
     until("the states differ", || hashes().iter().all(|it| *it == hashes()[0])).await;
-    shutdown(nodes).await;
+    group.shutdown().await;
 
     // Once the level has risen, `hold_format_level` does not lower it.
-    let nodes = three(folder.path(), &addresses, true).await;
-    assert!(nodes.iter().all(|it| it.status().format_level == newest));
+    group.options = Box::new(held);
+    group.start_all().await;
+    assert!(group.running().all(|it| it.status().format_level == newest));
     // A new member begins with an empty state at the first level, and must reach the level of the group.
-    let address = free_address();
-    let builder = Node::builder(folder.path().join("joins")).heartbeat(HEARTBEAT);
-    let joins = builder.listen(address).hold_format_level().join(&addresses);
+    group.addresses.push(free_address());
+    let joins = group.builder(3).join(&group.addresses[..3]);
     let joins = timeout(LONG, joins).await.expect("it hangs").unwrap();
     timeout(LONG, joins.ready()).await.expect("it hangs").unwrap();
     assert_eq!(joins.status().format_level, newest);
     joins.shutdown().await.unwrap();
-    shutdown(nodes).await;
+    group.shutdown().await;
 }
 
 /// The names and contents of all files below a folder.

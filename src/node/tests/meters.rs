@@ -1,8 +1,7 @@
 //! Tests of the metrics: each metric changes when the event that it measures happens, and `docs/metrics.md` lists
 //! exactly the metrics that exist.
 
-use super::free_space::{is_leader, three, until};
-use super::reports::{free_addresses, is_alone};
+use super::reports::is_alone;
 use super::*;
 use crate::raft::observation::meters::names::{RequestKind, RequestOutcome};
 use metrics::{

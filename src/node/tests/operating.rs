@@ -1,7 +1,5 @@
 //! Tests of what an operator sees and does: health, alarms, events, moves of the leadership, and backups of clients.
 
-use super::free_space::until;
-use super::reports::{Group, free_addresses};
 use super::*;
 use crate::types::{Alarm, GroupEvent, LeaderLoss, Problem, Role};
 

@@ -1,7 +1,5 @@
 //! Tests of how members learn each other's names and client addresses.
 
-use super::free_space::until;
-use super::reports::free_addresses;
 use super::*;
 use futures::future::try_join_all;
 

@@ -2,8 +2,6 @@
 
 use super::*;
 use crate::logging::tests::{process_log, warnings};
-pub(super) use crate::wire::ports::free_addresses;
-use futures::future::try_join_all;
 use std::io::Write;
 use std::process::Command as Process;
 use tokio::time::{Instant, sleep};
@@ -11,70 +9,10 @@ use tokio::time::{Instant, sleep};
 /// The environment variable that marks the child process in which `is_alone` runs a single test.
 const ALONE: &str = "QUORATE_TEST_ALONE";
 
-/// Members with folders and addresses of their own. Some may be stopped.
-pub(super) struct Group {
-    pub(super) folder: tempfile::TempDir,
-    pub(super) addresses: Vec<String>,
-    heartbeat: Duration,
-    pub(super) nodes: Vec<Option<Node>>,
-}
-
 impl Group {
-    pub(super) async fn start(count: usize, heartbeat: Duration) -> Self {
-        let addresses = free_addresses(count);
-        let folder = tempfile::tempdir().unwrap();
-        let mut group = Self { folder, addresses, heartbeat, nodes: Vec::new() };
-        let starts = (0..count).map(|index| group.starting(index));
-        let nodes = timeout(LONG, try_join_all(starts)).await.expect("it hangs").unwrap();
-        group.nodes = nodes.into_iter().map(Some).collect();
-        for node in group.nodes.iter().flatten() {
-            timeout(LONG, node.ready()).await.expect("it hangs").unwrap();
-        }
-        group
-    }
-
-    fn starting(&self, index: usize) -> impl Future<Output = Result<Node>> + use<> {
-        let builder = Node::builder(self.folder.path().join(index.to_string()));
-        let builder = builder.listen(&*self.addresses[index]).heartbeat(self.heartbeat);
-        // Turn off the warnings about slow requests. A busy machine would cause them, and the tests of the log expect
-        // none.
-        builder.slow_request(Duration::MAX).form(self.addresses.clone())
-    }
-
-    pub(super) async fn restart(&mut self, index: usize) {
-        let started = timeout(LONG, self.starting(index)).await.expect("it hangs");
-        self.nodes[index] = Some(started.unwrap());
-    }
-
-    pub(super) async fn stop(&mut self, index: usize) {
-        self.nodes[index].take().expect("it runs").shutdown().await.unwrap();
-    }
-
-    pub(super) fn node(&self, index: usize) -> &Node {
-        self.nodes[index].as_ref().expect("it runs")
-    }
-
+    /// The leader that a member names in its status.
     fn named(&self, index: usize) -> Option<NodeId> {
         self.node(index).status().leader
-    }
-
-    pub(super) async fn leader(&self) -> usize {
-        let leads = |node: &Option<Node>| {
-            node.as_ref().is_some_and(|node| node.status().leader == Some(node.id()))
-        };
-        until("one leads", || self.nodes.iter().position(leads)).await
-    }
-}
-
-/// Waits until `state` returns a value.
-async fn until<T>(what: &str, mut state: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(state) = state() {
-            return state;
-        }
-        assert!(begun.elapsed() < 3 * LONG, "still waiting: {what}");
-        sleep(Duration::from_millis(10)).await;
     }
 }
 
@@ -87,36 +25,32 @@ async fn the_status_has_no_leader_while_there_is_no_majority() {
     let (second, third) = ((leader + 1) % 3, (leader + 2) % 3);
     group.stop(second).await;
     group.stop(third).await;
-    until("a leader that no majority answers", || group.named(leader).is_none().then_some(()))
-        .await;
+    until("a leader that no majority answers", || group.named(leader).is_none()).await;
     let refused = group.node(leader).client().put("k", "v").timeout(HEARTBEAT * 4).await;
     refused.unwrap_err();
 
     group.restart(second).await;
     let both = [leader, second];
-    let named = || {
-        let named = both.map(|index| group.named(index));
-        named[0].filter(|_| named[0] == named[1])
-    };
-    let again = until("the two name the same", named).await;
+    let mut again = None;
+    until("the two name the same", || {
+        again = group.named(leader);
+        again.is_some() && again == group.named(second)
+    })
+    .await;
     group.node(second).client().put("k", "v").await.unwrap();
 
     // Drop the leader. The remaining follower must stop reporting a leader.
-    let gone = both.into_iter().find(|index| group.node(*index).id() == again).unwrap();
+    let gone = both.into_iter().find(|index| Some(group.node(*index).id()) == again).unwrap();
     let left = both.into_iter().find(|index| *index != gone).unwrap();
     drop(group.nodes[gone].take());
-    until("a follower without a leader", || group.named(left).is_none().then_some(())).await;
+    until("a follower without a leader", || group.named(left).is_none()).await;
 
     // A restarted member remembers the leader of the last term, possibly itself, but must not report it as the current
     // leader.
     group.stop(left).await;
     for index in [left, gone] {
         // The folder and port of a dropped node are free after a moment.
-        until("its folder is free", || {
-            let lock = FolderLock::take(&group.folder.path().join(index.to_string()));
-            lock.is_ok().then_some(())
-        })
-        .await;
+        until("its folder is free", || FolderLock::take(&group.data(index)).is_ok()).await;
         group.restart(index).await;
         assert_eq!(group.named(index), None, "it was just started, and alone");
         group.stop(index).await;
@@ -128,7 +62,7 @@ async fn the_status_keeps_the_leader_while_the_group_is_idle() {
     let mut group = Group::start(3, HEARTBEAT * 2).await;
     let folder = group.folder.path().join("learner");
     let learner = Node::builder(folder).listen(free_addresses(1).remove(0));
-    let learner = learner.heartbeat(group.heartbeat);
+    let learner = learner.heartbeat(HEARTBEAT * 2);
     group.nodes.push(Some(learner.join(group.addresses.clone()).await.unwrap()));
     let alone = tempfile::tempdir().unwrap();
     let alone = solo(alone.path()).await.unwrap();
@@ -136,7 +70,7 @@ async fn the_status_keeps_the_leader_while_the_group_is_idle() {
     sleep(3 * group.node(0).shared().timing.patience()).await;
     let all_name_one = || {
         let named: Vec<_> = (0..4).map(|index| group.named(index)).collect();
-        (named[0].is_some() && named.iter().all(|it| *it == named[0])).then_some(())
+        named[0].is_some() && named.iter().all(|it| *it == named[0])
     };
     until("all name the same, the learner too", all_name_one).await;
     assert_eq!(alone.status().leader, Some(alone.id()));
@@ -198,7 +132,7 @@ fn a_healthy_group_logs_nothing_after_its_start() {
         // Use a long heartbeat, so that the members log nothing if the test machine stalls for a second.
         let group = Group::start(3, Duration::from_secs(1)).await;
         let know_leader = || records.containing(&["the group has a leader"]).len() == 3;
-        until("each has logged its leader", || know_leader().then_some(())).await;
+        until("each has logged its leader", know_leader).await;
         let others = |line: &String| !line.contains(" quorate::");
         let started = records.take();
         assert!(!started.iter().any(others), "{started:#?}");
@@ -226,13 +160,12 @@ fn a_member_that_is_down_is_logged_once_and_once_when_it_is_back() {
         };
         records.take();
         group.stop(down).await;
-        until("both miss it", || (of("a member is not reached") == [1, 1]).then_some(())).await;
+        until("both miss it", || of("a member is not reached") == [1, 1]).await;
         // The leader calls the stopped member ten times a second. These failed calls must add no log records.
         sleep(Duration::from_secs(3)).await;
         assert_eq!(of("reached"), [1, 1]);
         group.restart(down).await;
-        until("both have it again", || (of("a member is reached again") == [1, 1]).then_some(()))
-            .await;
+        until("both have it again", || of("a member is reached again") == [1, 1]).await;
         assert_eq!(of("reached"), [2, 2]);
         let refused = records.containing(&["a member is not reached", "unreachable: ", "refused"]);
         assert_eq!(refused.len(), 2, "each says why");
@@ -253,11 +186,11 @@ async fn a_slow_disk_is_logged_with_its_folder_and_once_more_when_it_is_fast() {
     disk(folder.path()).set(Disk::Holds);
     let write = client.put("k", "slow").timeout(3 * LONG).into_future();
     let release = async {
-        until("it is logged", || (logged("the disk is slow") > 0).then_some(())).await;
+        until("it is logged", || logged("the disk is slow") > 0).await;
         disk(folder.path()).set(Disk::Works);
     };
     futures::join!(write, release).0.unwrap();
-    until("its end, too", || (logged("the disk is fast enough again") > 0).then_some(())).await;
+    until("its end, too", || logged("the disk is fast enough again") > 0).await;
     assert!(
         !warnings().containing(&["writes wait for it", &name]).is_empty(),
         "what follows from it"

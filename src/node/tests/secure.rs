@@ -5,55 +5,22 @@ use crate::client::Client;
 use crate::types::Consistency;
 use crate::wire::Tls;
 use crate::wire::tests::authority::{Authority, MEMBER};
-use futures::future::try_join_all;
-
-struct Group {
-    folder: tempfile::TempDir,
-    addresses: Vec<String>,
-    nodes: Vec<Node>,
-}
-
-impl Group {
-    async fn start(tls: &[Tls]) -> Self {
-        let addresses = free_addresses(tls.len());
-        let mut group = Self { folder: tempfile::tempdir().unwrap(), addresses, nodes: Vec::new() };
-        let starts =
-            (0..tls.len()).map(|n| group.builder(n, &tls[n]).form(group.addresses.clone()));
-        group.nodes = timeout(LONG, try_join_all(starts)).await.expect("it hangs").unwrap();
-        for node in &group.nodes {
-            timeout(LONG, node.ready()).await.expect("it hangs").unwrap();
-        }
-        group
-    }
-
-    fn builder(&self, n: usize, tls: &Tls) -> NodeBuilder {
-        Node::builder(self.folder.path().join(n.to_string()))
-            .listen(&*self.addresses[n])
-            .heartbeat(HEARTBEAT)
-            .map_size(64 << 20)
-            .snapshot_every(50)
-            .tls(tls.clone())
-    }
-
-    async fn shutdown(self) {
-        for node in self.nodes {
-            node.shutdown().await.unwrap();
-        }
-    }
-}
 
 /// Raft messages, forwarded writes, snapshots and requests of clients are all encrypted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_with_tls_forms_serves_clients_accepts_a_member_and_restarts() {
     let authority = Authority::new();
-    let tls: Vec<Tls> = ["a", "b", "c"].map(|file| authority.as_new(file, &[MEMBER])).into();
-    let mut group = Group::start(&tls).await;
+    let tls: Vec<Tls> = ["a", "b", "c", "d"].map(|file| authority.as_new(file, &[MEMBER])).into();
+    let options = move |index: usize, builder: NodeBuilder| {
+        builder.map_size(64 << 20).snapshot_every(50).tls(tls[index].clone())
+    };
+    let mut group = Group::start_with(3, options).await;
     let worker = authority.as_new("worker", &["worker.example.com"]);
     let connect =
         |tls: Tls| Client::builder().endpoints(group.addresses.clone()).tls(tls).connect();
     let client = connect(worker).await.unwrap();
     let mut watch = client.watch("k").await.unwrap();
-    for node in &group.nodes {
+    for node in group.running() {
         node.client().put("k", "v").await.unwrap();
         watch.recv().await.unwrap();
     }
@@ -82,12 +49,12 @@ async fn a_group_with_tls_forms_serves_clients_accepts_a_member_and_restarts() {
         .patience(Duration::from_millis(300));
     let error = timeout(LONG, plain.join(seeds)).await.expect("it hangs").unwrap_err();
     assert!(matches!(error.reason(), Reason::Unreachable { .. }), "{error:?}");
-    let joining = group.builder(3, &authority.as_new("d", &[MEMBER])).join(seeds);
+    let joining = group.builder(3).join(seeds);
     let joined = timeout(LONG, joining).await.expect("it hangs").unwrap();
     timeout(LONG, joined.ready()).await.expect("it hangs").unwrap();
     let local = joined.client().range(..).consistency(Consistency::Serializable).await.unwrap();
     assert_eq!(local.count, 121);
-    group.nodes.push(joined);
+    group.nodes.push(Some(joined));
     group.shutdown().await;
 }
 

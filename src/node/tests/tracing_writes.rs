@@ -1,6 +1,6 @@
 //! Tests of the spans of a write, and of the log of slow requests.
 
-use super::reports::{Group, is_alone};
+use super::reports::is_alone;
 use super::*;
 use crate::logging::tests::process_log;
 use futures::future::try_join_all;
@@ -58,7 +58,7 @@ fn a_trace_goes_through_client_gateway_log_and_apply() {
         client.put("k", "v").into_future().instrument(tracing::info_span!("job")).await.unwrap();
         // Wait until the root span `job` has ended. A span ends only after all its children, so this shows that no span
         // outlives the write, although the log still holds the entry.
-        free_space::until("the root has ended", || !spans("job:").is_empty()).await;
+        until("the root has ended", || !spans("job:").is_empty()).await;
         for name in ["job/request:", "job/request/gateway/log:", "job/request/gateway/apply:"] {
             assert_eq!(spans(name).len(), 1, "{name} in {:#?}", spans(""));
         }
@@ -66,24 +66,24 @@ fn a_trace_goes_through_client_gateway_log_and_apply() {
         // A follower forwards the write. The field `write` connects the spans of the two members.
         let client = group.node((leader + 1) % 3).client();
         client.delete("k").into_future().instrument(tracing::info_span!("far")).await.unwrap();
-        free_space::until("the root has ended", || !spans("far:").is_empty()).await;
+        until("the root has ended", || !spans("far:").is_empty()).await;
         let write = spans("far/request:")[0].split_once(" write=").unwrap().1.to_owned();
         assert!(spans("far/request/gateway:")[0].ends_with(&write));
         let at_leader =
             format!("gateway: node={} kind=\"delete\" write={write}", group.node(leader).id());
-        free_space::until("the leader has a span", || spans(&at_leader).len() == 1).await;
+        until("the leader has a span", || spans(&at_leader).len() == 1).await;
 
         // Traced writes share calls like all others. The field `write` connects each with its span at the gateway.
         let puts = (0..50).map(|_| client.put("k", "v").into_future());
         try_join_all(puts).instrument(tracing::info_span!("many")).await.unwrap();
-        free_space::until("the root has ended", || !spans("many:").is_empty()).await;
+        until("the root has ended", || !spans("many:").is_empty()).await;
         assert_eq!(spans("many/request:").len(), 50);
         assert_eq!(spans("many/request/gateway:").len(), 1, "only the first write goes alone");
         for request in &spans("many/request:") {
             let write = format!(" write={}", request.split_once(" write=").unwrap().1);
             let is_its = |span: &&String| span.contains("gateway:") && span.ends_with(&write);
             let on_both = || spans("").iter().filter(is_its).count() == 2;
-            free_space::until("follower and leader have a span", on_both).await;
+            until("follower and leader have a span", on_both).await;
         }
     });
 }

@@ -10,7 +10,7 @@ use super::in_progress::Reading;
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -30,13 +30,9 @@ struct Transfer {
 }
 
 impl ClientBackups {
-    fn transfers(&self) -> MutexGuard<'_, BTreeMap<u64, Transfer>> {
-        self.0.lock().ignore_poison()
-    }
-
     /// Fails if too many backups are in progress for a new one to begin.
     pub(crate) fn check_room(&self) -> Result<(), Error> {
-        match self.transfers().len() < BACKUPS_MAX {
+        match self.0.lock().ignore_poison().len() < BACKUPS_MAX {
             true => Ok(()),
             false => Err(Reason::TooManyRequests.into()),
         }
@@ -44,7 +40,7 @@ impl ClientBackups {
 
     /// Stores a backup in the map until its client requests the next chunk, which begins at `offset`.
     pub(crate) fn keep(&self, id: u64, offset: u64, reading: Arc<Reading>) -> Result<(), Error> {
-        let mut transfers = self.transfers();
+        let mut transfers = self.0.lock().ignore_poison();
         // Allow twice the limit here, because `check_room` can admit too many backups: it does not count those whose
         // chunk is being read, which are not in the map.
         if transfers.len() >= 2 * BACKUPS_MAX {
@@ -56,7 +52,7 @@ impl ClientBackups {
 
     /// Takes the backup out of the map, if its next chunk begins at `offset`.
     pub(crate) fn take(&self, id: u64, offset: u64) -> Result<Arc<Reading>, Error> {
-        let mut transfers = self.transfers();
+        let mut transfers = self.0.lock().ignore_poison();
         let is_next = transfers.get(&id).is_some_and(|transfer| transfer.offset == offset);
         let transfer = is_next.then(|| transfers.remove(&id)).flatten();
         transfer.map(|transfer| transfer.reading).ok_or_else(|| {
@@ -66,6 +62,6 @@ impl ClientBackups {
     }
 
     pub(crate) fn drop_idle(&self) {
-        self.transfers().retain(|_, transfer| transfer.used.elapsed() < IDLE_MAX);
+        self.0.lock().ignore_poison().retain(|_, transfer| transfer.used.elapsed() < IDLE_MAX);
     }
 }

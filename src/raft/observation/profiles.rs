@@ -5,7 +5,7 @@ use crate::poison::IgnorePoison;
 use crate::raft::Membership;
 use crate::types::{MemberProfile, NodeId};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 
 #[derive(Debug)]
 pub(crate) struct Profiles {
@@ -19,16 +19,12 @@ impl Profiles {
         Self { own, others: Mutex::default() }
     }
 
-    fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, MemberProfile>> {
-        self.others.lock().ignore_poison()
-    }
-
     /// Records a profile that member `from` has sent, and forgets those of nodes that are not in `members`.
     ///
     /// The sender's own profile replaces the known one. Its copy of another member's profile may be outdated, so that
     /// copy is used only if no profile of that member is known.
     pub(crate) fn learn(&self, from: NodeId, profile: MemberProfile, members: &Membership) {
-        let mut others = self.others();
+        let mut others = self.others.lock().ignore_poison();
         if profile.id == from || !others.contains_key(&profile.id) {
             others.insert(profile.id, profile);
         }
@@ -37,7 +33,7 @@ impl Profiles {
 
     /// The known profiles of `members`, in the order of their ids. Empty ones are included.
     pub(crate) fn of(&self, members: &Membership) -> Vec<MemberProfile> {
-        let others = self.others();
+        let others = self.others.lock().ignore_poison();
         let profile =
             |id: NodeId| if id == self.own.id { Some(&self.own) } else { others.get(&id) };
         members.nodes().filter_map(|(id, _)| profile((*id).into())).cloned().collect()

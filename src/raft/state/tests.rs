@@ -18,7 +18,10 @@ use std::sync::mpsc;
 
 fn entry(index: u64) -> mvcc::CommittedEntry {
     let put = crate::types::Op::put(format!("k{index}"), "v");
-    let command = Command::Txn(TxnOp::single(put.0));
+    entry_of(index, Command::Txn(TxnOp::single(put.0)))
+}
+
+pub(super) fn entry_of(index: u64, command: Command) -> mvcc::CommittedEntry {
     let position = mvcc::LogPosition { term: 1, node: 1, index };
     mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) }
 }

@@ -71,6 +71,7 @@ pub(crate) struct Fake {
     committed: Arc<Notify>,
 }
 
+#[derive(Default)]
 pub(crate) struct World {
     pub(crate) revision: u64,
     pub(crate) keys: BTreeMap<Bytes, KeyValue>,
@@ -132,30 +133,8 @@ impl Stream {
 
 impl Fake {
     pub(crate) fn new() -> Self {
-        let world = World {
-            revision: 1,
-            keys: BTreeMap::new(),
-            history: Vec::new(),
-            compacted: 1,
-            leases: BTreeMap::new(),
-            lease_ids: 0,
-            client_ids: 0,
-            answers: HashMap::new(),
-            forgotten: 0,
-            streams: HashMap::new(),
-            faults: VecDeque::new(),
-            outage: None,
-            fragment: 1000,
-            byte_takes: Duration::ZERO,
-            asked_bytes: 0,
-            stale: 0,
-            page: 1000,
-            calls: Vec::new(),
-            last_step: None,
-            cut_off: None,
-            forgetful: false,
-            revision_min: None,
-        };
+        let world =
+            World { revision: 1, compacted: 1, fragment: 1000, page: 1000, ..World::default() };
         Self { world: Arc::new(Mutex::new(world)), committed: Arc::new(Notify::new()) }
     }
 

@@ -79,13 +79,18 @@ fn snapshot(position: LogPosition, body: EntryBody) -> Vec<Bytes> {
 }
 
 /// The leader that the test plays.
-struct LeaderTracker {
+struct FakeLeader {
     server: Arc<PeerServer>,
     node: u64,
     term: u64,
 }
 
-impl LeaderTracker {
+impl FakeLeader {
+    /// Member 1 as the leader of `member` in this term.
+    fn of(member: &RaftMember, term: u64) -> Self {
+        Self { server: Arc::new(PeerServer::new(Arc::clone(&member.context))), node: 1, term }
+    }
+
     fn at(&self, index: u64) -> LogPosition {
         LogPosition { term: self.term, node: self.node, index }
     }
@@ -161,8 +166,7 @@ async fn a_snapshot_with_an_unreadable_membership_is_refused_as_malformed() {
 async fn a_snapshot_that_the_log_covers_is_acknowledged_and_not_installed() {
     let folder = tempfile::tempdir().unwrap();
     let member = member(folder.path()).await;
-    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
-    let leader = LeaderTracker { server, node: 1, term: 3 };
+    let leader = FakeLeader::of(&member, 3);
     leader.append(0, 4, None).await;
     assert_eq!(leader.install(2).await, leader.vote());
     assert_eq!(member.context.progress().applied, None, "nothing was installed");
@@ -177,8 +181,8 @@ async fn a_snapshot_with_entries_of_an_earlier_leader_is_acknowledged() {
     let folder = tempfile::tempdir().unwrap();
     let member = member(folder.path()).await;
     let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
-    let older = LeaderTracker { server: Arc::clone(&server), node: 1, term: 3 };
-    let leader = LeaderTracker { server, node: 3, term: 4 };
+    let older = FakeLeader { server: Arc::clone(&server), node: 1, term: 3 };
+    let leader = FakeLeader { server, node: 3, term: 4 };
     leader.append_of(&older, 0, 4, None).await;
     assert_eq!(leader.install_of(&older, 2).await, leader.vote());
     assert_eq!(member.context.progress().applied, None, "nothing was installed");
@@ -195,8 +199,7 @@ async fn an_installed_snapshot_is_acknowledged_after_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     for _ in 0..2 {
         let member = member(folder.path()).await;
-        let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
-        let leader = LeaderTracker { server, node: 1, term: 3 };
+        let leader = FakeLeader::of(&member, 3);
         assert_eq!(leader.install(2).await, leader.vote());
         assert_eq!(member.context.progress().applied, Some(2));
         leader.append(3, 3, Some(2)).await;
@@ -212,9 +215,9 @@ async fn a_snapshot_is_installed_after_conflicting_entries_are_removed_from_disk
     let folder = tempfile::tempdir().unwrap();
     let member = member(folder.path()).await;
     let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
-    let deposed = LeaderTracker { server: Arc::clone(&server), node: 1, term: 3 };
+    let deposed = FakeLeader { server: Arc::clone(&server), node: 1, term: 3 };
     deposed.append(0, 6, Some(0)).await;
-    let leader = LeaderTracker { server, node: 3, term: 4 };
+    let leader = FakeLeader { server, node: 3, term: 4 };
     // Send an empty append, so that the member writes the new leader's vote before the test stalls the disk.
     leader.append(0, 0, None).await;
     let disk = seam::of(&folder.path().join("raft"));
@@ -234,7 +237,7 @@ async fn a_member_shares_its_checkpoints_and_state_until_it_fails() {
     let folder = tempfile::tempdir().unwrap();
     let member = member(folder.path()).await;
     let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
-    let leader = LeaderTracker { server: Arc::clone(&server), node: 1, term: 3 };
+    let leader = FakeLeader { server: Arc::clone(&server), node: 1, term: 3 };
     leader.append(0, 20, Some(19)).await;
     timeout(LONG, member.context.applied(19)).await.expect("it ends in time").unwrap();
     let said = leader.call(PeerKind::Raft, method::HASH_CHECKPOINTS, Bytes::new()).await;
@@ -289,8 +292,7 @@ async fn a_member_shares_its_checkpoints_and_state_until_it_fails() {
 async fn a_repair_source_sends_at_the_rate_of_snapshots() {
     let folder = tempfile::tempdir().unwrap();
     let member = member_at(folder.path(), NonZeroU64::new(1 << 20).unwrap()).await;
-    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
-    let leader = LeaderTracker { server, node: 1, term: 3 };
+    let leader = FakeLeader::of(&member, 3);
     leader.append(0, 20, Some(19)).await;
     timeout(LONG, member.context.applied(19)).await.expect("it ends in time").unwrap();
     leader.call(PeerKind::Snapshot, method::REPAIR_BEGIN, 7_u64.to_bytes()).await;
@@ -309,8 +311,7 @@ async fn a_repair_source_sends_at_the_rate_of_snapshots() {
 async fn a_state_is_not_sent_for_a_repair_while_no_hash_has_a_majority() {
     let folder = tempfile::tempdir().unwrap();
     let member = member(folder.path()).await;
-    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
-    let leader = LeaderTracker { server, node: 1, term: 3 };
+    let leader = FakeLeader::of(&member, 3);
     leader.append(0, 4, Some(3)).await;
     timeout(LONG, member.context.applied(3)).await.expect("it ends in time").unwrap();
     let others = Verdict::Others { index: 3, nodes: [1].into() };
@@ -338,10 +339,9 @@ async fn a_state_is_not_sent_for_a_repair_while_no_hash_has_a_majority() {
 }
 
 /// A receiver, a leader, and the chunks of a snapshot.
-async fn incoming(folder: &Path) -> (RaftMember, LeaderTracker, Vec<Bytes>) {
+async fn incoming(folder: &Path) -> (RaftMember, FakeLeader, Vec<Bytes>) {
     let member = member(folder).await;
-    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
-    let leader = LeaderTracker { server, node: 1, term: 1 };
+    let leader = FakeLeader::of(&member, 1);
     let chunks = snapshot(leader.at(5), EntryBody::Membership(membership().to_bytes()));
     (member, leader, chunks.iter().flat_map(halves).collect())
 }
@@ -355,7 +355,7 @@ fn chunk(offset: u64, chunk: &Bytes) -> Bytes {
     [&offset.to_bytes()[..], chunk].concat().into()
 }
 
-impl LeaderTracker {
+impl FakeLeader {
     async fn try_call(&self, number: u16, body: Bytes) -> Result<Bytes, Error> {
         let answer = Arc::clone(&self.server).call(PeerKind::Snapshot, self.node, number, body);
         timeout(LONG, answer).await.expect("it ends in time")
@@ -485,13 +485,13 @@ async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
     // been idle longest.
     leader.try_call(method::SNAPSHOT_BEGIN, 9_u64.to_bytes()).await.unwrap();
     for node in 2..5 {
-        let other = LeaderTracker { server: Arc::clone(&leader.server), node, term: 1 };
+        let other = FakeLeader { server: Arc::clone(&leader.server), node, term: 1 };
         other.try_call(method::SNAPSHOT_BEGIN, node.to_bytes()).await.unwrap();
     }
     assert_eq!(leader.received(9).await, Some(0));
-    let fifth = LeaderTracker { server: Arc::clone(&leader.server), node: 5, term: 1 };
+    let fifth = FakeLeader { server: Arc::clone(&leader.server), node: 5, term: 1 };
     fifth.try_call(method::SNAPSHOT_BEGIN, 5_u64.to_bytes()).await.unwrap();
-    let second = LeaderTracker { server: Arc::clone(&leader.server), node: 2, term: 1 };
+    let second = FakeLeader { server: Arc::clone(&leader.server), node: 2, term: 1 };
     assert_eq!((leader.received(9).await, second.received(2).await), (Some(0), None));
 }
 
@@ -502,11 +502,7 @@ async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
 async fn a_snapshot_waits_for_the_space_of_a_stopped_defragmentation() {
     let folder = tempfile::tempdir().unwrap();
     let member = member(folder.path()).await;
-    let leader = LeaderTracker {
-        server: Arc::new(PeerServer::new(Arc::clone(&member.context))),
-        node: 1,
-        term: 1,
-    };
+    let leader = FakeLeader::of(&member, 1);
     let state = Arc::clone(&member.context.state);
     let copying = state.pretend_to_copy();
     let disk = |left| Some(crate::lmdb::DiskSpace { all: 1 << 30, left });

@@ -5,8 +5,9 @@
 
 use super::*;
 use crate::api::Command;
-use crate::mvcc::{self, EntryBody, Generations};
+use crate::mvcc::{self, Generations};
 use crate::raft::state::state_machine::copy;
+use crate::raft::state::tests::entry_of;
 use crate::raft::state::threads::StateCallback;
 use crate::types::{Changes, Op, Revision, TxnOp};
 use bytes::Bytes;
@@ -34,18 +35,13 @@ const FAST: DefragmentLimits = DefragmentLimits {
     ..DefragmentLimits::NORMAL
 };
 
-fn entry(index: u64, command: Command) -> mvcc::CommittedEntry {
-    let position = mvcc::LogPosition { term: 1, node: 1, index };
-    mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) }
-}
-
 /// Generates the log entry at an index. The entries put small and large values, delete keys, and compact the history.
 /// By entry 1999 they have removed most of the rows that they wrote.
 fn nth(index: u64) -> mvcc::CommittedEntry {
     let dice = index.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(23);
     match index {
-        1900 => return entry(index, Command::Txn(TxnOp::single(Op::delete("k".."l").0))),
-        1999 => return entry(index, Command::Compact(Revision::from(1600))),
+        1900 => return entry_of(index, Command::Txn(TxnOp::single(Op::delete("k".."l").0))),
+        1999 => return entry_of(index, Command::Compact(Revision::from(1600))),
         _ => {}
     }
     let key = format!("k{:03}", dice % 400);
@@ -55,10 +51,10 @@ fn nth(index: u64) -> mvcc::CommittedEntry {
         1..=4 => Op::put(key, value(dice % 2000)),
         5 => Op::delete(key),
         6 => Op::delete(format!("k{:02}", dice % 40)..format!("k{:02}", dice % 40 + 1)),
-        _ if index > 300 => return entry(index, Command::Compact(Revision::from(index / 3))),
+        _ if index > 300 => return entry_of(index, Command::Compact(Revision::from(index / 3))),
         _ => Op::put(key, "v"),
     };
-    entry(index, Command::Txn(TxnOp::single(op.0)))
+    entry_of(index, Command::Txn(TxnOp::single(op.0)))
 }
 
 /// Applies a part of the generated log.
@@ -551,7 +547,7 @@ async fn defragmentation_frees_half_empty_pages_when_the_quota_is_used_up() {
             .iter()
             .map(|command| {
                 index += 1;
-                entry(index, command.clone())
+                entry_of(index, command.clone())
             })
             .collect();
         state.apply_for_test(&entries);
@@ -587,7 +583,7 @@ async fn damaged_rows_end_the_defragmentation_but_not_the_member() {
     let state = with_free_pages(folder.path()).await;
     let value = vec![0xA7; 20_000];
     let put = Op::put("marked", Bytes::from(value.clone()));
-    state.apply_for_test(&[entry(2000, Command::Txn(TxnOp::single(put.0)))]);
+    state.apply_for_test(&[entry_of(2000, Command::Txn(TxnOp::single(put.0)))]);
     state.flush().await.unwrap();
     let path = folder.path().join(&files(folder.path())[0]).join("data.mdb");
     let bytes = std::fs::read(&path).unwrap();

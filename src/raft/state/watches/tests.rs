@@ -7,16 +7,22 @@ use super::*;
 use crate::api::{Command, Proposal};
 use crate::mvcc::{CommittedEntry, EntryBody, LogPosition};
 use crate::raft::state::State;
+use crate::raft::state::tests::entry_of;
 use crate::types::{Op, TxnOp};
+
+/// An empty state in a new folder, and the streams of one caller.
+fn open() -> (tempfile::TempDir, Arc<State>, WatchStreams) {
+    let folder = tempfile::tempdir().unwrap();
+    let state = State::open_unsynced(folder.path());
+    let watch_streams = state.watch_streams();
+    (folder, state, watch_streams)
+}
 
 /// Commits one put for each index, each in its own batch.
 fn commit(state: &Arc<State>, indexes: std::ops::Range<u64>, key: impl Fn(u64) -> String) {
     for index in indexes {
         let put = Op::put(key(index), "v");
-        let command = Command::Txn(TxnOp::single(put.0));
-        let body = EntryBody::Command(command.into());
-        let position = LogPosition { term: 1, node: 1, index };
-        state.apply_for_test(&[CommittedEntry { position, body }]);
+        state.apply_for_test(&[entry_of(index, Command::Txn(TxnOp::single(put.0)))]);
     }
 }
 
@@ -82,9 +88,7 @@ fn no_event_is_lost_or_repeated_under_concurrent_commits() {
 /// The member limits the memory for the key ranges of a caller. The ranges of removed cursors no longer count.
 #[tokio::test]
 async fn the_memory_for_the_ranges_of_a_caller_is_limited() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, _state, watch_streams) = open();
     let long = |number: u64| (CursorId(number), cursor(KeyRange::prefix([7; 1000]), 2));
     let few = |first: u64| (first..first + 500).map(long).collect();
     let (number, ..) = taken(watch_streams.follow(step(0, few(1), NOW)).await.unwrap());
@@ -135,9 +139,7 @@ async fn a_cursor_is_woken_without_a_flush() {
 
 #[tokio::test]
 async fn a_lost_answer_is_repeated() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, state, watch_streams) = open();
     commit(&state, 0..3, |_| "k".into());
     let first = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
     assert_eq!(taken(watch_streams.follow(first).await.unwrap()), (1, 4, vec![2, 3, 4]));
@@ -159,9 +161,7 @@ async fn a_lost_answer_is_repeated() {
 /// refuse `late`. If it sent a new answer 2 with more events, the caller would never see those events.
 #[tokio::test]
 async fn an_outdated_call_does_not_undo_an_answer() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, state, watch_streams) = open();
     let first = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
     assert_eq!(taken(watch_streams.follow(first).await.unwrap()), (1, 1, vec![]));
     let late = step(1, vec![], LONG);
@@ -176,9 +176,7 @@ async fn an_outdated_call_does_not_undo_an_answer() {
 /// current cursors with its own.
 #[tokio::test]
 async fn an_outdated_call_does_not_begin_the_stream_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, state, watch_streams) = open();
     let late = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
     let first = step(0, vec![(CursorId(2), cursor("k", 2))], NOW);
     assert_eq!(taken(watch_streams.follow(first).await.unwrap()), (1, 1, vec![]));
@@ -192,9 +190,7 @@ async fn an_outdated_call_does_not_begin_the_stream_again() {
 /// A wake-up reaches only one waiting call of a stream. An outdated call must pass the wake-up on to the newer call.
 #[tokio::test]
 async fn an_outdated_call_that_is_woken_wakes_the_current_call() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, state, watch_streams) = open();
     let first = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
     taken(watch_streams.follow(first).await.unwrap());
     let mut old = std::pin::pin!(watch_streams.follow(step(1, vec![], LONG)));
@@ -213,9 +209,7 @@ async fn an_outdated_call_that_is_woken_wakes_the_current_call() {
 /// removed.
 #[tokio::test]
 async fn old_streams_of_a_caller_are_removed() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, state, watch_streams) = open();
     for stream in 0..1000 {
         let mut follow = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
         follow.stream = stream;
@@ -238,9 +232,7 @@ async fn old_streams_of_a_caller_are_removed() {
 #[tokio::test]
 async fn many_woken_cursors_are_read_in_parts() {
     const CURSORS: u64 = 3 * CURSORS_AT_ONCE as u64;
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, state, watch_streams) = open();
     commit(&state, 0..1, |_| "k".into());
     let added = (0..CURSORS).map(|id| (CursorId(id), cursor("k", 3))).collect();
     let (mut after, ..) = taken(watch_streams.follow(step(0, added, NOW)).await.unwrap());
@@ -274,9 +266,7 @@ async fn many_woken_cursors_are_read_in_parts() {
 
 #[tokio::test]
 async fn an_untouched_cursor_moves_on_and_is_not_compacted() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, state, watch_streams) = open();
     let added = vec![(CursorId(1), cursor("quiet", 2))];
     taken(watch_streams.follow(step(0, added, NOW)).await.unwrap());
     commit(&state, 0..10, |_| "loud".into());
@@ -293,9 +283,7 @@ async fn an_untouched_cursor_moves_on_and_is_not_compacted() {
 
 #[tokio::test]
 async fn every_kind_of_range_is_woken_and_removed() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, state, watch_streams) = open();
     let ranges = [
         KeyRange::key("b"),
         KeyRange::prefix("b"),
@@ -319,9 +307,7 @@ async fn every_kind_of_range_is_woken_and_removed() {
 #[tokio::test]
 async fn reading_a_long_history_yields_to_other_tasks() {
     const CURSORS: u64 = 2000;
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, state, watch_streams) = open();
     commit(&state, 0..2000, |_| "busy".into());
     let quiet = |id| cursor(KeyRange::prefix(format!("quiet/{id:04}")), 2);
     let added = (0..CURSORS).map(|id| (CursorId(id), quiet(id))).collect();
@@ -349,9 +335,7 @@ async fn reading_a_long_history_yields_to_other_tasks() {
 
 #[tokio::test]
 async fn shutdown_ends_waiting_calls() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, state, watch_streams) = open();
     taken(watch_streams.follow(step(0, vec![(CursorId(1), cursor("k", 2))], NOW)).await.unwrap());
     let mut waiting = std::pin::pin!(watch_streams.follow(step(1, vec![], LONG)));
     let moment = Duration::from_millis(1);
@@ -367,9 +351,7 @@ async fn shutdown_ends_waiting_calls() {
 /// member. Each caller first receives the events that it has not read yet.
 #[tokio::test]
 async fn a_failed_member_ends_calls_after_their_last_event() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, state, watch_streams) = open();
     commit(&state, 1..4, |_| "k".to_owned());
     let added = vec![(CursorId(1), cursor(KeyRange::key("other"), 5))];
     let (number, ..) = taken(watch_streams.follow(step(0, added, NOW)).await.unwrap());
@@ -395,9 +377,7 @@ async fn a_failed_member_ends_calls_after_their_last_event() {
 /// update. These updates must be spread over several answers if they exceed the size limit of one.
 #[tokio::test]
 async fn ends_of_cursors_count_towards_the_size_of_an_answer() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, state, watch_streams) = open();
     commit(&state, 0..10, |_| "k".into());
     let compact = Command::Compact(Revision::from(8));
     let body = EntryBody::Command(Proposal::from(compact).into());
@@ -424,9 +404,7 @@ async fn ends_of_cursors_count_towards_the_size_of_an_answer() {
 
 #[tokio::test]
 async fn a_full_answer_claims_no_progress_for_unread_cursors() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    let watch_streams = state.watch_streams();
+    let (_folder, state, watch_streams) = open();
     commit(&state, 0..100, |index| format!("k{}", index % 2));
     let added =
         (0..2).map(|id| (CursorId(id), cursor(KeyRange::key(format!("k{id}")), 2))).collect();

@@ -27,6 +27,7 @@ mod batches;
 mod builders;
 mod queries;
 
+pub(crate) use crate::wire::Service;
 pub(super) use builders::request;
 
 use super::answers::{
@@ -51,7 +52,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tower::ServiceExt;
 use tower::retry::budget::{Budget, TpsBudget};
-use tower::util::BoxCloneSyncService;
 use tracing::{Instrument, Span};
 
 /// The timeout of a request if the application sets none.
@@ -81,9 +81,6 @@ const BATCH_LIMITS: BatchLimits = BatchLimits {
     slow_calls: 16,
     parts: limits::BATCH_MAX,
 };
-
-/// A member in this process, or the stub of a remote one.
-pub(crate) type Service = BoxCloneSyncService<Call, Response, Error>;
 
 /// Sends requests to one service. Clones share the newest revision seen, the request ids and the retry budget.
 #[derive(Clone)]

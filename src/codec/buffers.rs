@@ -15,14 +15,11 @@ pub(crate) fn with_scratch<T>(work: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     // `try_with` fails only while the thread ends.
     let mut buffer = SCRATCH.try_with(Cell::take).unwrap_or_default();
     let result = work(&mut buffer);
-    let _ = SCRATCH.try_with(|scratch| scratch.set(emptied(buffer)));
+    if buffer.capacity() <= KEPT_BYTES_MAX {
+        buffer.clear();
+        let _ = SCRATCH.try_with(|scratch| scratch.set(buffer));
+    }
     result
-}
-
-/// Empties a buffer for its next use.
-pub(crate) fn emptied(mut buffer: Vec<u8>) -> Vec<u8> {
-    buffer.clear();
-    if buffer.capacity() <= KEPT_BYTES_MAX { buffer } else { Vec::new() }
 }
 
 #[cfg(test)]

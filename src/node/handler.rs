@@ -16,16 +16,14 @@ use crate::raft::exits::processes::ProcessExits;
 use crate::raft::replication::peer_server::PeerServer;
 use crate::raft::requests::gateway::Gateway;
 use crate::wire::{
-    ConnectionKind, Endpoint, Handler, Hello, PeerKind, Preamble, PreambleStatus, SilentEnd,
-    Traffic, Welcome,
+    ConnectionKind, Endpoint, Handler, Hello, PeerKind, Preamble, PreambleStatus, Service,
+    SilentEnd, Traffic, Welcome,
 };
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use std::sync::{Arc, OnceLock, RwLock};
 use std::task::{Context, Poll};
-use tower::Service;
-use tower::util::BoxCloneSyncService;
 
 /// The handler of a node's port. All clones share one phase.
 #[derive(Clone, Debug)]
@@ -114,14 +112,9 @@ impl Handler for NodeHandler {
         }
     }
 
-    fn service(
-        &self,
-        from: u64,
-        is_member: bool,
-        end: SilentEnd,
-    ) -> BoxCloneSyncService<Call, Response, Error> {
+    fn service(&self, from: u64, is_member: bool, end: SilentEnd) -> Service {
         let (handler, gateway) = (self.clone(), Arc::new(OnceLock::new()));
-        BoxCloneSyncService::new(ConnectionService { handler, from, is_member, end, gateway })
+        Service::new(ConnectionService { handler, from, is_member, end, gateway })
     }
 
     fn hello(&self, _: PeerKind, hello: &Hello) -> PreambleStatus {
@@ -179,7 +172,7 @@ struct ConnectionService {
     gateway: Arc<OnceLock<Gateway>>,
 }
 
-impl Service<Call> for ConnectionService {
+impl tower::Service<Call> for ConnectionService {
     type Response = Response;
     type Error = Error;
     type Future = BoxFuture<'static, Result<Response, Error>>;

@@ -31,7 +31,6 @@ pub use builder::NodeBuilder;
 pub use events::GroupEvents;
 pub use options::NodeOptions;
 
-use crate::api::{Call, Response};
 use crate::client::runtime::RuntimeHandle;
 use crate::client::{Client, SharedWrites, outage};
 use crate::error::{Error, Fault, Reason, Result};
@@ -43,7 +42,7 @@ use crate::raft::requests::gateway::Gateway;
 use crate::raft::run_blocking;
 use crate::raft::state::State;
 use crate::types::{NodeId, Status};
-use crate::wire::Server;
+use crate::wire::{Server, Service};
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use handler::NodeHandler;
@@ -60,7 +59,6 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tower::util::BoxCloneSyncService;
 
 /// The default timeout for the calls of clients from `Node::client`.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -137,7 +135,7 @@ impl Node {
     #[must_use]
     pub fn client(&self) -> Client {
         let gateway = Gateway::new(Arc::clone(self.shared()));
-        let service = BoxCloneSyncService::<Call, Response, Error>::new(gateway);
+        let service = Service::new(gateway);
         let context = Arc::clone(self.shared());
         let diagnosis = move || {
             let missing = || outage::unreached(&context.status());

@@ -17,7 +17,7 @@ mod tracing_writes;
 use self::free_space::{is_leader, three, until};
 use self::group::Group;
 use super::*;
-use crate::api::{Command, Request};
+use crate::api::{Call, Command, Request, Response};
 use crate::client::Session;
 use crate::error::ErrorKind;
 use crate::raft::bootstrap::identity::Identity;

@@ -72,46 +72,4 @@ impl Stream {
     }
 }
 
-/// Evaluates `$call` on the inner socket, whether it is a TCP socket or a simulated socket.
-macro_rules! either {
-    ($self:ident, $socket:ident => $call:expr) => {
-        match $self.get_mut() {
-            Self::Tcp(socket) => {
-                let $socket = Pin::new(socket);
-                $call
-            }
-            Self::Simulated(socket) => {
-                let $socket = Pin::new(socket);
-                $call
-            }
-        }
-    };
-}
-
-impl AsyncRead for Stream {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        either!(self, socket => socket.poll_read(cx, buffer))
-    }
-}
-
-impl AsyncWrite for Stream {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        either!(self, socket => socket.poll_write(cx, bytes))
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        either!(self, socket => socket.poll_flush(cx))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        either!(self, socket => socket.poll_shutdown(cx))
-    }
-}
+delegate_io!(Stream: Tcp, Simulated);

@@ -11,6 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::watch;
 use tower::util::BoxCloneSyncService;
 
+/// Answers calls: a member in this process, or the stub of a remote one.
+pub(crate) type Service = BoxCloneSyncService<Call, Response, Error>;
+
 /// Decides which connections a server accepts, and answers their calls. If a method panics, only that call or that
 /// connection fails, and the server goes on.
 pub(crate) trait Handler: Send + Sync + 'static {
@@ -23,12 +26,7 @@ pub(crate) trait Handler: Send + Sync + 'static {
     ///
     /// The future of a call is dropped when its deadline passes, and when its caller cancels it or disconnects. Work
     /// that must be finished therefore needs a task of its own.
-    fn service(
-        &self,
-        from: u64,
-        is_member: bool,
-        end: SilentEnd,
-    ) -> BoxCloneSyncService<Call, Response, Error>;
+    fn service(&self, from: u64, is_member: bool, end: SilentEnd) -> Service;
 
     /// Decides whether to accept a Raft or Snapshot connection, given the calling member's second handshake message.
     /// The server calls this only after `welcome` has accepted the connection.

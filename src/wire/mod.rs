@@ -79,7 +79,7 @@ pub(crate) use blocking::propose_blocking;
 pub(crate) use dial::{identify, show_life};
 #[cfg(feature = "bench")]
 pub(crate) use frame::{framed, unframed};
-pub(crate) use handler::{Handler, SilentEnd, Traffic, Welcome};
+pub(crate) use handler::{Handler, Service, SilentEnd, Traffic, Welcome};
 pub(crate) use listener::{Listener, Server, bind, serve};
 pub(crate) use peer::PeerClient;
 pub(crate) use preamble::{

@@ -373,16 +373,7 @@ mod tests {
     const CALLER: Endpoint = Endpoint::new(0x0102, 7);
 
     fn hello() -> Hello {
-        Hello {
-            from: 1,
-            to: 2,
-            from_incarnation: 3,
-            to_incarnation: 0,
-            heartbeat_ms: 100,
-            election_min_ms: 500,
-            election_max_ms: 1000,
-            lease_reads: true,
-        }
+        Hello { from_incarnation: 3, lease_reads: true, ..crate::wire::tests::hello() }
     }
 
     #[test]

@@ -7,6 +7,47 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 #[cfg(not(feature = "sim"))]
 pub(super) use tokio::net::{TcpListener as Listener, TcpStream as Stream};
 
+/// Implements `AsyncRead` and `AsyncWrite` for an enum in which each variant holds a stream.
+macro_rules! delegate_io {
+    ($name:ident: $($(#[$only:meta])? $variant:ident),*) => {
+        impl AsyncRead for $name {
+            fn poll_read(
+                self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+                buffer: &mut ReadBuf<'_>,
+            ) -> Poll<io::Result<()>> {
+                match self.get_mut() {
+                    $($(#[$only])? Self::$variant(it) => Pin::new(it).poll_read(context, buffer),)*
+                }
+            }
+        }
+
+        impl AsyncWrite for $name {
+            fn poll_write(
+                self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+                bytes: &[u8],
+            ) -> Poll<io::Result<usize>> {
+                match self.get_mut() {
+                    $($(#[$only])? Self::$variant(it) => Pin::new(it).poll_write(context, bytes),)*
+                }
+            }
+
+            fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+                match self.get_mut() {
+                    $($(#[$only])? Self::$variant(it) => Pin::new(it).poll_flush(context),)*
+                }
+            }
+
+            fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+                match self.get_mut() {
+                    $($(#[$only])? Self::$variant(it) => Pin::new(it).poll_shutdown(context),)*
+                }
+            }
+        }
+    };
+}
+
 #[cfg(feature = "sim")]
 #[path = "../testing/simulated_socket.rs"]
 mod simulated;
@@ -34,47 +75,4 @@ pub(super) enum Socket {
     Tls(Box<tokio_rustls::TlsStream<Stream>>),
 }
 
-/// Evaluates `$call` with `$socket` bound to the pinned inner stream, plain or TLS.
-macro_rules! either {
-    ($self:ident, $socket:ident => $call:expr) => {
-        match $self.get_mut() {
-            Self::Plain(socket) => {
-                let $socket = Pin::new(socket);
-                $call
-            }
-            #[cfg(feature = "tls")]
-            Self::Tls(socket) => {
-                let $socket = Pin::new(socket);
-                $call
-            }
-        }
-    };
-}
-
-impl AsyncRead for Socket {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        either!(self, socket => socket.poll_read(context, buffer))
-    }
-}
-
-impl AsyncWrite for Socket {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        either!(self, socket => socket.poll_write(context, bytes))
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        either!(self, socket => socket.poll_flush(context))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        either!(self, socket => socket.poll_shutdown(context))
-    }
-}
+delegate_io!(Socket: Plain, #[cfg(feature = "tls")] Tls);

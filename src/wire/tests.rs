@@ -33,7 +33,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::unconstrained;
-use tower::util::BoxCloneSyncService;
 
 const GROUP: u128 = 77;
 const SERVER: u64 = 2;
@@ -159,15 +158,10 @@ impl Handler for TestHandler {
         Welcome { status, callee: Endpoint::new(GROUP, SERVER) }
     }
 
-    fn service(
-        &self,
-        _: u64,
-        _: bool,
-        _: crate::wire::SilentEnd,
-    ) -> BoxCloneSyncService<Call, Response, Error> {
+    fn service(&self, _: u64, _: bool, _: SilentEnd) -> Service {
         self.0.services.fetch_add(1, Ordering::SeqCst);
         let handler = self.0.clone();
-        BoxCloneSyncService::new(tower::service_fn(move |call: Call| {
+        Service::new(tower::service_fn(move |call: Call| {
             let handler = handler.clone();
             async move { handler.handle(call).await }
         }))
@@ -261,7 +255,7 @@ fn peer_of(kind: PeerKind, address: &str) -> PeerClient {
     PeerClient::new(kind, address.to_owned(), Security::Loopback, Arc::new(|| (MEMBER, hello())))
 }
 
-fn hello() -> Hello {
+pub(super) fn hello() -> Hello {
     Hello {
         from: CALLER,
         to: SERVER,

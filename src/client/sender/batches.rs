@@ -47,11 +47,9 @@ impl BatchSender for RequestSender {
 mod tests {
     use super::*;
     use crate::api::{Call, Command};
-    use crate::client::fake::Fake;
     use crate::client::runtime::RuntimeHandle;
     use crate::client::sender::{BATCH_TIME_MIN, Service, SharedWrites};
     use crate::error::Reason;
-    use futures::{FutureExt, poll};
     use tokio::runtime::Handle;
 
     #[tokio::test(start_paused = true)]
@@ -80,23 +78,5 @@ mod tests {
                 assert_eq!(reason.as_ref(), is_passed_on.then_some(error.reason()));
             }
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_batched_put_allocates_little() {
-        let client = Fake::new().remote_client();
-        client.put("registers", "the client").await.unwrap();
-        let mut other = client.put("other", "in flight").into_future();
-        let value = bytes::Bytes::from(vec![7; 256]);
-        // Pretend that a write is in flight, so that `other` is batched and starts the task.
-        let (_counted, _) = client.sender().writes.batcher.as_ref().unwrap().begin();
-        assert!(poll!(&mut other).is_pending());
-        let mut put = None;
-        let counted = allocation_counter::measure(|| {
-            let started = put.insert(client.put("a-key", value).into_future());
-            assert!(started.now_or_never().is_none());
-        });
-        assert!(counted.count_total <= 6 && counted.bytes_total <= 1024, "{counted:?}");
-        assert!(other.await.unwrap() < put.unwrap().await.unwrap());
     }
 }

@@ -147,19 +147,6 @@ async fn closing_a_session_revokes_its_lease_and_ends_all_clones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_lease_is_revoked_in_the_background_if_close_fails_or_is_dropped() {
-    for fault in [Fault::Hang, Fault::Refuse(Reason::NoLeader), Fault::LoseAnswer] {
-        let fake = Fake::new();
-        let session = open(&fake).await;
-        session.client().put("k", "v").lease(session.lease_id()).await.unwrap();
-        fake.next(Kind::Propose, fault);
-        let _ = timeout(Duration::from_secs(1), session.close()).await;
-        sleep(Duration::from_secs(1)).await;
-        assert!(fake.keys().is_empty());
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn dropping_the_last_clone_revokes_the_lease_after_an_outage() {
     let fake = Fake::new();
     let client = fake.client();
@@ -246,11 +233,14 @@ async fn a_session_is_renewed_in_time_even_if_its_grant_was_slow() {
 /// A lock guard or a task may still hold a clone of the session, so `close` cannot leave the revocation to the
 /// destructor.
 #[tokio::test(start_paused = true)]
-async fn a_failed_close_continues_in_the_background_while_clones_exist() {
-    for fault in [Fault::Hang, Fault::Refuse(Reason::NoLeader), Fault::LoseAnswer] {
+async fn a_failed_close_continues_in_the_background_with_or_without_clones() {
+    let faults = || [Fault::Hang, Fault::Refuse(Reason::NoLeader), Fault::LoseAnswer];
+    for (has_clone, fault) in
+        [false, true].into_iter().flat_map(|it| faults().map(|fault| (it, fault)))
+    {
         let fake = Fake::new();
         let session = open(&fake).await;
-        let _clone = session.clone();
+        let _clone = has_clone.then(|| session.clone());
         session.client().put("k", "v").lease(session.lease_id()).await.unwrap();
         fake.next(Kind::Propose, fault);
         let _ = timeout(Duration::from_secs(1), session.close()).await;

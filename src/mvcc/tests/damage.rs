@@ -5,25 +5,10 @@ use crate::api::Command;
 use crate::api::level::Level;
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::mvcc::records::{Format, MetaRow, Table, TableRow};
-use crate::mvcc::{EntryBody, FullScan, SnapshotReader, Store, View};
+use crate::mvcc::{FullScan, SnapshotReader, Store, View};
 use crate::types::{LeaseId, Op, OpKind, OpResult, Page, RangeOp, Revision, Shows};
 use bytes::Bytes;
 use std::fs;
-
-/// A state with small and large values, a deleted key, a lease and members, but no registered client.
-fn lab() -> Lab {
-    let mut lab = Lab::new();
-    let lease = lab.grant();
-    lab.put("a", "1");
-    lab.run(Op::put("a", vec![7; 1000]).lease(lease)).unwrap();
-    lab.run(Op::put("b", vec![8; 300]).lease(lease)).unwrap();
-    lab.run(Op::put("a\0", "3")).unwrap();
-    lab.run(Op::put("b", "4")).unwrap();
-    lab.run(Op::delete("a\0")).unwrap();
-    let members = lab.entry(EntryBody::Membership(Bytes::from_static(b"one and two")));
-    lab.store().apply(&[members]).unwrap();
-    lab
-}
 
 fn write(store: &Store, table: Table, key: &[u8], row: &[u8]) {
     let mut txn = store.env.write_txn().unwrap();
@@ -62,7 +47,7 @@ fn answers(view: &View) -> Vec<Result<String, ErrorKind>> {
 
 #[test]
 fn a_flipped_byte_of_a_row_leads_to_a_fault_or_the_right_answer() {
-    let lab = lab();
+    let lab = Lab::with_all_kinds_of_rows(1000);
     let store = lab.store();
     let right = answers(&lab.view());
     assert!(right.iter().all(Result::is_ok));
@@ -112,7 +97,7 @@ fn a_page_without_count_reads_no_rows_after_its_end() {
 
 #[test]
 fn a_missing_or_moved_row_is_found() {
-    let lab = lab();
+    let lab = Lab::with_all_kinds_of_rows(1000);
     let store = lab.store();
     let all = rows(store);
     for (table, key, row) in &all {
@@ -136,7 +121,7 @@ fn a_missing_or_moved_row_is_found() {
 
 #[test]
 fn a_watch_reports_a_missing_event_as_a_fault() {
-    let lab = lab();
+    let lab = Lab::with_all_kinds_of_rows(1000);
     for lost in [2, 4, 7] {
         let key = crate::mvcc::tables::position_key(crate::api::Position::start_of(lost.into()));
         let (_, _, row) = rows(lab.store())
@@ -153,7 +138,7 @@ fn a_watch_reports_a_missing_event_as_a_fault() {
 
 #[test]
 fn a_write_that_reads_a_damaged_row_fails() {
-    let mut lab = lab();
+    let mut lab = Lab::with_all_kinds_of_rows(1000);
     let (table, key, row) = rows(lab.store()).remove(0);
     assert_eq!((table, &key[..]), (Table::Latest, &b"a"[..]));
     write(lab.store(), table, &key, &row[1..]);
@@ -193,7 +178,7 @@ fn a_changed_byte_in_the_file_is_never_returned() {
 
 #[test]
 fn a_state_of_a_newer_version_is_refused_and_not_changed() {
-    let lab = lab();
+    let lab = Lab::with_all_kinds_of_rows(1000);
     let newest = Format::of(Level::NEWEST);
     let newer = Format { schema: newest.schema + 1, ..newest };
     write(lab.store(), Table::Meta, Format::KEY, &newer.encode(Format::KEY));
@@ -211,7 +196,7 @@ fn a_state_of_a_newer_version_is_refused_and_not_changed() {
 
 #[test]
 fn the_fault_for_a_row_of_a_newer_version_names_the_version() {
-    let lab = lab();
+    let lab = Lab::with_all_kinds_of_rows(1000);
     let (table, key, row) = rows(lab.store()).remove(0);
     let content = &row[1..row.len() - 4];
     let newer = [&[2][..], content].concat();

@@ -26,6 +26,21 @@ pub(in crate::mvcc) struct Lab {
 }
 
 impl Lab {
+    /// A state with small and large values, a deleted key, a lease and members, but no registered client.
+    pub(crate) fn with_all_kinds_of_rows(large_bytes: usize) -> Self {
+        let mut lab = Self::new();
+        let lease = lab.grant();
+        lab.put("a", "1");
+        lab.run(Op::put("a", vec![7; large_bytes]).lease(lease)).unwrap();
+        lab.run(Op::put("b", vec![8; 300]).lease(lease)).unwrap();
+        lab.run(Op::put("a\0", "3")).unwrap();
+        lab.run(Op::put("b", "4")).unwrap();
+        lab.run(Op::delete("a\0")).unwrap();
+        let members = lab.entry(EntryBody::Membership(Bytes::from_static(b"one and two")));
+        lab.store().apply(&[members]).unwrap();
+        lab
+    }
+
     pub(in crate::mvcc) fn new() -> Self {
         Self::with_map(MAP_BYTES)
     }

@@ -50,12 +50,7 @@ async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
     pretend(&node, 100);
     until_it_is(&client, true).await;
     assert!(node.status().is_short_of_room);
-    let log_is_cut = async {
-        while node.shared().purged() < Some(20) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(LONG, log_is_cut).await.expect("the log is never cut");
+    until("the log is never cut", || node.shared().purged() >= Some(20)).await;
     // Wait until the files of the compacted part are deleted.
     until("files of the log stay", || bytes_of_log(folder.path()) < 3 << 20).await;
     assert_eq!(client.delete("large").await.unwrap(), 1, "a delete is accepted");

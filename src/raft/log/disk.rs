@@ -27,7 +27,6 @@ use super::index::{EntryPosition, IndexChange, LocatedEntry, LogIndex};
 use super::record::{self, LogRecord, Meta};
 use super::segment::{self, LogBatch, LogBatches, Segment, SegmentError, Window};
 use crate::api::level::Level;
-use crate::codec::buffers::emptied;
 use crate::codec::layout::Layout;
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
@@ -71,8 +70,6 @@ pub(super) struct Disk {
     has_spare: bool,
     /// The highest level to which a log entry has raised the group. It decides the format number of new files.
     level: Level,
-    /// The empty buffer for the content of the next batch.
-    buffer: Vec<u8>,
     /// Limits the warnings that no new file can be opened.
     overfull: LoggedCondition,
 }
@@ -190,26 +187,19 @@ impl Disk {
         let blocks = (segment_bytes / BLOCK_BYTES as u64).max(SEGMENT_BLOCKS_MIN);
         let segment_blocks = u32::try_from(blocks).unwrap_or(u32::MAX);
         let overfull = LoggedCondition::new(Duration::ZERO);
-        let (has_spare, buffer) = (false, Vec::new());
         let mut disk = Self {
             folder,
             segment_blocks,
             newest,
             values,
             next,
-            has_spare,
+            has_spare: false,
             level,
-            buffer,
             overfull,
         };
         disk.remove(index.release())?;
         let values = disk.values.clone();
         Ok((disk, OpenedLog { index, last, values, level }))
-    }
-
-    /// Begins a batch.
-    pub(super) fn batch(&mut self) -> Writing {
-        Writing { content: std::mem::take(&mut self.buffer), ..Writing::default() }
     }
 
     /// Writes a batch, and returns when it is on the disk. The caller must then apply the returned changes to the
@@ -257,7 +247,6 @@ impl Disk {
         segment.sync()?;
         segment.known_file().check()?;
         let begin = *block * CONTENT_BYTES as u32;
-        self.buffer = emptied(content);
         for step in &mut steps {
             if let IndexChange::Entry { position, .. } = step {
                 (position.segment, position.at) = (segment.number(), begin + position.at);

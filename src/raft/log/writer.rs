@@ -214,7 +214,7 @@ fn write(disk: &mut Disk, shared: &Arc<Mutex<SharedLog>>, jobs: &[LogJob]) -> Re
     // After a node was dropped, only this thread has a reference to the log.
     let is_closing = || lock(shared).is_closing || Arc::strong_count(shared) == 1;
     let write = || {
-        let (mut writing, mut begin) = (disk.batch(), 0);
+        let (mut writing, mut begin) = (Writing::default(), 0);
         for (end, job) in (1..).zip(jobs) {
             job.write(&mut writing);
             if writing.bytes() < BATCH_BYTES && end < jobs.len() {

@@ -150,16 +150,7 @@ pub(crate) mod seeds {
     const CALLER: Endpoint = Endpoint::new(0x0102, 7);
 
     pub(crate) fn preamble() -> Vec<(String, Vec<u8>)> {
-        let hello = Hello {
-            from: 1,
-            to: 2,
-            from_incarnation: 3,
-            to_incarnation: 0,
-            heartbeat_ms: 100,
-            election_min_ms: 500,
-            election_max_ms: 1000,
-            lease_reads: false,
-        };
+        let hello = Hello { from_incarnation: 3, ..crate::wire::tests::hello() };
         let answer = PreambleReply { status: PreambleStatus::Ok, callee: CALLER };
         let preamble = |kind| Preamble::new(kind, CALLER).encode();
         let seed =

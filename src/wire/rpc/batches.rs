@@ -247,26 +247,21 @@ fn in_parts<T>(items: Vec<T>, parts: &[usize]) -> impl Iterator<Item = Vec<T>> {
 
 /// Merges requests of one kind into a single request.
 fn merge(kind: BatchKind, requests: Vec<Request>) -> Request {
-    if kind.is_write() {
-        let proposals = requests.into_iter().filter_map(|request| match request {
-            Request::Propose { proposals, .. } => Some(proposals),
-            _ => None,
-        });
-        return Request::Propose { proposals: proposals.flatten().collect(), forwarded: true };
+    let (mut all_proposals, mut all_leases, mut queries) = (Vec::new(), Vec::new(), Vec::new());
+    for request in requests {
+        match request {
+            Request::Propose { proposals, .. } => all_proposals.extend(proposals),
+            Request::KeepAlive { leases, .. } => all_leases.extend(leases),
+            Request::Query(query) => queries.push(query),
+            _ => {}
+        }
     }
-    if kind.is_renewal() {
-        let leases = requests.into_iter().filter_map(|request| match request {
-            Request::KeepAlive { leases, .. } => Some(leases),
-            _ => None,
-        });
-        let forwarded = kind == BatchKind::ForwardedRenewal;
-        return Request::KeepAlive { leases: leases.flatten().collect(), forwarded };
+    match kind {
+        BatchKind::LocalRead | BatchKind::QuorumRead => Request::Queries(queries),
+        BatchKind::ForwardedWrite => Request::Propose { proposals: all_proposals, forwarded: true },
+        BatchKind::Renewal => Request::KeepAlive { leases: all_leases, forwarded: false },
+        BatchKind::ForwardedRenewal => Request::KeepAlive { leases: all_leases, forwarded: true },
     }
-    let queries = requests.into_iter().filter_map(|request| match request {
-        Request::Query(query) => Some(query),
-        _ => None,
-    });
-    Request::Queries(queries.collect())
 }
 
 /// Splits the response to a merged request into the responses to the requests in it.

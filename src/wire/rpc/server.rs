@@ -17,7 +17,7 @@ use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quiet};
 use crate::wire::connection::{Connection, ConnectionError};
-use crate::wire::handler::{ShutdownSignal, SilentEnd, Traffic, panicked};
+use crate::wire::handler::{Service, ShutdownSignal, SilentEnd, Traffic, panicked};
 use crate::wire::limits::{RPC_RESPONSE_BYTES_MAX, ServerLimits};
 use crate::wire::transport::{IncomingCall, OutgoingReply, ServerTransport, cause, is_silence};
 use bytes::Bytes;
@@ -35,10 +35,6 @@ use tokio::task::JoinSet;
 use tokio::task::coop::has_budget_remaining;
 use tokio::time::timeout;
 use tower::ServiceExt;
-use tower::util::BoxCloneSyncService;
-
-/// The service of one connection.
-type Service = BoxCloneSyncService<Call, Response, Error>;
 
 /// The bytes that one semaphore permit of a budget stands for. A permit per byte would cap a budget at 4 GiB, because
 /// tokio takes the number of permits to acquire as a `u32`.

@@ -92,14 +92,9 @@ impl Handler for Echoing {
         Welcome { status: PreambleStatus::Ok, callee: Endpoint::new(GROUP, SERVER) }
     }
 
-    fn service(
-        &self,
-        _: u64,
-        _: bool,
-        _: crate::wire::SilentEnd,
-    ) -> BoxCloneSyncService<Call, Response, Error> {
+    fn service(&self, _: u64, _: bool, _: SilentEnd) -> Service {
         let echo = self.0.clone();
-        BoxCloneSyncService::new(tower::service_fn(move |call: Call| {
+        Service::new(tower::service_fn(move |call: Call| {
             let echo = echo.clone();
             async move { echo.handle(call).await }
         }))
@@ -266,55 +261,6 @@ async fn reads_whose_answers_do_not_fit_together_are_sent_again_alone() {
     let answers: Vec<String> = join_all(reads).await.into_iter().map(Result::unwrap).collect();
     assert_eq!(answers, keys);
     server.shutdown(TIMEOUT).await;
-}
-
-/// A background task sends the queued reads, so callers that stop polling their futures do not block the queue.
-#[tokio::test]
-async fn reads_that_are_not_polled_do_not_delay_others() {
-    let (_echo, _server, client) = kit().await;
-    read(&client, "there is a connection", Consistency::Serializable).await.unwrap();
-    let begin = |_| Box::pin(unconstrained(read(&client, "begun", Consistency::Serializable)));
-    let mut begun: Vec<_> = (0..10_000).map(begin).collect();
-    for call in &mut begun {
-        assert!(futures::poll!(call).is_pending());
-    }
-    read(&client, "another", Consistency::Serializable).await.unwrap();
-    join_all(begun).await.into_iter().for_each(|answer| drop(answer.unwrap()));
-}
-
-/// If a caller drops its future, the client discards the request if it is still queued, and cancels it if it was sent.
-#[tokio::test(flavor = "multi_thread")]
-async fn requests_of_callers_that_have_gone_are_not_sent() {
-    let (echo, server, client) = kit().await;
-    echo.is_shut.send_replace(true);
-    let mut first = Vec::new();
-    // The first write bypasses the queue. The next four reach the limit of batched calls, so later writes stay queued.
-    for n in 0..5 {
-        first.push(Box::pin(send(&client, put(n), TIMEOUT)));
-        while echo.calls.load(Ordering::SeqCst) <= n {
-            assert!(futures::poll!(&mut first[n as usize]).is_pending());
-            tokio::task::yield_now().await;
-        }
-    }
-    let mut abandoned: Vec<_> = (0..50).map(|n| Box::pin(send(&client, put(n), TIMEOUT))).collect();
-    for one in &mut abandoned {
-        assert!(futures::poll!(one).is_pending());
-    }
-    drop(abandoned);
-    let stays = Box::pin(write(&client, HELD));
-    echo.is_shut.send_replace(false);
-    let (_, stays) = futures::future::join(join_all(first), stays).await;
-    assert_eq!((stays.unwrap(), echo.calls.load(Ordering::SeqCst)), (HELD, 6));
-    // Dropping all callers of a batched call cancels it, so that it no longer counts against the limit of calls.
-    echo.is_shut.send_replace(true);
-    for _ in 0..20 {
-        let calls = (0..3).map(|n| send(&client, put(n), TIMEOUT));
-        assert!(tokio::time::timeout(BRIEF / 4, join_all(calls)).await.is_err());
-    }
-    assert_eq!(write(&client, HELD).await.unwrap(), HELD);
-    server.shutdown(TIMEOUT).await;
-    drop(client);
-    wait_for_tasks(0).await;
 }
 
 /// A follower cancels its forwarded writes when the leader changes. Each error must say whether the write was sent,

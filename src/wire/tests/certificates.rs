@@ -2,15 +2,13 @@
 
 use super::authority::{Authority, MEMBER};
 use crate::error::Reason;
+use crate::logging::tests::Records;
 use crate::wire::Tls;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tempfile::TempDir;
-use tracing::field::{Field, Visit};
-use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Level, Metadata, Subscriber};
+use tracing::Level;
 
 /// Reads a file from `tests/keys`: keys and certificates that the tests cannot generate.
 fn sample(name: &str) -> Vec<u8> {
@@ -338,52 +336,12 @@ fn no_error_and_no_debug_output_shows_a_part_of_a_key() {
     assert!(refused > 80, "{refused}");
 }
 
-/// A subscriber that stores the log.
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<String>>>);
-
-impl Log {
-    fn take(&self) -> Vec<String> {
-        std::mem::take(&mut *self.0.lock().unwrap())
-    }
-}
-
-impl Subscriber for Log {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() <= Level::WARN
-    }
-
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-
-    fn record(&self, _: &Id, _: &Record<'_>) {}
-
-    fn record_follows_from(&self, _: &Id, _: &Id) {}
-
-    fn event(&self, event: &Event<'_>) {
-        struct Line(String);
-        impl Visit for Line {
-            fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
-                self.0 += &format!("{field}={value:?} ");
-            }
-        }
-        let mut line = Line(String::new());
-        event.record(&mut line);
-        self.0.lock().unwrap().push(line.0);
-    }
-
-    fn enter(&self, _: &Id) {}
-
-    fn exit(&self, _: &Id) {}
-}
-
 #[tokio::test(start_paused = true)]
 async fn an_invalid_file_causes_a_warning_at_once_and_then_each_minute() {
     let files = Files::new();
     let key = files.text("member.key");
     let tls = files.with_key(&key);
-    let log = Log::default();
+    let log = Records::up_to(Level::WARN);
     let _guard = tracing::subscriber::set_default(log.clone());
     tls.check().unwrap();
     assert_eq!(log.take(), [""; 0]);
@@ -412,7 +370,7 @@ async fn an_invalid_file_causes_a_warning_at_once_and_then_each_minute() {
 #[test]
 fn expired_certificates_cause_a_warning_at_the_start() {
     let files = Files::new();
-    let log = Log::default();
+    let log = Records::up_to(Level::WARN);
     let _guard = tracing::subscriber::set_default(log.clone());
     files.authority.issue_expired("expired", &[MEMBER]);
     files.authority.as_one("expired").of_member().check().unwrap();

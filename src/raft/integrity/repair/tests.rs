@@ -7,7 +7,8 @@ use crate::mvcc::LogPosition;
 use crate::raft::{Entry, EntryPayload};
 use crate::types::{Member, NodeId};
 use crate::wire::{
-    Handler, Hello, Preamble, PreambleStatus, Security, Server, Welcome, bind, serve,
+    Handler, Hello, Preamble, PreambleStatus, Security, Server, Service, SilentEnd, Welcome, bind,
+    serve,
 };
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
@@ -15,7 +16,6 @@ use openraft::storage::IOFlushed;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use tower::util::BoxCloneSyncService;
 
 fn id(term: u64, index: u64) -> LogId {
     log_id(LogPosition { term, node: term, index })
@@ -183,12 +183,7 @@ impl Handler for Peers {
     }
 
     /// Answers with a member list that contains only the fake member.
-    fn service(
-        &self,
-        _: u64,
-        _: bool,
-        _: crate::wire::SilentEnd,
-    ) -> BoxCloneSyncService<Call, Response, Error> {
+    fn service(&self, _: u64, _: bool, _: SilentEnd) -> Service {
         let member = Member {
             id: NodeId::from(self.0.node),
             address: self.0.address.get().cloned().unwrap_or_default(),
@@ -197,7 +192,7 @@ impl Handler for Peers {
             behind: Some(0),
             silent_for: None,
         };
-        BoxCloneSyncService::new(tower::service_fn(move |call: Call| {
+        Service::new(tower::service_fn(move |call: Call| {
             assert_eq!(call.request, Request::Members { forwarded: false });
             ready(Ok(Response::Members(vec![member.clone()])))
         }))

@@ -1,20 +1,21 @@
 //! Tests of snapshots over connections that break, and of timeouts and refusals.
 
 use super::*;
-use crate::api::{Call, Response};
+use crate::api::Call;
 use crate::lmdb;
 use crate::mvcc::{self, EntryBody, LogPosition};
 use crate::raft::levels::group_level::LevelOption;
 use crate::raft::state::State;
 use crate::raft::state::state_machine::meta;
 use crate::types::{Op, TxnOp};
-use crate::wire::{Handler, Preamble, PreambleStatus, Security, Server, Welcome, bind, serve};
+use crate::wire::{
+    Handler, Preamble, PreambleStatus, Security, Server, Service, SilentEnd, Welcome, bind, serve,
+};
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
 use openraft::storage::Snapshot;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
-use tower::util::BoxCloneSyncService;
 
 const LONG: Duration = Duration::from_secs(60);
 const BEATS: Duration = Duration::from_millis(20);
@@ -95,13 +96,8 @@ impl Handler for Peer {
         Welcome { status: PreambleStatus::Ok, callee: Endpoint::new(1, 2) }
     }
 
-    fn service(
-        &self,
-        _: u64,
-        _: bool,
-        _: crate::wire::SilentEnd,
-    ) -> BoxCloneSyncService<Call, Response, Error> {
-        BoxCloneSyncService::new(tower::service_fn(|_: Call| pending()))
+    fn service(&self, _: u64, _: bool, _: SilentEnd) -> Service {
+        Service::new(tower::service_fn(|_: Call| pending()))
     }
 
     fn hello(&self, _: PeerKind, _: &Hello) -> PreambleStatus {

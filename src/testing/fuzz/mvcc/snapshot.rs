@@ -179,17 +179,7 @@ pub(in crate::mvcc) fn written(rows: &[(u8, Vec<u8>, Vec<u8>)]) -> Vec<u8> {
 /// The stream of a state with small and large values, a deleted key, a lease, members, and a partly compacted history.
 #[cfg(test)]
 pub(super) fn stream_of_everything() -> Vec<u8> {
-    use crate::mvcc::tests::kit::Lab;
-    let mut lab = Lab::new();
-    let lease = lab.grant();
-    lab.put("a", "1");
-    lab.run(Op::put("a", vec![7; 300]).lease(lease)).unwrap();
-    lab.run(Op::put("b", vec![8; 300]).lease(lease)).unwrap();
-    lab.run(Op::put("a\0", "3")).unwrap();
-    lab.run(Op::put("b", "4")).unwrap();
-    lab.run(Op::delete("a\0")).unwrap();
-    let members = lab.entry(EntryBody::Membership(Bytes::from_static(b"one and two")));
-    lab.store().apply(&[members]).unwrap();
+    let mut lab = crate::mvcc::tests::kit::Lab::with_all_kinds_of_rows(300);
     lab.apply(Command::Compact(4.into())).unwrap();
     read(lab.view())
 }

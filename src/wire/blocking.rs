@@ -1,4 +1,4 @@
-//! Writes from a destructor, after the runtime of the client has ended.
+//! Lets a destructor send writes to the group, even after the client's tokio runtime has shut down.
 
 use super::preamble::Endpoint;
 use super::rpc::RpcClient;
@@ -45,9 +45,9 @@ pub(crate) fn propose_blocking(
     }
 }
 
-/// Sends the requests one after the other. Returns `false` if another member may do better.
+/// Sends the requests to one member, one after the other. Returns `false` as soon as a request fails.
 async fn propose(client: RpcClient, requests: &[Request], timeout: Duration) -> bool {
-    // A lease that is not found has been revoked through another address, or has expired.
+    // `LeaseNotFound` is no failure: the lease was already revoked through another address, or has expired.
     let has_failed = |error: &Error| !matches!(error.reason(), Reason::LeaseNotFound { .. });
     for request in requests {
         match client.call(Call { request: request.clone(), timeout }).await {

@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_of_any_size_pass_and_a_close_within_a_frame_is_an_error() {
+    async fn frames_of_any_size_arrive_intact_and_a_close_mid_frame_is_reported_as_truncated() {
         let (mut connection, far) = pair(1000);
         let mut other = Connection::new(far, LIMITS, TIMEOUTS);
         for len in [0, 1, 70_000, 1 << 20, 3] {

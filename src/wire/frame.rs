@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_without_checksum_is_accepted_from_clients_only() {
+    fn a_frame_without_a_checksum_is_refused_only_if_checksums_are_required() {
         let bytes: &[u8] = &[0, 0, 0, 13, 1, 0, 1, 2, 0, 0, 0, 0, 0, 0, 0, 9, b'x'];
         assert_eq!(Frame::decode(&mut bytes.into(), LENIENT), Ok(Some(frame(b"x"))));
         assert_eq!(Frame::decode(&mut bytes.into(), STRICT), Err(InvalidFrame::Flags(0)));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_decoded_whole_when_bytes_arrive_one_by_one() {
+    fn frames_are_decoded_correctly_when_bytes_arrive_one_by_one() {
         let stream = [encoded(&frame(b"one")), encoded(&frame(b"")), encoded(&frame(b"three"))];
         let (mut buffer, mut frames) = (BytesMut::new(), Vec::new());
         for byte in stream.concat() {

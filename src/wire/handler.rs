@@ -42,20 +42,20 @@ pub(crate) trait Handler: Send + Sync + 'static {
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Error>>;
 
-    /// The counter for the bytes of all Rpc connections.
+    /// Returns the counter to which the server adds the request and response bytes of all Rpc connections.
     fn traffic(&self) -> Traffic {
         Traffic::default()
     }
 
-    /// How many files and sockets the process may have open now. The server keeps a part of them from clients.
+    /// The process's current limit of open files. The server reserves some descriptors for uses other than clients.
     fn open_files_limit(&self) -> Option<u64> {
         None
     }
 
-    /// The member `from` has opened a connection.
+    /// The server calls this when the member `from` has opened a connection and passed the handshake.
     fn connected(&self, _from: u64) {}
 
-    /// A connection of the member `from` has ended.
+    /// The server calls this when a connection of the member `from` has ended.
     fn disconnected(&self, _from: u64) {}
 }
 
@@ -74,7 +74,7 @@ impl SilentEnd {
     }
 }
 
-/// Counts the bytes of requests that a server has received, and of the answers that it has sent. Clones share the counts.
+/// Counts the request bytes that a server has received and the response bytes that it has sent. Clones share counts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Traffic(Arc<[AtomicU64; 2]>);
 

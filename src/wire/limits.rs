@@ -58,7 +58,7 @@ pub(crate) struct ServerLimits {
     pub(crate) peer_idle: Duration,
     /// The most simultaneous handshakes. Further connections wait in the kernel's queue.
     pub(crate) handshakes: usize,
-    /// The most simultaneous handshakes on descriptors that are [kept from clients](super::shortage).
+    /// The most simultaneous handshakes while the process is [short of file descriptors](super::shortage).
     pub(crate) scarce_handshakes: usize,
     /// The most Rpc connections from clients. Each client opens up to two, and one to the leader while it writes often.
     pub(crate) rpc_connections: usize,

@@ -148,7 +148,7 @@ struct ServerContext {
     handshakes: Arc<Semaphore>,
     scarce_handshakes: Arc<Semaphore>,
     spares: Spares,
-    /// Limits the warnings that clients are turned away.
+    /// Rate-limits the log warning that the server is refusing clients.
     refusing: Mutex<LoggedCondition>,
     rpc: Arc<Semaphore>,
     members: Arc<Semaphore>,
@@ -176,7 +176,7 @@ async fn accept_connections(port: BoundPort, context: Arc<ServerContext>) {
         let context = context.clone();
         connections.spawn(async move {
             serve_connection(socket, slots, &context).await;
-            // The connection may have had the descriptor of a spare.
+            // The server may have closed a spare socket to free a descriptor for this connection. Reopen the spare.
             context.spares.refill();
         });
     }
@@ -187,7 +187,7 @@ async fn accept_connections(port: BoundPort, context: Arc<ServerContext>) {
 /// The slots that a connection holds during its handshake.
 struct HandshakeSlots {
     _any: OwnedSemaphorePermit,
-    /// Held if the process has few descriptors left. A client is then turned away.
+    /// Held if the process has few file descriptors left. The server then admits members, but refuses clients.
     scarce: Option<OwnedSemaphorePermit>,
 }
 
@@ -330,7 +330,7 @@ async fn handshake(
 }
 
 impl ServerContext {
-    /// Whether the process has too few descriptors to leave the one of `accepted` to a client.
+    /// Whether the process is so short of file descriptors that the server must refuse `accepted` if it is a client.
     fn is_scarce(&self, accepted: &Stream) -> bool {
         let numbers = socket::descriptor(accepted).zip(self.handler.open_files_limit());
         !self.spares.refill()

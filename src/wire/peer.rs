@@ -175,7 +175,7 @@ impl PeerClient {
         Self::new(self.kind, address, security, self.introduce.clone())
     }
 
-    /// Connects before the first call. If this fails or is dropped, the call connects.
+    /// Opens the connection in advance. If this fails or is dropped, the next call connects instead.
     pub(crate) async fn connect_ahead(&mut self) {
         self.connection = self.connect().await.ok();
     }

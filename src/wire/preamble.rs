@@ -301,7 +301,7 @@ impl PreambleStatus {
     }
 }
 
-/// The error of a `caller` for which the member at `address` has no further connection.
+/// The error for `caller` when the member at `address` has reached its limit of connections.
 fn too_many_connections(address: &str, caller: Endpoint) -> Reason {
     let detail = match caller.node {
         0 => format!(
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_client_may_leave_the_group_open() {
+    fn only_an_rpc_connection_may_omit_the_group_id() {
         let without_group = Endpoint::client();
         let client = Preamble::new(ConnectionKind::Rpc, without_group);
         assert_eq!(client.check_group(9), PreambleStatus::Ok);

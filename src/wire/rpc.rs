@@ -10,7 +10,7 @@
 //! | [`batches`] | which small requests share a call, and how they are merged |
 //! | [`sender`] | sends one request, and classifies its failure |
 //! | [`lazy_connection`] | opens a connection when it is needed, and again when it broke |
-//! | [`renewals`] | notices when a connection closes over which sessions were renewed |
+//! | [`renewals`] | watches the connections that carry session renewals, and reports when one closes |
 //! | [`server`] | answers the calls of one connection |
 //!
 //! tarpc matches requests with answers, and tracks deadlines and cancellations, on both sides. A client has two

@@ -62,7 +62,7 @@ impl Security {
         }
     }
 
-    /// TLS for a member. [`Self::check`] fails if its certificate is not that of a member.
+    /// Creates the TLS setting for a member. [`Self::check`] then fails unless the certificate is a member's.
     #[cfg(all(feature = "node", feature = "tls"))]
     pub(crate) fn of_member(tls: Tls) -> Self {
         Self::Tls(tls.of_member())

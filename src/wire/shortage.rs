@@ -1,8 +1,8 @@
-//! Connections while this process is short of file descriptors, ports or threads.
+//! Handles connecting and accepting while this process is short of file descriptors, ports or threads.
 //!
-//! The system gives a new socket the lowest free descriptor, and refuses one whose number would reach the limit of the
-//! process. A server turns away each client whose socket has one of the highest numbers. So clients never hold these,
-//! and they remain for the member's files, for other members, and for the application:
+//! The system gives a new socket the lowest free descriptor number, and fails once that would reach the process's
+//! limit. A server refuses each client whose socket has one of the highest numbers. So these descriptors stay available
+//! for the member's files, for connections of other members, and for the application:
 //!
 //! ```text
 //! 0                                     limit - KEPT_MAX       limit
@@ -12,7 +12,7 @@
 //! The application can still take every descriptor. For that case the server holds a few *spares*: unused sockets. It
 //! closes one to accept a connection, and can then admit a member, or tell a client why it is refused.
 //!
-//! Invariant: a shortage of this process is never reported as a refusal of the peer, which could count as its exit.
+//! Invariant: a local shortage is never reported as "connection refused", which would suggest that the peer has exited.
 
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
@@ -23,14 +23,14 @@ use std::sync::Mutex;
 use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
 
-/// How many of the highest descriptors are kept from clients, but at most a quarter of all. A full log has 64 files.
+/// How many of the highest descriptors clients may not use, capped at a quarter of all. A full Raft log has 64 files.
 const KEPT_MAX: u64 = 128;
 /// The number of spares: enough for the connections of two members.
 const SPARES: usize = 8;
-/// The part of an error message that marks a shortage of this process.
+/// The text by which `is_own_shortage` recognizes an error that a lack of local resources has caused.
 const OWN_SHORTAGE: &str = "this process is short of file descriptors, ports or threads";
 
-/// Whether a client must not keep `descriptor` in a process that may have `limit` open files.
+/// Whether `descriptor` is in the range that clients may not use, given the process's `limit` of open files.
 pub(super) fn is_kept_from_clients(descriptor: u64, limit: u64) -> bool {
     descriptor >= limit - KEPT_MAX.min(limit / 4)
 }
@@ -92,17 +92,17 @@ pub(super) fn cause_of_connect(error: io::Error, peer: SocketAddr) -> io::Error 
     }
 }
 
-/// The cause of a failed lookup. A resolver that cannot open its files or sockets may report an unknown name.
+/// Corrects the error of a name lookup: a resolver that has run out of file descriptors may report an unknown name.
 pub(super) fn cause_of_lookup(error: io::Error) -> io::Error {
     TcpSocket::new_v4().err().filter(is_out_of_descriptors).unwrap_or(error)
 }
 
-/// The error of a request that was not sent to `address` because of a shortage.
+/// The error for a request that was not sent to `address` because this process lacks descriptors, ports or threads.
 pub(super) fn not_sent(address: &str, error: &io::Error) -> Error {
     Reason::Unreachable { detail: format!("{address}: {OWN_SHORTAGE}: {error}") }.into()
 }
 
-/// Whether an attempt of this process to connect has failed for a cause that says nothing about the peer.
+/// Whether connecting failed because this process lacks resources. Such an error says nothing about the peer.
 pub(crate) fn is_own_shortage(error: &Error) -> bool {
     matches!(error.reason(), Reason::Unreachable { detail } if detail.contains(OWN_SHORTAGE))
 }
@@ -121,16 +121,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_get_neither_the_highest_128_descriptors_nor_the_highest_quarter() {
+    fn the_highest_128_descriptors_but_at_most_a_quarter_are_denied_to_clients() {
         for (limit, first_kept) in [(1024, 896), (256, 192), (65_536, 65_408)] {
             assert!(!is_kept_from_clients(first_kept - 1, limit));
             assert!(is_kept_from_clients(first_kept, limit));
         }
     }
 
-    /// Otherwise the address would be skipped, and a refusal at another address of the name would count as an exit.
+    /// Otherwise callers would skip the address, and take a refusal at the host's other address for the peer's exit.
     #[test]
-    fn an_unavailable_address_that_this_host_can_use_is_a_shortage_of_ports() {
+    fn addr_not_available_for_a_reachable_address_counts_as_a_shortage_of_local_ports() {
         let port = UdpSocket::bind("127.0.0.1:0").unwrap();
         let cause = |kind: io::ErrorKind| cause_of_connect(kind.into(), port.local_addr().unwrap());
         let lacking = cause(io::ErrorKind::AddrNotAvailable);

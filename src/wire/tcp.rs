@@ -91,7 +91,7 @@ async fn connect_first(candidates: impl IntoIterator<Item = SocketAddr>) -> io::
                 let _ = socket.set_nodelay(true);
                 return Ok(socket);
             }
-            // The peer may listen at the address that could not be tried, so that failure is the one to report.
+            // Keep an earlier error about a local shortage: the peer may listen at the address that it left untried.
             Some(_) if shortage::is_shortage(&failure) => {}
             Some(Ok(Err(error))) => failure = error,
             Some(Err(_)) => failure = io::ErrorKind::TimedOut.into(),
@@ -223,8 +223,8 @@ impl BoundPort {
                 Err(error) if shortage::is_out_of_descriptors(&error) && spares.release() => {}
                 accepted => return accepted,
             }
-            // The system reports the lack of a descriptor also if no connection waits. Do not wait for one now, or the
-            // application could take the released descriptor.
+            // `accept` reports a lack of descriptors even if no connection is pending. So retry without waiting:
+            // during a wait, the application could take the descriptor that closing the spare has freed.
             match self.accept().now_or_never() {
                 Some(accepted) => return accepted,
                 None => spares.refill(),
@@ -266,7 +266,7 @@ fn detect_dead_callers(port: &SockRef<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// Resolves an address. Only names need a lookup.
+/// Resolves `host:port` to socket addresses. A plain IP address needs no lookup.
 async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     // Strip quotes and schemes first: older versions store addresses as the user typed them.
     let clean = address::parse_one(address);
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn plain_text_stays_on_loopback_unless_allowed() {
+    async fn plain_text_is_refused_on_non_loopback_addresses_unless_explicitly_allowed() {
         let check = async |address: &str, security: Security| {
             check_resolved(address, &resolve(address).await.unwrap(), &security)
         };
@@ -424,7 +424,7 @@ mod tests {
     /// `localhost`, for example, has 127.0.0.1 and ::1, and a caller may know only one of them.
     #[cfg(target_os = "linux")] // other systems have no 127.0.0.2
     #[tokio::test]
-    async fn a_name_with_two_addresses_opens_a_port_on_both() {
+    async fn binding_a_name_with_two_addresses_listens_on_both() {
         let port = |host: &str| SocketAddr::new(host.parse().unwrap(), 0);
         let (first, second) = ("127.0.0.1", "127.0.0.2");
         let (open, failure) = open_all(vec![port(first), port(first), port(second)]).unwrap();

@@ -1,4 +1,4 @@
-//! Tests of the wire over real sockets on loopback. This file has the test server and what the tests share.
+//! Tests of the network protocol over real loopback sockets. This file has the test server and the shared helpers.
 
 #[cfg(feature = "tls")]
 mod algorithms;

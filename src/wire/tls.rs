@@ -31,7 +31,7 @@
 //! | file | what it is |
 //! |---|---|
 //! | [`files`], over [`pem`] and [`der`] | reads certificates and keys, and explains what is wrong with them |
-//! | [`config`] | makes configurations of rustls out of them |
+//! | [`config`] | builds the rustls configurations from the certificates and keys |
 //! | [`verifier`] | decides which certificates are those of members |
 //! | [`refusals`] | explains and logs failed handshakes |
 //! | [`keys`] | private keys that sign handshakes |
@@ -273,7 +273,7 @@ impl Tls {
         let server = server.ok_or_else(|| io::Error::other("a member without a certificate"))?;
         let ends = [stream.peer_addr().ok(), stream.local_addr().ok()];
         let stream = TlsAcceptor::from(server).accept(stream).await.inspect_err(|error| {
-            // A caller that only closes its connection is not logged: probes do that.
+            // Do not log a caller that just closes its connection, because health checks do that.
             let Some(error) = refusals::of_rustls(error) else { return };
             let Some(skipped) = self.state().refusals.count() else { return };
             refusals::log(error, ends, skipped);
@@ -295,7 +295,7 @@ impl Tls {
             let limit = if is_first { Duration::MAX } else { RELOAD_WAIT };
             match reload {
                 Ok(reload) => drop(timeout(limit, reload).await),
-                // tokio may keep the job, and with it the guard, until it has a thread.
+                // No thread could start. tokio may keep the job and its `ReloadGuard` queued, so clear the flag here.
                 Err(_) => self.state().is_reloading = false,
             }
         }

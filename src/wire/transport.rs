@@ -76,7 +76,7 @@ impl tarpc::RequestName for IncomingCall {
     }
 }
 
-/// A context with which tarpc gives up a call shortly after `timeout`.
+/// Creates a tarpc context whose deadline is `TARPC_MARGIN` later than `timeout` from now.
 pub(super) fn context_for(timeout: Duration) -> context::Context {
     let mut context = context::Context::current();
     // Use the standard library's clock instead of tokio's, because tarpc compares the deadline with that clock.
@@ -86,7 +86,7 @@ pub(super) fn context_for(timeout: Duration) -> context::Context {
     context
 }
 
-/// The cause of an error of tarpc.
+/// Returns the connection error that a tarpc channel error wraps.
 pub(super) fn cause(error: &ChannelError<ConnectionError>) -> &ConnectionError {
     match error {
         ChannelError::Read(cause)

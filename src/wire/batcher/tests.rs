@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, watch};
 const LIMITS: BatchLimits =
     BatchLimits { calls: 2, slow: Duration::from_millis(20), slow_calls: 16, parts: 100 };
 
-/// A call that the batcher has made.
+/// A batch that the batcher has sent, with the channel on which the test answers it.
 struct Sent {
     requests: Vec<usize>,
     deadlines: RangeInclusive<Instant>,
@@ -69,7 +69,7 @@ fn submit(batcher: &Batcher<Scripted>, number: usize) -> Submitted<'_, Scripted>
 }
 
 #[tokio::test(start_paused = true)]
-async fn queued_requests_share_a_call_without_the_dropped_and_the_late_ones() {
+async fn queued_requests_are_sent_in_one_call_unless_they_were_dropped_or_have_timed_out() {
     let (batcher, mut calls) = batcher_on(Handle::current());
     let (dropped, late) = (batcher.submit(8, after(1)), batcher.submit(9, after(0)));
     let queued = [(1, 5), (2, 3), (3, 8)].map(|(it, seconds)| batcher.submit(it, after(seconds)));
@@ -96,7 +96,7 @@ async fn a_request_can_be_withdrawn_until_the_sender_is_ready() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_is_limited_in_bytes_and_parts_and_a_full_queue_gets_one_more_call() {
+async fn batches_obey_their_size_limits_and_a_full_queue_may_exceed_the_call_limit_by_one() {
     let (batcher, mut calls) = batcher_on(Handle::current());
     let requests = [CALL_BYTES + 1].into_iter().chain([1; LIMITS.parts * 3]);
     let _queued: Vec<_> = requests.map(|number| submit(&batcher, number)).collect();
@@ -119,7 +119,7 @@ async fn a_call_ends_when_all_its_futures_are_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_wait_for_calls_that_hang_only_until_these_are_slow() {
+async fn hanging_calls_delay_new_requests_only_until_the_calls_count_as_slow() {
     let (batcher, mut calls) = batcher_on(Handle::current());
     let (began, mut hanging) = (Instant::now(), Vec::new());
     for number in 0..LIMITS.slow_calls {
@@ -132,7 +132,7 @@ async fn requests_wait_for_calls_that_hang_only_until_these_are_slow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_call_waits_briefly_for_callers_that_have_an_answer() {
+async fn the_next_call_waits_briefly_until_the_previous_callers_have_taken_their_answers() {
     let (batcher, mut calls) = batcher_on(Handle::current());
     let [first, second] = [1, 2].map(|number| submit(&batcher, number));
     calls.recv().await.unwrap().succeed();
@@ -151,7 +151,7 @@ async fn the_next_call_waits_briefly_for_callers_that_have_an_answer() {
 }
 
 #[test]
-fn the_end_of_the_runtime_answers_sent_queued_and_later_requests() {
+fn dropping_the_runtime_fails_sent_requests_and_returns_all_others_as_unsent() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let (batcher, mut calls) = batcher_on(runtime.handle().clone());
     let sent = submit(&batcher, 1);

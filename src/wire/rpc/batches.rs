@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Queued reads and renewals wait for the call in flight for this long.
+/// How long queued reads and renewals wait for the call in flight before they are sent in a parallel call.
 const SLOW: Duration = Duration::from_millis(if cfg!(test) { 3000 } else { 20 });
 /// If the keys and values in the response to a batch total fewer bytes than this, the callers share the buffer of the
 /// response. Otherwise small values are copied out of it.
@@ -190,7 +190,7 @@ impl BatchSender for KindSender {
         (parts_of(request), request.small_bytes())
     }
 
-    /// If the attempt to connect fails, [`Self::send`] gets its error at once.
+    /// Waits until the connection is open or the attempt has failed. [`Self::send`] then reports that failure at once.
     fn ready(&self) -> BoxFuture<'_, ()> {
         self.sender.connect(self.kind.is_renewal()).map(drop).boxed()
     }
@@ -216,7 +216,7 @@ impl BatchSender for KindSender {
                     let fits = |answer: &Result<_, _>| !answer.as_ref().is_err_and(is_too_large);
                     answers.into_iter().map(|answer| Some(answer).filter(fits)).collect()
                 }
-                // The server has refused the whole call. One invalid request can cause that, so each goes alone.
+                // The server refused the whole call, maybe for one invalid request. `None` makes each caller resend.
                 Err(error) if !error.is_retryable() && !error.may_have_applied() => {
                     parts.iter().map(|_| None).collect()
                 }
@@ -350,7 +350,7 @@ mod tests {
     /// The values of a batched response are slices of one buffer. Small values are copied out of a large buffer, so
     /// that holding one of them does not keep the whole buffer in memory.
     #[test]
-    fn small_values_of_a_large_common_response_are_copied() {
+    fn small_values_are_copied_out_of_a_large_batch_response() {
         assert_eq!(are_shared([32, 1 << 20, 1 << 10]), [false, true, false]);
         assert_eq!(are_shared([32, 1 << 10, 32]), [true; 3], "the response is small");
     }

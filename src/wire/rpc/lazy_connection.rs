@@ -294,7 +294,7 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     attempt.set(Phase::Idle);
 }
 
-/// Returns the connection, and the member at the other end.
+/// Connects to the server and makes the handshake. Returns the connection and the server's identity.
 async fn connect(server: &RemoteServer) -> Result<(Connection<Socket>, Endpoint), Error> {
     let group = server.group.get().copied().unwrap_or(server.caller.group);
     let caller = Endpoint { group, ..server.caller };

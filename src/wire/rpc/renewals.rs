@@ -1,4 +1,4 @@
-//! For `detect_exits(true)`: watches the connections over which a remote client renews the leases of its sessions.
+//! Watches the connections over which a remote client renews its sessions, if the option `detect_exits` is on.
 //!
 //! The leader *binds* a session to the connection that carried the session's latest renewal. When that connection
 //! closes, the client's process has probably ended. The member at the other end reports the close to the leader, which
@@ -50,7 +50,7 @@ pub(crate) const RENEW_WITHIN: Duration = Duration::from_millis(500);
 /// How long to wait for the answer to a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Carries the calls of one connection.
+/// tarpc's handle for making calls on one connection.
 pub(super) type Channel = tarpc::client::Channel<OutgoingCall, Bytes>;
 
 /// Tracks the connections to which the sessions of one client may be bound. Clones share the same state.

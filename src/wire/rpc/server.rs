@@ -44,7 +44,7 @@ const SMALL_BYTES: usize = 4 * 1024;
 /// How many responses may be queued for the task that writes to the connection. If the queue is full, handlers wait.
 const RESPONSES_WAITING_MAX: usize = 64;
 
-/// The memory for requests and responses of one connection.
+/// A limit on the memory that the requests and responses of one connection may use.
 #[derive(Debug)]
 struct Budget {
     left: Arc<Semaphore>,
@@ -78,7 +78,7 @@ struct ConnectionContext {
     /// The format level (protocol version) agreed in the handshake. Answers omit the fields that higher levels add.
     level: Level,
     budget: Budget,
-    /// The memory for finished responses that wait for a part of `budget`.
+    /// Limits the memory of finished responses that are waiting for space in `budget`.
     backlog: Budget,
     calls: Semaphore,
     follows: Semaphore,

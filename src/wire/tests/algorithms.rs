@@ -1,4 +1,4 @@
-//! Sound keys and certificates of OpenSSL whose algorithms `ring` lacks: the errors and the log name the real cause.
+//! Tests valid OpenSSL keys and certificates whose algorithms `ring` lacks. Errors and logs must name the real cause.
 
 use super::authority::{Authority, MEMBER as MEMBER_NAME};
 use super::tls::{client, refusal, server};
@@ -6,7 +6,7 @@ use super::*;
 use crate::logging::tests::warnings;
 use std::path::{Path, PathBuf};
 
-/// The certificates in `tests/keys/signed` that are refused, with the cause at the start and at a handshake.
+/// Refused certificates in `tests/keys/signed`: file name, expected error text at start-up, and in a handshake.
 const REFUSED: [(&str, &str, &str); 9] = [
     ("ecdsa_sha512", "ECDSA and SHA-512", "ECDSA and SHA-512"),
     ("chain_sha512", "ECDSA and SHA-512", "ECDSA and SHA-512"),
@@ -31,7 +31,7 @@ fn signed(name: &str) -> Tls {
     anonymous().identity(sample(&format!("signed/{name}.pem")), sample("p256.key"))
 }
 
-/// The records about refused handshakes at the port of `kit`, once there are `count` of them.
+/// Waits until the server of `kit` has logged at least `count` refused handshakes, and returns these log records.
 async fn logged(kit: &Kit, count: usize) -> Vec<String> {
     let address = format!("address={}", kit.address);
     let records = async {
@@ -47,7 +47,7 @@ async fn logged(kit: &Kit, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_sound_rsa_key_is_not_called_damaged() {
+fn the_error_for_a_valid_but_unsupported_rsa_key_names_the_unsupported_property() {
     for (key, cause) in [
         ("rsa_2560.key", "has 2560 bits, and not 2048, 3072 or 4096"),
         ("rsa_1024.key", "has 1024 bits, and not 2048, 3072 or 4096"),
@@ -62,21 +62,21 @@ fn a_sound_rsa_key_is_not_called_damaged() {
 }
 
 #[test]
-fn a_certificate_of_the_right_authority_is_not_called_foreign() {
+fn the_error_for_an_unsupported_certificate_names_the_cause_and_not_a_wrong_authority() {
     let others = [("for_servers", "client authentication")];
     for (name, cause) in REFUSED.map(|(name, cause, _)| (name, cause)).into_iter().chain(others) {
         let error = signed(name).check().unwrap_err().to_string();
         assert!(error.contains(cause) && error.contains(name), "{error}");
         assert!(!error.contains("not of the authority"), "{error}");
     }
-    // An authority may have an RSA key of a size that a member may not.
+    // These certificates are accepted. An authority's RSA key may have a size that is refused for a member's key.
     for name in ["ecdsa_sha256", "rsa_sha512", "pss_salt_digest"] {
         signed(name).of_member().check().unwrap();
     }
 }
 
 #[tokio::test]
-async fn both_sides_of_a_handshake_name_the_algorithm_that_they_refuse() {
+async fn client_and_server_both_name_the_algorithm_of_a_certificate_that_they_refuse() {
     warnings();
     for (name, _, cause) in REFUSED {
         let kit = server(&signed(name).unchecked()).await;
@@ -93,11 +93,11 @@ async fn both_sides_of_a_handshake_name_the_algorithm_that_they_refuse() {
 }
 
 #[tokio::test]
-async fn refused_handshakes_are_logged_three_times_a_minute_and_probes_never() {
+async fn refused_handshakes_are_logged_at_most_three_times_a_minute_and_health_checks_never() {
     warnings();
     let authority = Authority::new();
     let kit = server(&authority.as_new("member", &[MEMBER_NAME])).await;
-    // A probe of a load balancer connects and closes.
+    // Imitate the health check of a load balancer, which connects and closes at once. It must not be logged.
     drop(kit.raw().await);
     send_text(&kit.client(), "plain text").await.unwrap_err();
     assert!(logged(&kit, 1).await[0].contains("does the other side use TLS?"));

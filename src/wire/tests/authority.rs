@@ -1,4 +1,4 @@
-//! An authority that issues certificates for tests.
+//! A certificate authority (CA) that issues certificates for tests.
 
 use crate::wire::Tls;
 use rcgen::{
@@ -128,7 +128,7 @@ impl Authority {
             .identity(self.path(&format!("{file}.pem")), self.path(&format!("{file}.key")))
     }
 
-    /// Issues a certificate for these names. Returns TLS with this certificate.
+    /// Issues a certificate for these names, and returns TLS settings that use it.
     pub(crate) fn as_new(&self, file: &str, names: &[&str]) -> Tls {
         self.issue(file, names);
         self.as_one(file)

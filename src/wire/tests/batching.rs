@@ -154,10 +154,10 @@ async fn write(client: &RpcClient, number: u64) -> Result<u64, Error> {
     }
 }
 
-/// The server may have to wait for a revision that the client knows from elsewhere, so such reads go alone. They share
-/// calls again as soon as any answer has that revision.
+/// A read whose `revision_min` the server has not reported yet may have to wait, so the client does not batch it. The
+/// client batches such reads once any answer of the server has had that revision.
 #[tokio::test]
-async fn reads_share_calls_once_their_revision_was_answered() {
+async fn reads_with_a_minimum_revision_are_batched_only_after_the_server_has_reported_it() {
     const READS: u64 = 50;
     let (echo, _server, client) = kit().await;
     let calls_for = async |revision: u64| {
@@ -179,7 +179,7 @@ async fn reads_share_calls_once_their_revision_was_answered() {
 
 /// 1,000 callers send reads and writes at once, some of them invalid. The client must batch them into far fewer calls.
 #[tokio::test(flavor = "multi_thread")]
-async fn each_caller_gets_its_own_answer() {
+async fn concurrent_requests_are_batched_and_each_caller_gets_its_own_answer() {
     let (echo, server, client) = kit().await;
     let client = &client;
     let callers = (0..1000u64).map(|n| async move {
@@ -253,7 +253,7 @@ async fn a_refused_write_does_not_affect_the_others_in_its_call() {
 
 /// The test makes each answer half a megabyte large, so that only two answers fit into the test handler's response.
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_whose_answers_do_not_fit_together_are_sent_again_alone() {
+async fn batched_reads_whose_answers_overflow_the_response_are_resent_one_by_one() {
     let (echo, server, client) = kit().await;
     echo.answers_bytes.store(500_000, Ordering::SeqCst);
     let keys: Vec<String> = (0..50).map(|n| format!("k{n}")).collect();
@@ -304,7 +304,7 @@ async fn a_cancelled_write_has_an_unknown_outcome_only_if_it_was_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_that_wait_for_the_connection_are_not_sent() {
+async fn writes_that_time_out_while_connecting_are_reported_as_not_applied() {
     // This port accepts connections, and never answers.
     let silent = tcp::bind("127.0.0.1:0", &Security::Loopback).await.unwrap();
     let client = client_of(&silent.local_address().unwrap().to_string());

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn each_call_gets_its_own_answer() {
+async fn concurrent_calls_share_one_connection_and_each_gets_its_own_answer() {
     let kit = Kit::new().await;
     let client = kit.client();
     let texts: Vec<String> = (0..50).map(|number| format!("call {number}")).collect();
@@ -42,7 +42,7 @@ async fn the_error_of_a_handler_reaches_the_caller() {
 
 /// The client must not pass on the server's `Closed`, which its caller would take to mean that the client was closed.
 #[tokio::test]
-async fn a_node_that_was_shut_down_is_unreachable() {
+async fn a_closed_error_from_the_server_reaches_the_caller_as_unreachable() {
     let kit = Kit::new().await;
     let reason = reason_of(send_text(&kit.client(), "closed").await);
     assert!(matches!(reason, Reason::Unreachable { .. }), "{reason:?}");
@@ -87,7 +87,7 @@ async fn a_too_large_request_fails_without_being_sent() {
 }
 
 #[tokio::test]
-async fn a_huge_timeout_is_shortened() {
+async fn a_call_with_a_huge_timeout_is_answered_normally() {
     let kit = Kit::new().await;
     let answer = send(&kit.client(), founding("x"), Duration::MAX).await;
     assert!(matches!(answer, Ok(Response::Bootstrap(_))));
@@ -118,7 +118,7 @@ async fn a_deadline_ends_the_call_on_both_sides() {
 }
 
 #[tokio::test]
-async fn the_server_answers_a_call_whose_deadline_has_passed() {
+async fn the_server_sends_a_deadline_error_when_a_handler_takes_too_long() {
     let kit = Kit::new().await;
     let mut socket = kit.greeted(ConnectionKind::Rpc).await;
     let body = [&[0, 0, 0, 4][..], b"gate"].concat();
@@ -157,7 +157,7 @@ async fn a_dropped_call_drops_its_handler() {
 }
 
 #[tokio::test]
-async fn dropping_the_last_clone_closes_the_sockets() {
+async fn dropping_the_last_clone_of_a_client_closes_its_connections() {
     let kit = Kit::new().await;
     let client = kit.client();
     send_text(&client, "x").await.unwrap();
@@ -188,7 +188,7 @@ async fn too_many_simultaneous_calls_are_refused() {
 }
 
 #[tokio::test]
-async fn the_requests_of_a_connection_have_a_memory_limit() {
+async fn a_request_that_exceeds_the_memory_budget_of_its_connection_is_refused() {
     let kit =
         Kit::within(ServerLimits { bytes_in_flight: 64 * 1024, ..ServerLimits::default() }).await;
     let client = kit.client();
@@ -208,7 +208,7 @@ async fn the_requests_of_a_connection_have_a_memory_limit() {
 }
 
 #[tokio::test]
-async fn a_refusal_is_a_typed_error_and_starts_the_back_off() {
+async fn a_refused_handshake_gives_its_reason_and_the_error_repeats_during_the_back_off() {
     let kit = Kit::new().await;
     let expected = [
         (PreambleStatus::WrongGroup, Reason::GroupMismatch),
@@ -311,7 +311,7 @@ async fn a_client_reconnects_to_a_restarted_server() {
 
 /// The client notices the broken connection before it sends the request, and opens another.
 #[tokio::test]
-async fn a_restart_between_two_calls_causes_no_error() {
+async fn a_server_restart_between_two_calls_causes_no_error() {
     let kit = Kit::new().await;
     let client = kit.client();
     send_text(&client, "x").await.unwrap();
@@ -382,7 +382,7 @@ async fn the_outcome_of_a_cancelled_call_is_unknown_only_if_a_write_was_sent() {
 }
 
 #[tokio::test]
-async fn a_refusal_shows_an_exit_only_at_the_dialed_port_and_while_another_member_answers() {
+async fn a_member_counts_as_exited_only_if_its_dialed_port_refuses_and_another_member_answers() {
     let (port, other) = (ports::free_port(), Kit::new().await);
     let (ended, connections) =
         (format!("127.0.0.1:{port}"), crate::wire::RenewalConnections::new(Security::Loopback));

@@ -90,7 +90,7 @@ fn saved(text: &str) -> Vec<(&'static str, String)> {
 }
 
 #[test]
-fn pem_files_of_all_editors_are_accepted() {
+fn pem_files_are_accepted_with_any_line_endings_whitespace_or_surrounding_text() {
     let files = Files::new();
     for (how, text) in saved(&files.text("ca.pem")) {
         files.with_authority(text).check().unwrap_or_else(|error| panic!("{how}: {error}"));
@@ -168,7 +168,7 @@ fn a_file_with_an_unreadable_certificate_is_refused() {
 }
 
 #[test]
-fn an_error_names_the_file_the_cause_and_the_next_step() {
+fn the_error_for_an_unusable_key_or_certificate_names_the_file_the_cause_and_the_fix() {
     let files = Files::new();
     let (ca, member, key) =
         (files.text("ca.pem"), files.text("member.pem"), files.text("member.key"));
@@ -235,7 +235,7 @@ fn an_error_names_the_file_the_cause_and_the_next_step() {
 
 /// `openssl x509 -req` makes a certificate without the CA flag if the command names no extensions.
 #[test]
-fn an_authority_that_is_not_marked_as_one_is_trusted() {
+fn an_authority_certificate_without_the_ca_flag_is_trusted() {
     let authority = Authority::new();
     authority.issue_below_unmarked("member", &[MEMBER]);
     authority.as_one("member").of_member().check().unwrap();
@@ -252,7 +252,7 @@ fn a_certificate_with_an_impossible_version_is_an_error() {
 }
 
 #[test]
-fn a_chain_without_its_intermediate_certificate_names_the_missing_issuer() {
+fn the_error_for_a_chain_without_its_intermediate_names_the_missing_issuer() {
     let files = Files::new();
     let (middle, end) = files.authority.issue_below("below", &[MEMBER]);
     let key = files.authority.path("below.key");

@@ -1,4 +1,4 @@
-//! The ports that tests get for their members.
+//! Tests the allocator that gives each test free TCP ports for its members.
 
 use crate::wire::ports::{Blocks, free_port};
 use std::collections::BTreeSet;

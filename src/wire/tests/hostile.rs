@@ -180,7 +180,7 @@ async fn the_cancellation_of_an_unknown_call_is_ignored() {
 }
 
 #[tokio::test]
-async fn a_caller_without_a_common_level_is_told_so() {
+async fn a_caller_without_a_common_format_level_is_refused_with_that_reason() {
     let kit = Kit::new().await;
     let mut socket = kit.raw().await;
     let [first, next, newest] = [Level::FIRST, Level::new(Level::NEWEST.get() + 1), Level::new(99)];
@@ -198,7 +198,7 @@ async fn a_caller_without_a_common_level_is_told_so() {
 }
 
 #[tokio::test]
-async fn each_kind_of_connection_has_its_own_limit() {
+async fn members_can_still_connect_when_clients_have_reached_their_connection_limit() {
     let kit = Kit::within(ServerLimits { rpc_connections: 1, ..ServerLimits::default() }).await;
     let first = kit.client();
     send_text(&first, "x").await.unwrap();
@@ -233,7 +233,7 @@ async fn a_silent_caller_delays_others_only_until_its_handshake_times_out() {
     kit.assert_serves().await;
 }
 
-/// An open port, on which a test plays the server.
+/// Opens a port on which the test itself acts as the server. Returns the port and its address.
 async fn fake() -> (tcp::BoundPort, String) {
     let port = tcp::bind(&ports::free_address(), &Security::Loopback).await.unwrap();
     let address = port.local_address().unwrap().to_string();
@@ -253,7 +253,7 @@ async fn greet(port: &tcp::BoundPort, status: u8) -> Socket {
 }
 
 #[tokio::test]
-async fn an_unknown_status_is_an_error_of_its_own() {
+async fn an_unknown_handshake_status_fails_the_call_as_unrecognized() {
     let (port, address) = fake().await;
     let client = client_of(&address);
     let (answer, _socket) = futures::join!(send_text(&client, "x"), greet(&port, 99));
@@ -271,7 +271,7 @@ async fn a_server_that_closes_instead_of_answering_is_unreachable() {
 }
 
 #[tokio::test]
-async fn an_invalid_answer_costs_the_connection_or_the_call() {
+async fn an_invalid_frame_breaks_the_connection_and_an_invalid_payload_fails_the_call() {
     let (port, address) = fake().await;
     let client = client_of(&address);
     let serves = async {
@@ -299,7 +299,7 @@ async fn an_invalid_answer_costs_the_connection_or_the_call() {
 }
 
 #[tokio::test]
-async fn a_response_to_another_peer_call_is_not_accepted() {
+async fn a_peer_response_with_a_wrong_call_id_breaks_the_connection() {
     let (port, address) = fake().await;
     let mut peer = peer_of(PeerKind::Raft, &address);
     let serves = async {
@@ -320,7 +320,7 @@ async fn a_response_to_another_peer_call_is_not_accepted() {
 
 /// A goodbye frame announces the server's shutdown. Calls in flight must still get their answers on the old connection.
 #[tokio::test]
-async fn after_a_goodbye_new_calls_use_a_new_connection() {
+async fn after_the_server_announces_its_shutdown_new_calls_use_a_new_connection() {
     let (port, address) = fake().await;
     let client = client_of(&address);
     let respond = async |socket: &mut Socket, id: u64| {

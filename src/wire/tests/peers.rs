@@ -26,7 +26,7 @@ fn request(id: u64, text: &str) -> Frame {
 }
 
 #[tokio::test]
-async fn raft_and_snapshot_connections_carry_calls() {
+async fn raft_and_snapshot_connections_carry_calls_up_to_their_size_limit() {
     let kit = Kit::new().await;
     for kind in KINDS {
         let mut peer = kit.peer(kind);
@@ -88,7 +88,7 @@ async fn give_up(kit: &Kit, peer: &mut PeerClient) {
 
 /// If dropping a call closed the connection, every call to a member that answers too late would cause a new handshake.
 #[tokio::test]
-async fn a_call_that_is_given_up_does_not_break_the_connection() {
+async fn dropping_a_call_keeps_the_connection_open() {
     let kit = Kit::new().await;
     let mut peer = kit.peer(PeerKind::Raft);
     for _ in 0..10 {
@@ -125,7 +125,7 @@ async fn a_member_that_is_silent_for_too_long_gets_a_new_connection() {
     assert_eq!(tell(&mut peer, "mine").await.unwrap(), "mine");
 }
 
-/// Forwards bytes with a delay.
+/// Copies bytes from `from` to `to`, and delays each chunk by `BRIEF` to imitate a slow network.
 async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
     let mut buffer = [0; 4096];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
@@ -139,7 +139,7 @@ async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin
 /// A handshake with a distant member can outlast the timeout of a heartbeat. The next heartbeat must continue that
 /// handshake instead of starting another.
 #[tokio::test]
-async fn connecting_goes_on_although_each_call_gives_up_before() {
+async fn a_slow_handshake_continues_across_calls_that_time_out() {
     let kit = Kit::new().await;
     let far = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut peer = peer_of(PeerKind::Raft, &far.local_addr().unwrap().to_string());
@@ -219,7 +219,7 @@ async fn a_member_that_does_not_name_its_group_is_refused() {
 }
 
 #[tokio::test]
-async fn a_hello_with_another_id_than_the_preamble_closes_the_connection() {
+async fn a_caller_whose_two_handshake_messages_have_different_ids_is_disconnected() {
     let kit = Kit::new().await;
     let mut socket = kit.greeted(ConnectionKind::Peer(PeerKind::Raft)).await;
     let payload = Hello { from: 9, ..hello() }.to_payload();
@@ -230,7 +230,7 @@ async fn a_hello_with_another_id_than_the_preamble_closes_the_connection() {
 }
 
 #[tokio::test]
-async fn a_call_without_a_server_is_unreachable() {
+async fn a_call_to_a_stopped_or_silent_server_fails_as_unreachable() {
     let kit = Kit::new().await;
     let mut peer = kit.peer(PeerKind::Raft);
     tell(&mut peer, "x").await.unwrap();
@@ -248,7 +248,7 @@ async fn a_call_without_a_server_is_unreachable() {
 }
 
 #[tokio::test]
-async fn a_call_on_a_connection_that_breaks_is_lost() {
+async fn a_call_fails_with_connection_lost_if_its_connection_breaks() {
     let kit = Kit::new().await;
     let mut peer = kit.peer(PeerKind::Raft);
     let Kit { server, handler, .. } = kit;

@@ -36,7 +36,7 @@ pub(super) fn refusal(answer: Result<Bytes, Error>) -> String {
 
 /// The test sends both small and large frames over TLS, in both directions.
 #[tokio::test(flavor = "multi_thread")]
-async fn members_and_clients_of_the_authority_are_accepted() {
+async fn members_and_clients_with_certificates_from_the_trusted_authority_are_accepted() {
     let authority = Authority::new();
     let member = authority.as_new("member", &[MEMBER_NAME, "a.example.com"]);
     let kit = server(&member).await;
@@ -114,7 +114,7 @@ async fn an_error_says_if_only_one_side_uses_tls() {
 
 /// The client refuses a server whose certificate has expired, is from another authority, or lacks `MEMBER_NAME`.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_accepts_only_members() {
+async fn expired_certificates_and_servers_without_a_trusted_member_certificate_are_refused() {
     let (authority, other) = (Authority::new(), Authority::new());
     let worker = authority.as_new("worker", CLIENT);
     authority.issue_expired("expired", &[MEMBER_NAME]);
@@ -138,7 +138,7 @@ async fn a_client_accepts_only_members() {
 
 /// Each member has a certificate for its own host only, so `member_names` lists all hosts.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_for_any_of_several_names_makes_a_member() {
+async fn a_certificate_for_any_of_the_configured_member_names_is_accepted_as_a_member() {
     let authority = Authority::new();
     let names = ["a.example.com", "127.0.0.1"];
     let first = authority.as_new("a", &["a.example.com"]).member_names(names);
@@ -269,7 +269,7 @@ async fn invalid_files_are_errors_that_name_the_file() {
 
 /// The server must close a connection whose caller sends nothing, or such callers would use up the limit of handshakes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tls_handshake_that_does_not_end_is_aborted() {
+async fn the_server_disconnects_a_caller_that_does_not_complete_the_tls_handshake() {
     let authority = Authority::new();
     let member = authority.as_new("member", &[MEMBER_NAME]);
     member.check().unwrap();

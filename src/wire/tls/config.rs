@@ -64,7 +64,7 @@ pub(super) struct RustlsConfigs {
 }
 
 impl TlsSettings {
-    /// Makes the configurations. Also returns warnings for the log.
+    /// Builds the rustls configurations from the contents of the files. Also returns warnings for the log.
     pub(super) fn configs(&self, files: &TlsFiles) -> Result<(RustlsConfigs, Vec<String>)> {
         let mut notes = Vec::new();
         let authorities = certificates(&self.authority, &files.authority, &mut notes)?;

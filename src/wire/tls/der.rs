@@ -42,7 +42,7 @@ const UNSUPPORTED: &[(&[u8], &str)] = &[
     (&[0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x03], "ML-DSA"),
 ];
 
-/// One value, and the bytes that it was read from.
+/// One DER value, which borrows from the input.
 #[derive(Clone, Copy)]
 pub(super) struct DerValue<'a> {
     pub(super) tag: u8,
@@ -89,7 +89,7 @@ impl<'a> DerValues<'a> {
     }
 }
 
-/// The content of `der`, if that is exactly one value with this tag.
+/// If `der` is exactly one value with this tag, returns a reader over the content of that value.
 pub(super) fn contents(der: &[u8], tag: u8) -> Option<DerValues<'_>> {
     let mut all = DerValues(der);
     let value = all.expect(tag)?;

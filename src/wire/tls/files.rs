@@ -262,7 +262,7 @@ pub(super) fn fault_of_authorities(authorities: &[CertificateDer<'_>]) -> Option
     fault
 }
 
-/// Describes the first unsupported key among the authorities, intermediate ones included, that `chain` names as its issuers.
+/// Describes the first unsupported key among the issuers of `chain`, both intermediate and root authorities.
 pub(super) fn fault_of_issuers(
     chain: &[CertificateDer<'_>],
     authorities: &[CertificateDer<'_>],

@@ -79,7 +79,7 @@ fn rsa(der: &[u8]) -> Result<Pair, String> {
     })
 }
 
-/// What `ring` refuses in an RSA key that may well be sound.
+/// Describes why `ring` refuses an RSA key that may be valid: its size, its number of primes, or its exponent.
 fn unsupported_rsa(der: &[u8]) -> Option<String> {
     let bits = rsa_bits(der)?;
     if ![2048, 3072, 4096].contains(&bits) {

@@ -24,7 +24,7 @@ const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
 
-/// The text between BEGIN and END.
+/// One block of a PEM file: the text from a BEGIN line to its END line.
 pub(super) struct PemBlock {
     /// The type in the BEGIN line, in capitals.
     pub(super) label: String,
@@ -181,7 +181,7 @@ fn missing_end(block: &PemBlock) -> String {
     format!("the block that begins in line {} has no end: the file is cut off", block.line)
 }
 
-/// The error for a line that contains what should be several lines.
+/// The error message for a line in which line breaks are missing, so that several PEM lines are joined.
 fn joined_lines(number: usize, line: &str) -> String {
     let remedy = if line.contains("\\n") {
         "it has `\\n` as two characters in place of line ends: `printf '%b'` writes real ones"

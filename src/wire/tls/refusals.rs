@@ -1,7 +1,7 @@
 //! Says why a certificate or a handshake was refused, and logs the handshakes that a member has refused.
 //!
-//! rustls names the variant of its error, and gives algorithms as bytes. An operator needs the name of the algorithm and the next
-//! step.
+//! A rustls error shows only the name of its enum variant, and algorithms as raw bytes. This file turns that into what
+//! an operator needs: the name of the algorithm, and how to fix the problem.
 
 use super::der::{self, DerValues, KeyAlgorithm};
 use crate::logging::LoggedCondition;
@@ -14,7 +14,7 @@ const ECDSA: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04];
 const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01];
 const NIST: &[u8] = &[0x60, 0x86, 0x48, 0x01, 0x65, 0x03, 0x04, 0x03];
 
-/// The error of rustls inside an error of a stream.
+/// Returns the rustls error that an I/O error wraps, if there is one.
 pub(super) fn of_rustls(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
@@ -62,7 +62,7 @@ fn signed_with(algorithm: &[u8]) -> String {
     format!("a certificate is signed with {name}, which quorate cannot verify: {remedy}")
 }
 
-/// The cause of a failed handshake, for either side.
+/// Explains the error of a failed TLS handshake to an operator. Both the client and the server use this.
 pub(super) fn describe(error: &Error) -> String {
     use AlertDescription as Alert;
     if let Some(cause) = unsupported_signature(error) {
@@ -93,11 +93,11 @@ pub(super) fn describe(error: &Error) -> String {
     format!("{error} ({meaning})")
 }
 
-/// Logs failed handshakes of callers, a few times a minute at most.
+/// Rate-limits the log records about failed incoming handshakes to a few a minute.
 #[derive(Debug)]
 pub(super) struct RefusalLog {
     limit: LoggedCondition,
-    /// The failures since the last record.
+    /// The number of failures that were not logged since the last log record.
     skipped: u64,
 }
 
@@ -108,10 +108,10 @@ impl Default for RefusalLog {
 }
 
 impl RefusalLog {
-    /// Counts a failure. If a record is due, returns how many failures were left out before it.
+    /// Counts a failure. If it should be logged, returns how many failures were skipped since the last log record.
     pub(super) fn count(&mut self) -> Option<u64> {
         let is_due = self.limit.holds().is_some();
-        // Each failure is a condition of its own, which allows a few records a minute and not only one.
+        // End the condition at once: `LoggedCondition` logs a lasting one once a minute, but new ones a few times.
         self.limit.ends();
         if is_due {
             return Some(std::mem::take(&mut self.skipped));
@@ -121,7 +121,7 @@ impl RefusalLog {
     }
 }
 
-/// Writes the record of a failed handshake. `ends` has the addresses of the caller and of this side.
+/// Logs a failed handshake. `ends` has the addresses of the caller and of this side.
 pub(super) fn log(error: &Error, ends: [Option<SocketAddr>; 2], skipped: u64) {
     let [caller, address] = ends.map(|end| end.map(tracing::field::display));
     let cause = describe(error);

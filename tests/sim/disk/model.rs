@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_lost_separately_and_torn_at_sectors() {
+    fn a_power_loss_drops_unsynced_writes_independently_and_cuts_them_at_sector_boundaries() {
         let mut model = with_a(&[0; 3 * SECTOR]);
         model.carry_out(&write("a", 0, &[1; 2 * SECTOR]));
         model.carry_out(&write("a", 2 * SECTOR, &[2; SECTOR]));
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsynced_rename_is_undone_and_restores_the_replaced_file() {
+    fn a_power_loss_undoes_an_unsynced_rename_and_restores_the_replaced_file() {
         let mut model = with_a(b"old");
         model.carry_out(&Change::Create(path("new")));
         model.carry_out(&write("new", 0, b"content"));
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_names_are_lost_from_some_point_on() {
+    fn a_power_loss_keeps_a_prefix_of_the_unsynced_file_creations_and_removals() {
         let mut model = with_a(b"");
         for name in ["b", "c"] {
             model.carry_out(&Change::Create(path(name)));
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_file_has_lost_its_unsynced_writes() {
+    fn a_removed_file_that_reappears_after_a_power_loss_lacks_its_unsynced_writes() {
         let mut model = with_a(b"old");
         model.carry_out(&write("a", 0, b"new"));
         model.carry_out(&Change::Remove(path("a")));

@@ -1,4 +1,4 @@
-//! Tests the provider against a published trace, and in handshakes with rustls' own provider.
+//! Tests the cryptography provider against the test vectors of RFC 8448, and in handshakes with rustls' own provider.
 
 use super::records::{self, Cipher, Direction};
 use super::*;
@@ -29,7 +29,7 @@ fn hex(text: &str) -> Vec<u8> {
     text.split_whitespace().map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect()
 }
 
-/// The cipher of the client in the trace of RFC 8448, section 3.
+/// Builds the client's record cipher from the secret in the example handshake of RFC 8448, section 3.
 fn of_trace() -> Direction {
     let secret = hex("9e 40 64 6c e7 9a 7f 9d c0 5a f8 88 9b ce 65 52 \
                       87 5a fa 0b 06 df 00 87 f7 92 eb b7 c1 75 04 a5");
@@ -55,7 +55,7 @@ fn decrypt(by: &mut Direction, record: &[u8], number: u64) -> Result<Vec<u8>, Er
 }
 
 #[test]
-fn keys_and_records_match_the_published_trace() {
+fn derived_keys_and_encrypted_records_match_the_test_vectors_of_rfc_8448() {
     let expected = hex("17 03 03 00 43 a2 3f 70 54 b6 2c 94 d0 af fa fe 82 28 ba 55 cb ef ac ea \
                         42 f9 14 aa 66 bc ab 3f 2b 98 19 a8 a5 b4 6b 39 5b d5 4a 9a 20 44 1e 2b \
                         62 97 4e 1f 5a 62 92 a2 97 70 14 bd 1e 3d ea e6 3a ee bb 21 69 49 15 e4");
@@ -98,7 +98,7 @@ fn a_record_longer_than_tls_allows_is_refused() {
 }
 
 #[test]
-fn an_invalid_public_key_ends_the_key_exchange() {
+fn an_invalid_public_key_fails_the_key_exchange() {
     for group in provider().kx_groups {
         let length = group.start().unwrap().pub_key().len();
         for peer in [vec![0; length], vec![4; length - 1], Vec::new()] {
@@ -207,7 +207,7 @@ fn rsa() -> String {
 
 /// Members of an earlier version use rustls' provider, and may be in the same group.
 #[test]
-fn handshakes_with_the_provider_of_rustls_choose_the_same_algorithms() {
+fn this_provider_interoperates_with_that_of_rustls_and_negotiates_the_same_algorithms() {
     let theirs = rustls::crypto::ring::default_provider;
     let generate = |algorithm: &'static SignatureAlgorithm| KeyPair::generate_for(algorithm);
     let keys = [

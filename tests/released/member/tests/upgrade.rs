@@ -62,7 +62,7 @@ fn check_refusal(group: &mut Group) {
 }
 
 #[test]
-fn no_write_or_event_is_lost_when_an_upgrade_is_taken_back() {
+fn no_write_or_event_is_lost_when_a_partial_upgrade_is_rolled_back() {
     for stop in [Stop::Shutdown, Stop::Kill] {
         let steps = [(0, Version::New), (1, Version::New), (1, Version::Old), (0, Version::Old)];
         roll("two members upgraded, and back", stop, &steps).finish();
@@ -70,7 +70,7 @@ fn no_write_or_event_is_lost_when_an_upgrade_is_taken_back() {
 }
 
 #[test]
-fn all_members_can_go_back_while_one_holds_the_level() {
+fn all_members_can_be_downgraded_if_one_has_kept_the_format_level_from_rising() {
     for stop in [Stop::Shutdown, Stop::Kill] {
         let new = [(0, Version::NewThatHolds), (1, Version::New), (2, Version::New)];
         let old = [(1, Version::Old), (2, Version::Old), (0, Version::Old)];

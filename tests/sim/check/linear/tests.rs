@@ -160,7 +160,7 @@ fn a_read_of_the_value_of_another_key_is_found() {
 }
 
 #[test]
-fn a_read_of_a_later_write_is_found() {
+fn a_read_of_a_write_that_starts_later_is_a_violation() {
     bad(&[at(2, 0, 5).get("a", "1"), at(1, 6, 10).put("a", "1")]);
     good(&[at(2, 0, 5).get("a", "1"), at(1, 5, 10).put("a", "1")]);
 }
@@ -206,7 +206,7 @@ fn a_deleted_key_can_be_created_again() {
 }
 
 #[test]
-fn an_unknown_write_stays_after_it_was_read() {
+fn an_unanswered_write_must_stay_visible_once_it_was_read() {
     let writes = [at(1, 0, 10).put("a", "1"), unanswered(1, 11).put("a", "2")];
     let new = [at(2, 20, 30).get("a", "2"), at(3, 31, 40).get("a", "2")];
     good(&[&writes[..], &new].concat());
@@ -215,25 +215,25 @@ fn an_unknown_write_stays_after_it_was_read() {
 }
 
 #[test]
-fn an_unknown_write_may_have_no_effect() {
+fn an_unanswered_write_may_have_no_effect() {
     let writes = [at(1, 0, 10).put("a", "1"), unanswered(1, 11).put("a", "2")];
     good(&[&writes[..], &[at(2, 20, 30).get("a", "1"), at(3, 31, 40).get("a", "1")]].concat());
 }
 
 #[test]
-fn an_unknown_write_may_take_effect_late() {
+fn an_unanswered_write_may_take_effect_late() {
     let writes = [unanswered(1, 0).put("a", "1"), at(2, 10, 20).put("a", "2")];
     let reads = [at(3, 30, 40).get("a", "2"), at(3, 1000, 1001).get("a", "1")];
     good(&[writes, reads].concat());
 }
 
 #[test]
-fn an_unknown_write_has_no_effect_before_its_start() {
+fn an_unanswered_write_has_no_effect_before_its_start() {
     bad(&[unanswered(1, 10).put("a", "1"), at(2, 0, 5).get("a", "1")]);
 }
 
 #[test]
-fn an_unknown_write_takes_effect_at_most_once() {
+fn an_unanswered_write_takes_effect_at_most_once() {
     let writes = [unanswered(1, 0).put("a", "1"), at(2, 10, 20).put("a", "2")];
     let reads = [at(3, 5, 6).get("a", "1"), at(3, 30, 40).get("a", "1")];
     bad(&[&writes[..], &reads].concat());
@@ -241,7 +241,7 @@ fn an_unknown_write_takes_effect_at_most_once() {
 }
 
 #[test]
-fn an_unknown_write_needs_its_condition_to_hold() {
+fn an_unanswered_swap_takes_effect_only_if_its_condition_holds() {
     let history = |from: &str| {
         let unknown = unanswered(1, 0).swap("a", from, "2", true);
         [at(2, 0, 5).put("a", "1"), unknown, at(3, 6, 7).get("a", "2")]
@@ -251,7 +251,7 @@ fn an_unknown_write_needs_its_condition_to_hold() {
 }
 
 #[test]
-fn an_unknown_transaction_takes_either_branch() {
+fn an_unanswered_transaction_may_take_either_branch_but_not_both() {
     let unknown = |client| {
         let both = txn(&[exists("a")], &[put("b", "then")], &[put("b", "else")]);
         unanswered(client, 0).txn(both, true, &[])
@@ -267,7 +267,7 @@ fn an_unknown_transaction_takes_either_branch() {
 }
 
 #[test]
-fn two_unknown_deletes_explain_two_absences() {
+fn a_key_that_vanishes_twice_needs_two_unanswered_deletes() {
     let history = |deletes: u32| {
         let mut history: Vec<_> =
             (1..=deletes).map(|it| unanswered(it, 0).delete("a", true)).collect();
@@ -282,7 +282,7 @@ fn two_unknown_deletes_explain_two_absences() {
 }
 
 #[test]
-fn the_search_chooses_between_unknown_writes() {
+fn the_checker_finds_the_order_of_unanswered_writes_that_explains_all_replies() {
     // Each of the two unknown puts explains why the first swap failed, but only one of them leaves the other one for
     // the later read.
     let unknown = [unanswered(2, 2).put("a", "1"), unanswered(3, 3).put("a", "2")];
@@ -321,7 +321,7 @@ fn a_wrong_reply_to_a_delete_is_found() {
 }
 
 #[test]
-fn an_unknown_put_explains_a_second_delete() {
+fn an_unanswered_put_allows_a_second_successful_delete_but_not_a_third() {
     let put = [at(1, 0, 10).put("a", "1"), unanswered(4, 5).put("a", "never seen")];
     let deletes = |third| [at(2, 11, 20).delete("a", true), third];
     good(&[put.clone(), deletes(at(3, 11, 20).delete("a", true))].concat());
@@ -349,7 +349,7 @@ fn two_readers_must_see_concurrent_writes_in_the_same_order() {
 }
 
 #[test]
-fn a_read_of_half_a_transaction_is_found() {
+fn a_read_that_sees_only_half_of_a_transaction_is_a_violation() {
     let both = at(1, 0, 10).all(&[put("a", "1"), put("b", "1")], &[Did::Put, Did::Put]);
     let look = |client, start, end, a: Did, b: Did| {
         at(client, start, end).all(&[get("a"), get("b")], &[a, b])
@@ -362,7 +362,7 @@ fn a_read_of_half_a_transaction_is_found() {
 }
 
 #[test]
-fn contradicting_snapshots_are_found() {
+fn two_multi_key_reads_that_imply_opposite_write_orders_are_a_violation() {
     let puts = [at(1, 0, 100).put("a", "1"), at(2, 0, 100).put("b", "1")];
     let look = |client, a: Did, b: Did| at(client, 10, 20).all(&[get("a"), get("b")], &[a, b]);
     let one = look(3, got("1"), Did::Got(None));
@@ -374,7 +374,7 @@ fn contradicting_snapshots_are_found() {
 }
 
 #[test]
-fn a_cycle_of_two_transactions_is_found() {
+fn two_transactions_that_must_each_precede_the_other_are_a_violation() {
     let one = at(1, 0, 10).put_if(missing("a"), "b", "1", true);
     let other = |succeeded| at(2, 0, 10).put_if(missing("b"), "a", "1", succeeded);
     bad(&[one.clone(), other(true)]);
@@ -382,14 +382,14 @@ fn a_cycle_of_two_transactions_is_found() {
 }
 
 #[test]
-fn a_cycle_of_three_transactions_is_found() {
+fn three_transactions_whose_required_order_is_a_cycle_are_a_violation() {
     let step = |client, of: &str, to: &str| at(client, 0, 10).put_if(missing(of), to, "1", true);
     good(&[step(1, "a", "b"), step(2, "b", "c")]);
     bad(&[step(1, "a", "b"), step(2, "b", "c"), step(3, "c", "a")]);
 }
 
 #[test]
-fn a_serializable_read_may_be_old() {
+fn a_serializable_read_may_be_stale() {
     let writes = [at(1, 0, 10).put("a", "1"), at(1, 20, 30).put("a", "2")];
     let read = at(2, 31, 40).get("a", "1");
     bad(&[&writes[..], std::slice::from_ref(&read)].concat());
@@ -397,7 +397,7 @@ fn a_serializable_read_may_be_old() {
 }
 
 #[test]
-fn a_serializable_write_is_checked() {
+fn a_write_must_be_linearizable_even_if_it_is_marked_serializable() {
     bad(&[at(1, 0, 10).put("a", "1"), serializable(at(2, 11, 12).create("a", "2", true))]);
 }
 
@@ -510,7 +510,7 @@ fn keys_are_checked_separately_unless_a_transaction_connects_them() {
 }
 
 #[test]
-fn an_aborted_search_is_an_error() {
+fn a_search_that_exceeds_its_limit_fails_as_too_hard() {
     let history = [at(1, 0, 10).put("a", "1"), at(2, 0, 10).put("a", "2")];
     let Err(Violation::TooHard(report)) = check_within(&history, 1) else { panic!("not given up") };
     assert_eq!(report.configurations, 2);
@@ -545,7 +545,7 @@ fn a_violation_shows_where_the_search_stopped() {
 }
 
 #[test]
-fn both_checkers_agree_on_random_histories() {
+fn the_checker_agrees_with_the_reference_checker_on_random_histories() {
     let makers: [fn(&mut Dice) -> Vec<Operation>; 2] = [random::nonsense, random::nearly_right];
     for make in makers {
         let mut verdicts = [0, 0];

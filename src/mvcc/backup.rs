@@ -87,7 +87,7 @@ impl BackupReader {
         Ok(Self { header, rows, verifier: BackupVerifier::new() })
     }
 
-    /// The tables that are read.
+    /// The store (the state on disk) from which the backup is read.
     pub(crate) fn store(&self) -> Store {
         self.rows.store()
     }
@@ -171,7 +171,7 @@ impl BackupVerifier {
         self.push(chunk, |_| Ok(()))
     }
 
-    /// The description of the backup, if it was complete and correct.
+    /// Ends the verification. Returns the description of the backup, or an error if it is incomplete or damaged.
     pub(crate) fn info(self) -> Result<BackupInfo, Fault> {
         self.finish().map(|found| found.info)
     }
@@ -273,8 +273,8 @@ struct BackupTotals {
     /// The hashes of all large values that keys and changes refer to, minus those of all stored large values. The
     /// result is 0 at the end if the two match.
     large: u128,
-    /// The hashes of all pairs of key and lease in `latest`, minus those of all pairs in `lease_keys`. The result is 0
-    /// at the end if the two tables match.
+    /// The hashes of all pairs of key and lease in the current keys (table `latest`), minus those of all pairs in the
+    /// table `lease_keys`. The result is 0 at the end if the two tables match.
     attached: u128,
     first_change: Option<Position>,
     last_change: Option<Position>,
@@ -304,10 +304,10 @@ impl BackupTotals {
         }
     }
 
-    /// Adds a row. The parser has checked its checksum and content.
+    /// Adds a row to the sums and counters. The snapshot parser has already checked its checksum and content.
     fn count(&mut self, row: &SnapshotRow) -> Result<(), &'static str> {
         const WHAT: &str = "a row of the snapshot is damaged";
-        // Refuse invalid keys. If such a key was restored, its next change would stop all members.
+        // Refuse invalid keys. If one was restored, every member would fail when it applies the key's next change.
         const KEY: &str = "a row with an invalid key";
         let SnapshotRow { table, key, row } = row;
         match table {
@@ -423,7 +423,7 @@ fn of_large(key: &[u8], image: &Image) -> u128 {
     }
 }
 
-/// Hashes a large value together with its key and the position of its put.
+/// Hashes a large value together with its key and `at`, the position in the history of the put that wrote it.
 ///
 /// `value` is `Inline` only in a damaged backup whose table of large values contains a short value. No key or change
 /// can refer to such a row, so its hash keeps `BackupTotals::large` from reaching 0 and the backup is refused.

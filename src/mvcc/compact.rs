@@ -43,7 +43,7 @@ use heed::{RoTxn, RwTxn};
 use std::ops::Bound;
 
 impl Writer<'_> {
-    /// Makes history below a revision unreadable.
+    /// Applies a `Compact` command: makes the history below revision `at` unreadable. Deletes no rows yet.
     pub(super) fn compact(&mut self, at: Revision) -> Result<Applied, OpError> {
         let (compacted, current) = (self.head.compact_revision, self.head.revision);
         if at <= compacted {
@@ -56,7 +56,7 @@ impl Writer<'_> {
         Ok(Applied::Compacted { revision: current })
     }
 
-    /// Applies a `HistoryTick` command: compacts the history that is now too old.
+    /// Applies a `HistoryTick` command: compacts up to the oldest revision that an earlier tick has recorded.
     pub(super) fn history_tick(
         &mut self,
         deciding_term: u64,

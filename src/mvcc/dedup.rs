@@ -38,7 +38,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// The answer to a command. All members compute the same one.
 pub(crate) type Outcome = Result<Applied, Reason>;
 
-/// The largest answer that is kept.
+/// The size limit of a kept answer, in bytes. Of a larger answer only the revision is kept.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 /// Answers up to this size are always kept in full. Most answers contain little more than a revision.
 const SMALL_BYTES: usize = 128;
@@ -84,7 +84,7 @@ impl ClientRow {
         self.answers.iter().map(|(_, answer)| cost(answer)).sum::<usize>() + ANSWER_BYTES
     }
 
-    /// What the client and its answers add to the hash of the state.
+    /// The amount that this client and its kept answers contribute to the state's hash, which is a sum over all rows.
     pub(super) fn hash(&self, client: u64) -> u128 {
         let answers = self.answers.iter().map(|(number, it)| answer_hash(client, *number, it));
         let own = client_hash(client, self.lowest_outstanding, self.active_tick);
@@ -115,7 +115,7 @@ fn answer_hash(client: u64, number: u64, answer: &[u8]) -> u128 {
 struct Client {
     lowest_outstanding: u64,
     active_tick: u64,
-    /// What the state's hash contains for the two fields above. [`Clients::settle`] brings it up to date.
+    /// The hash of the two fields above, as last added to the state's hash. [`Clients::settle`] brings it up to date.
     hash: u128,
     /// Sorted by number.
     answers: VecDeque<KeptAnswer>,
@@ -129,7 +129,7 @@ struct KeptAnswer {
     bytes: AnswerBytes,
 }
 
-/// An encoded answer. That of a put, a delete or a lease command needs no allocation.
+/// An encoded answer. The answer to a put, a delete or a lease command fits inline and needs no allocation.
 type AnswerBytes = SmallVec<[u8; 32]>;
 
 impl KeptAnswer {
@@ -153,14 +153,14 @@ impl Client {
     }
 
     fn row(&mut self) -> ClientRow {
-        // Free the capacity that a burst of writes has left.
+        // Release the unused capacity that remains after a burst of writes.
         self.answers.shrink_to(2 * self.answers.len());
         let Self { lowest_outstanding, active_tick, .. } = *self;
         let answers = self.answers.iter().map(|it| (it.number, Bytes::copy_from_slice(&it.bytes)));
         ClientRow { lowest_outstanding, active_tick, answers: answers.collect() }
     }
 
-    /// The index of an answer in `answers`, or else the index at which to insert it.
+    /// The index in `answers` of the answer to write `number`, or else the index at which to insert that answer.
     fn find(&self, number: u64) -> Result<usize, usize> {
         match self.answers.back() {
             Some(last) if last.number < number => Err(self.answers.len()),
@@ -177,7 +177,7 @@ pub(super) type ChangedClients = Vec<(u64, Option<ClientRow>)>;
 pub(super) struct Clients {
     all: BTreeMap<u64, Client>,
     bytes: usize,
-    /// The clients that have changed since the last call of `settle`.
+    /// The clients that have changed since the last call of `settle`, so that the state's hash is outdated for them.
     unsettled: Vec<u64>,
     /// The clients that the next flush has to write.
     changed: BTreeSet<u64>,
@@ -248,9 +248,9 @@ impl Clients {
             // The answer was encoded by `keep`, so it can be decoded unless its row was damaged.
             return Ok(Some(kept.map_err(|_| Table::Dedup.corrupt(&id.to_be_bytes()))?));
         }
-        // Limit the distance from the lowest outstanding number, which also bounds the count of kept answers. A limit
-        // on that count could block the client forever: later writes fill it, the oldest write is rejected, and no
-        // answer is dropped until the oldest write has one.
+        // Limit how far a write's number may be above the lowest outstanding number. This also bounds the count of kept
+        // answers. A direct limit on that count could block the client forever: if later writes reach the limit first,
+        // the oldest write is rejected, but no answer is dropped until the oldest write is answered.
         let is_far =
             sequence.saturating_sub(client.lowest_outstanding) >= limits::OUTSTANDING_MAX as u64;
         let is_full = self.bytes > ALL_BYTES_MAX
@@ -266,7 +266,7 @@ impl Clients {
     pub(super) fn keep(&mut self, head: &mut Head, origin: &RequestOrigin, outcome: &Outcome) {
         let RequestOrigin { client: id, sequence, .. } = *origin;
         let Some(client) = self.all.get_mut(&id) else { return };
-        // The write has an answer already only with a bug that a simulation test injects on purpose.
+        // A kept answer for this write can exist only if a simulation test has injected `Bug::DuplicateApplied`.
         let Err(at) = client.find(sequence) else { return };
         let mut answer = kept(origin, outcome);
         // Small answers are exempt from the size limits, so they are kept even if large answers have used up the space.

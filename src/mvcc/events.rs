@@ -49,7 +49,7 @@ pub(crate) struct Events {
     pub(crate) next: Position,
     /// Whether the last revision in `changes` is incomplete and continues in the next step.
     pub(crate) fragment: bool,
-    /// Whether the step ended before the requested revision.
+    /// Whether the step stopped at its limit of bytes or rows before it had read all requested revisions.
     pub(crate) more: bool,
 }
 
@@ -99,7 +99,7 @@ impl<'txn> Reader<'txn> {
         }
     }
 
-    /// Reads all changes and keeps those in the range: first from the tables, then from the memtables.
+    /// Reads all changes, first on disk and then in memory (the memtables), and keeps those in the watched key range.
     fn events_of_range(
         &self,
         upto: Revision,
@@ -161,9 +161,9 @@ struct EventCollector<'step> {
     bytes_max: usize,
     rows: usize,
     bytes: usize,
-    /// The complete revisions.
+    /// The events of the revisions that this step has read to their end.
     whole: Vec<Changes>,
-    /// The revision that is being read.
+    /// The events so far of the revision that is being read.
     open: Changes,
 }
 
@@ -213,7 +213,7 @@ impl<'step> EventCollector<'step> {
         kind && self.cursor.range.contains(key)
     }
 
-    /// Adds an event if the watch wants it. Returns false if the step is full.
+    /// Adds an event if it passes the watch's filters. Returns false if it would exceed the step's byte limit.
     fn add(
         &mut self,
         at: Position,
@@ -248,7 +248,7 @@ impl<'step> EventCollector<'step> {
         self.cursor.next.sub > 0 && self.open.revision == self.cursor.next.revision
     }
 
-    /// Completes the current revision.
+    /// Moves the current revision to `whole`. Omits it if it has no events, unless it began in an earlier step.
     fn close(&mut self) {
         let events = std::mem::take(&mut self.open.events);
         if !events.is_empty() || self.is_resumed() {

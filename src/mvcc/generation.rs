@@ -46,7 +46,7 @@ const MARK: &str = "RESTORING";
 const UNTRUSTED: &str = "UNTRUSTED";
 /// The suffix of the temporary file that is written first and then renamed, to replace a file atomically.
 const DRAFT: &str = "draft";
-/// The folder of the log, or the file that says where the log is. Another module creates it.
+/// The name of the Raft log's folder, or of a file that points to a log stored elsewhere. Another module creates it.
 const LOG: &str = "raft";
 /// Other names that belong to the Raft log. The operator renames `raft` to `raft.move` to have the log moved.
 /// `raft-log` holds the log in a separate log folder.
@@ -68,7 +68,7 @@ fn numbers_above(folder: &Path, found: u64) -> Result<Arc<AtomicU64>, Fault> {
     Ok(Arc::clone(highest))
 }
 
-/// The states of a node.
+/// The numbered state folders in a node's data folder, and which of them is the current one.
 #[derive(Debug)]
 pub(crate) struct Generations {
     folder: PathBuf,
@@ -156,7 +156,7 @@ impl Generations {
         &self.folder
     }
 
-    /// The file `CURRENT`.
+    /// The file `CURRENT`, as a handle with which a running node can notice that the file was deleted or moved.
     pub(crate) fn known_file(&self) -> lmdb::KnownFile {
         lmdb::KnownFile::any_at(&self.folder.join(CURRENT))
     }
@@ -175,8 +175,8 @@ impl Generations {
         self.path(self.highest.fetch_add(1, Ordering::SeqCst) + 1)
     }
 
-    /// Makes a draft the current state. Its content must be durable. After a lack of file descriptors `CURRENT` is
-    /// unchanged, and the call can be repeated.
+    /// Makes a draft the current state. The draft's content must be durable. If the call fails because the process has
+    /// no free file descriptor, `CURRENT` is unchanged and the call can be repeated.
     pub(crate) fn publish(&self, draft: &Path) -> Result<(), Fault> {
         self.prepare(draft)?.publish()?;
         point(Point::SnapshotPublished);
@@ -224,8 +224,8 @@ impl Generations {
         remove_file(&self.folder, UNTRUSTED)
     }
 
-    /// Deletes the states that are older than the current state and closed. States that are still open remain for a
-    /// later call, as do all while the process has no free file descriptor. Returns whether a state was deleted.
+    /// Deletes the closed states that are older than the current one, and returns whether it deleted any. It leaves a
+    /// state for a later call if the state is still open, or if the process has no free file descriptor.
     pub(crate) fn remove_older(&self) -> Result<bool, Fault> {
         if !self.has_older.swap(false, Ordering::SeqCst) {
             return Ok(false);
@@ -306,14 +306,14 @@ impl RestoreFolder {
         self.0.join(name(RESTORED))
     }
 
-    /// Makes the folder usable by a node. The state must be durable and closed.
+    /// Completes the restore: writes `CURRENT` and removes `RESTORING`. The restored state must be durable and closed.
     pub(crate) fn publish(self) -> Result<(), Fault> {
         lmdb::sync_folder(&self.state())?;
         write_current(&self.0, RESTORED)?;
         self.remove_mark()
     }
 
-    /// Deletes the restored files. If this fails, the folder stays marked as incomplete.
+    /// Cancels the restore and deletes its files. If this fails, `RESTORING` stays, so nodes still refuse the folder.
     pub(crate) fn abandon(self) {
         let _ = self.clear().and_then(|()| self.remove_mark());
     }
@@ -461,7 +461,7 @@ mod tests {
 
     /// A node can delete its draft minutes after its shutdown, so a new node in the folder must not reuse the number.
     #[test]
-    fn no_number_is_used_twice_in_one_process() {
+    fn a_state_number_is_not_reused_when_one_process_reopens_the_folder() {
         let folder = tempfile::tempdir().unwrap();
         let mut given = std::collections::BTreeSet::new();
         // Both paths lead to the same folder.
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manipulated_folder_is_refused() {
+    fn a_missing_or_wrong_current_file_is_refused_and_the_state_is_kept() {
         let folder = tempfile::tempdir().unwrap();
         let states = Generations::open(folder.path()).unwrap();
         let draft = states.draft();
@@ -585,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_refuses_a_folder_with_data_and_names_it() {
+    fn a_restore_refuses_a_folder_with_member_data_and_names_the_file_in_the_way() {
         for name in ["state-000001", "state-000002", "CURRENT", "UNTRUSTED", "raft"] {
             let folder = tempfile::tempdir().unwrap();
             fs::write(folder.path().join("LOCK"), "").unwrap();

@@ -39,7 +39,7 @@ pub(super) fn of_row(kind: u8, write: impl FnOnce(&mut Vec<u8>)) -> u128 {
     })
 }
 
-/// The hash of a key for in-memory hash tables. It cannot be predicted without the seed.
+/// The hash of a key for in-memory hash tables. Without `seed`, a client cannot predict which keys collide.
 pub(super) fn seeded(seed: u64, key: &[u8]) -> u64 {
     let mut state = State::NEW;
     state.0[1] ^= seed;
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn one_changed_input_bit_changes_half_of_the_digest() {
+    fn one_changed_input_bit_changes_half_of_the_digest_bits_on_average() {
         let changed = (0..512).map(|bit| {
             let mut bytes = [7u8; 64];
             bytes[bit / 8] ^= 1 << (bit % 8);

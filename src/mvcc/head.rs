@@ -23,15 +23,15 @@ pub(super) struct Head {
     pub(super) keys: u64,
     /// The last lease id that the state machine chose for a grant without an id.
     pub(super) lease_chosen: u64,
-    /// The last id that a client got.
+    /// The last id that the state machine assigned to a client at its registration.
     pub(super) client_chosen: u64,
     /// The number of registered clients.
     pub(super) clients: u64,
-    /// The number of `ClientTick` commands so far. A client that does not write for too many ticks is forgotten.
+    /// The number of `ClientTick` commands so far. A client that does not write for too many ticks is unregistered.
     pub(super) client_ticks: u64,
     /// The revision of the state at each of the most recent `HistoryTick` commands, for compaction by age.
     pub(super) history_ticks: TickRevisions,
-    /// Whether commands that need disk space are rejected.
+    /// Whether the space alarm is raised. While it is, commands that need more disk space are rejected.
     pub(super) is_short_of_room: bool,
     /// The sum of the hashes of all keys, leases, clients and the membership.
     pub(super) rows_hash: u128,
@@ -131,12 +131,12 @@ impl Head {
         }
     }
 
-    /// Adds the hash of a new row.
+    /// Adds the hash of a new row to `rows_hash`.
     pub(super) fn add(&mut self, hash: u128) {
         self.rows_hash = self.rows_hash.wrapping_add(hash);
     }
 
-    /// Subtracts the hash of a deleted row.
+    /// Subtracts the hash of a deleted row from `rows_hash`.
     pub(super) fn subtract(&mut self, hash: u128) {
         self.rows_hash = self.rows_hash.wrapping_sub(hash);
     }

@@ -55,7 +55,7 @@ pub(super) struct Memtable {
     /// The changes by key. The map numbers its entries as they are added, which is in the order of revisions, except in
     /// a [`merged`] memtable.
     pub(super) changes: VersionedMap<MemtableChange>,
-    /// Leases by the key of their row. `None` stands for a lease that has ended.
+    /// The granted and ended leases, by their row key in the table `lease`. `None` stands for a lease that has ended.
     pub(super) leases: VersionedMap<Option<LeaseRow>>,
     /// Whether a key is attached to a lease, indexed by the row key of this pair in the table `lease_keys`.
     pub(super) attachments: VersionedMap<bool>,
@@ -70,7 +70,7 @@ pub(super) struct MemtableChange {
     pub(super) prev: Option<Image>,
     pub(super) deleted_at: Option<Position>,
     pub(super) sequence: u8,
-    /// The new value, if it is too long to be stored inline in `new`.
+    /// The bytes of the new value, if it is too long to be stored inline. `new` then has only its length and digest.
     pub(super) large: Option<Bytes>,
 }
 
@@ -105,7 +105,7 @@ impl Memtable {
         }
     }
 
-    /// Creates the next, empty memtable. It reuses the memory of earlier ones, unless this one is empty.
+    /// Creates the empty memtable that replaces this one, with room for as many keys as this one has.
     pub(super) fn successor(&self) -> Self {
         let (changes, leases) = (self.changes.successor(), self.leases.successor());
         Self { changes, leases, attachments: self.attachments.successor(), bytes: 0.into() }
@@ -120,7 +120,7 @@ impl Memtable {
         self.bytes.load(Memory::Relaxed)
     }
 
-    /// Adds to the size in memory.
+    /// Adds `bytes` to the memtable's estimate of its size in memory.
     pub(super) fn add_bytes(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, Memory::Relaxed);
     }
@@ -251,7 +251,7 @@ impl<'a> Memtables<'a> {
         self.newest(key).map(|found| self.change_at(found))
     }
 
-    /// A lease, if the memtables contain a change of it. `Some(None)` stands for a lease that has ended.
+    /// Looks up a lease by its row key. `None` if no memtable has a change of it, and `Some(None)` if it has ended.
     pub(super) fn lease(self, row_key: &[u8]) -> Option<Option<LeaseRow>> {
         self.memtables(0)
             .find_map(|(_, it, lengths)| it.leases.get(row_key, lengths.leases).copied())
@@ -265,7 +265,7 @@ impl<'a> Memtables<'a> {
         oldest.last()
     }
 
-    /// The changes from a position on with their keys, in the order of history.
+    /// The changes at or after position `from`, each with its key, from the oldest to the newest.
     pub(super) fn history(
         self,
         from: Position,
@@ -284,8 +284,8 @@ impl<'a> Memtables<'a> {
         self.merge(|it, lengths| it.changes.range(bounds, lengths.changes, |_, _| false))
     }
 
-    /// Like `changes`, but without keys that were created and deleted within one memtable, as those of locks are. They
-    /// hide no older state of the key, so a read of the newest revision does not need them.
+    /// Like `changes`, but omits keys that were created and then deleted within one memtable, as lock keys often are.
+    /// Such a key hides no older value, so a read of the newest revision does not need it.
     pub(super) fn lasting_changes(self, bounds: Bounds<'_>) -> MergedRange<'a, MemtableChange> {
         let skips = |first: &MemtableChange, newest: &MemtableChange| {
             newest.new.is_none() && first.prev.is_none()
@@ -349,10 +349,10 @@ const IS_SMALL: bool = cfg!(any(test, feature = "sim"));
 /// A memtable is merged with the next older one if the older one is at most this many times as large.
 const MERGED_RATIO: usize = 2;
 
-/// The changes that were flushed recently.
+/// A read cache of the memtables that were most recently flushed to the tables.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RecentFlushes {
-    /// The small memtables, from the newest to the oldest.
+    /// The memtables that are smaller than `INDEXED_BYTES`, from the newest to the oldest.
     small: Arc<[Arc<Memtable>]>,
     indexed: Arc<IndexedFlushes>,
     /// The position of the oldest cached change. A key whose newest change is older is not in the cache.
@@ -417,7 +417,7 @@ impl RecentFlushes {
     }
 }
 
-/// The large memtables, with one hash index for all of them.
+/// The older part of the cache of recent flushes: memtables that are no longer merged, and share one hash index.
 #[derive(Debug, Default)]
 struct IndexedFlushes {
     /// From the oldest to the newest.
@@ -455,7 +455,7 @@ impl IndexedFlushes {
         Some(&self.entry(newest?)?.value)
     }
 
-    /// The slot of a key, and the number of its newest entry if the key exists. `None` if there are no slots.
+    /// The key's slot (a free one if the key is absent) and the number of its newest entry. `None` if `slots` is empty.
     fn slot(&self, key_hash: u32, key: &[u8]) -> Option<(usize, Option<u32>)> {
         let mask = self.slots.len().checked_sub(1)?;
         let matches_key = |number: u32| self.entry(number).is_some_and(|entry| entry.key == key);

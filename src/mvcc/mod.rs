@@ -31,7 +31,7 @@
 //! Invariants
 //! - The module is deterministic: it reads no clock, draws no random numbers, and performs no network calls.
 //! - Keys, revision, log position, membership, leases, the answers kept for retried requests, and the hash change
-//!   together, in memory and on disk.
+//!   atomically, in memory and on disk.
 //! - A rejection ([`Reason`](crate::error::Reason)) is an answer, and all members give the same one. A rejected command
 //!   changes only the log position and the answers that are kept for its client.
 //! - A [`Fault`](crate::error::Fault) is an error of this member alone. It changes nothing, and the node stops.

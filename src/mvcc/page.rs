@@ -45,7 +45,7 @@ impl Reader<'_> {
         Ok((listing.kept.iter().map(bytes).collect(), listing.next.is_some()))
     }
 
-    /// The entries of a page, and the number of keys in the range.
+    /// Scans the range. Returns the candidates for the page, and the number of keys in the range if `op` asks for it.
     fn list<'op>(
         &'op self,
         op: &'op RangeOp,
@@ -71,7 +71,7 @@ impl Reader<'_> {
     }
 }
 
-/// The entries of a page during a scan.
+/// Collects the entries of a page while its range is scanned.
 ///
 /// A page has as many entries as the limits allow, but at least one. Further scanning can only push an entry further
 /// back in the sort order, so an entry that is beyond the limits can be dropped before the scan ends. The scan

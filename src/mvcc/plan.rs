@@ -43,7 +43,7 @@ pub(super) struct Plan<'op> {
     pub(super) steps: Vec<PlanStep<'op>>,
 }
 
-/// One operation.
+/// One operation of a plan. A nested transaction appears as the plan of its selected branch.
 pub(super) enum PlanStep<'op> {
     Put(&'op PutOp),
     Get(&'op GetOp),
@@ -168,9 +168,9 @@ const ENTRY_BYTES: usize = 64;
 struct Budget<'a> {
     state: &'a Reader<'a>,
     scan_limit: &'a ScanLimit,
-    /// The largest value that the state can have.
+    /// The size limit of one stored value, in bytes, at the group's format level.
     value_bytes_max: usize,
-    /// The size of the answer.
+    /// An upper bound for the size of the answer to the operations so far, in bytes.
     bytes: usize,
     /// The keys that the transaction has put, with the size of each entry.
     put: BTreeMap<&'a [u8], usize>,
@@ -188,7 +188,7 @@ pub(super) fn check_budget<'a>(
         // A single key or a single page is always within the limits.
         [PlanStep::Get(_) | PlanStep::Put(_)] => Ok(()),
         [PlanStep::Range(_)] if scan_limit.is_unlimited() => Ok(()),
-        // The transaction that takes a lock. `Budget` would accept it too, after a scan of at most `limit + 2` keys.
+        // A put, then a read of a range's first keys, as for a lock. `Budget` would accept it within `limit + 2` keys.
         [PlanStep::Put(PutOp { prev: false, .. }), PlanStep::Range(range)]
             if range.is_first_keys() && scan_limit.allows(u64::from(range.limit) + 2) =>
         {
@@ -306,7 +306,7 @@ impl<'a> Budget<'a> {
 pub(super) struct LeaseKeyCounts(BTreeMap<LeaseId, u64>);
 
 impl LeaseKeyCounts {
-    /// Notes that a key has moved from one lease to another.
+    /// Updates the cached counts when the lease of a key changes. `None` stands for no lease.
     pub(super) fn moves(&mut self, from: Option<LeaseId>, to: Option<LeaseId>) {
         if let Some(count) = from.and_then(|from| self.0.get_mut(&from)) {
             // Saturate, because the count that was read from the table `lease_keys` can be too low if that table is
@@ -318,7 +318,7 @@ impl LeaseKeyCounts {
         }
     }
 
-    /// Removes a lease that has ended.
+    /// Drops the cached count of a lease that has ended.
     pub(super) fn remove(&mut self, lease: LeaseId) {
         self.0.remove(&lease);
     }

@@ -57,7 +57,7 @@ pub(super) struct Reader<'a> {
     pub(super) compact_revision: Revision,
 }
 
-/// The state of a key in a scan. A row is decoded only if the caller needs it.
+/// The state of a key that a scan has found: an encoded row, which is decoded only on demand, or a decoded `Image`.
 pub(super) enum Scanned<'a> {
     RawRow(&'a [u8]),
     Image(Image),
@@ -133,7 +133,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The value that belongs to a state of a key.
+    /// The bytes of the value that `image` describes. A value that is not inline is fetched from memory or from disk.
     pub(super) fn value(&self, key: &[u8], image: &Image) -> Result<Bytes, Fault> {
         let length = match &image.value {
             StoredValue::Inline(value) => return Ok(value.clone()),
@@ -153,7 +153,7 @@ impl<'a> Reader<'a> {
         made.large.clone().filter(|_| made.at == at)
     }
 
-    /// Converts a state of a key to the type of the API.
+    /// Builds the public `KeyValue` for a stored state of a key, and loads its value.
     pub(super) fn key_value(&self, key: Bytes, image: &Image) -> Result<KeyValue, Fault> {
         let value = self.value(&key, image)?;
         Ok(key_value(key, image, value))
@@ -350,7 +350,7 @@ impl<'a> RowCursor<'a> {
     }
 }
 
-/// Converts a state of a key and its value to the type of the API.
+/// Builds the public `KeyValue` from a stored state of a key and its already loaded value.
 pub(super) fn key_value(key: Bytes, image: &Image, value: Bytes) -> KeyValue {
     KeyValue {
         key,
@@ -364,7 +364,7 @@ pub(super) fn key_value(key: Bytes, image: &Image, value: Bytes) -> KeyValue {
 
 /// When a transaction compares or sorts a value, each `VALUE_BYTES` of it count as one key towards the `ScanLimit`.
 const VALUE_BYTES: usize = 4096;
-/// The maximum number of keys that a write can scan.
+/// The maximum number of keys that a transaction with writes may scan. It is smaller in tests.
 pub(super) const READ_KEYS_MAX: u64 = if cfg!(test) { 20_000 } else { limits::READ_KEYS_MAX };
 
 /// The number of keys that a transaction can still scan. A transaction that writes has a limit, because every member
@@ -379,7 +379,7 @@ impl ScanLimit {
         Self { left: Cell::new(Some(READ_KEYS_MAX)) }
     }
 
-    /// No limit, because a read-only transaction does not block other transactions.
+    /// The limit for read-only transactions, which is unlimited in effect: they do not block other transactions.
     pub(super) fn for_read() -> Self {
         Self { left: Cell::new(Some(u64::MAX)) }
     }
@@ -397,7 +397,7 @@ impl ScanLimit {
         self.spend(1)
     }
 
-    /// Counts a value by its size. Breaks if the limit is exceeded.
+    /// Counts a value of `bytes` bytes as one key per `VALUE_BYTES`. Breaks if the limit is exceeded.
     pub(super) fn value(&self, bytes: usize) -> ControlFlow<()> {
         self.spend((bytes / VALUE_BYTES) as u64)
     }

@@ -93,7 +93,7 @@ impl Table {
         Self::Meta,
     ];
 
-    /// The name in the LMDB environment.
+    /// The name of this table's database in the LMDB environment.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Latest => "latest",
@@ -134,7 +134,7 @@ pub(super) trait TableRow: Layout {
         self.with_encoded(key, <[u8]>::to_vec)
     }
 
-    /// Encodes the row for `key`, and lends it to `work`.
+    /// Encodes the row for `key` into a reused buffer, and calls `work` with the encoded bytes.
     fn with_encoded<T>(&self, key: &[u8], work: impl FnOnce(&[u8]) -> T) -> T {
         with_scratch(|bytes| {
             // The checksum covers the table and the key too. One call for all bytes is faster than three.
@@ -296,7 +296,7 @@ const DELETE: u8 = 2;
 const RESTORE: u8 = 3;
 
 impl KeyChange {
-    /// The marker at the revision of a restored state.
+    /// The marker row with which the history of a state restored from a backup begins. It changes no key.
     pub(super) fn restore() -> Self {
         Self {
             key: Bytes::new(),
@@ -410,7 +410,7 @@ pub(super) struct LargeValue {
 layout!(struct LargeValue { key, value });
 
 impl LargeValue {
-    /// The key and the value in the content of a row. Decoding the whole record would copy both.
+    /// Borrows the user key and the value from the content of a row. Decoding the row would copy both.
     pub(super) fn peek(content: &[u8]) -> Option<(&[u8], &[u8])> {
         let (key, rest) = split_prefixed(content)?;
         let (value, rest) = split_prefixed(rest)?;
@@ -428,7 +428,7 @@ impl TableRow for LargeValue {
     const TABLE: Table = Table::Values;
 }
 
-/// A lease. Its deadline is not part of the state, only the leader knows it.
+/// The stored form of a lease. Its deadline is not stored, because only the leader tracks deadlines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeaseRow {
     pub(super) ttl: Duration,
@@ -513,7 +513,7 @@ pub(super) const HASHED_CLIENT: u8 = 5;
 pub(super) const HASHED_ANSWER: u8 = 6;
 
 impl Image {
-    /// What the key adds to the hash of the state.
+    /// The hash of `key` with this `Image`. The hash of the whole state is the sum of such hashes over all rows.
     pub(super) fn hash(&self, key: &[u8]) -> u128 {
         hash::of_row(HASHED_KEY, |bytes| {
             // Write the length first, so that the end of the key is unambiguous.

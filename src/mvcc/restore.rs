@@ -54,7 +54,7 @@ impl std::fmt::Debug for Restorer {
 }
 
 impl Restorer {
-    /// Starts in a folder that contains no state. The new revisions begin `bump` above those of the backup.
+    /// Starts a restore in a folder that contains no state. The new revisions begin `bump` above those of the backup.
     pub(crate) fn new(folder: &Path, map_bytes: usize, bump: u64) -> Result<Self, Fault> {
         Self::new_with(folder, map_bytes, bump, lmdb::Sync::LastCommitMayBeLost)
     }
@@ -90,7 +90,7 @@ impl Restorer {
         Ok(())
     }
 
-    /// Returns the store and the description of the backup, if the backup was complete and correct.
+    /// Completes the restore. Returns the new store and the backup's description, or an error if the backup is invalid.
     pub(crate) fn finish(self) -> Result<(Store, BackupInfo), Fault> {
         let Self { env, tables, verifier, bump, forgotten } = self;
         let VerifiedBackup { info, head, membership } = verifier.finish()?;

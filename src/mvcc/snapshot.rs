@@ -50,7 +50,7 @@ use std::path::Path;
 pub(super) const MAGIC: &[u8; 4] = b"QSNP";
 pub(super) const VERSION: u8 = 4;
 pub(super) const HEADER_BYTES: usize = MAGIC.len() + 1;
-/// Marks the trailer, in the place of a table number.
+/// The first byte of the trailer. A row has its table number in this place, so the parser can tell the two apart.
 pub(super) const TRAILER: u8 = 0xff;
 pub(super) const TRAILER_BYTES: usize = 1 + 8 + 4;
 pub(super) const ROW_HEADER_BYTES: usize = 1 + 2;
@@ -91,7 +91,7 @@ impl SnapshotReader {
         Self { view, next: Next::Rows(0, Bound::Unbounded, 0), ready, rows: 0, sum }
     }
 
-    /// The tables that are read.
+    /// The store (the state on disk) from which the snapshot is read.
     pub(crate) fn store(&self) -> Store {
         self.view.store()
     }
@@ -195,7 +195,7 @@ fn write_row(table: Table, key: &[u8], row: &[u8], out: &mut BytesMut) {
     out.extend_from_slice(row);
 }
 
-/// The error for an undamaged snapshot of another version.
+/// The error message for a snapshot that is undamaged but has a format version that this program does not support.
 pub(crate) const ANOTHER_VERSION: &str =
     "this program does not support the version of the snapshot";
 
@@ -204,7 +204,7 @@ pub(crate) const ANOTHER_VERSION: &str =
 pub(crate) enum LoadError {
     /// The stream is invalid. The sender or the connection has caused this, and not this member.
     Malformed(&'static str),
-    /// This member has failed, for example its disk.
+    /// The receiving member itself has failed, for example because of a disk error.
     Fault(Fault),
 }
 
@@ -260,7 +260,7 @@ impl std::fmt::Debug for SnapshotLoader {
 }
 
 impl SnapshotLoader {
-    /// Starts in a folder that contains no state.
+    /// Creates a loader that writes to `folder`, which must not contain a state yet.
     pub(crate) fn new(folder: &Path, map_bytes: usize) -> Result<Self, Fault> {
         Self::new_with(folder, map_bytes, lmdb::Sync::LastCommitMayBeLost)
     }
@@ -275,7 +275,7 @@ impl SnapshotLoader {
         Ok(Self { file, env, tables, stream: SnapshotParser::new(), batch_bytes: LOAD_BYTES })
     }
 
-    /// Writes smaller transactions, so that other users of the disk wait less.
+    /// Makes the loader commit after about `bytes` bytes. With smaller transactions, other users of the disk wait less.
     pub(crate) fn with_batch_bytes(self, bytes: usize) -> Self {
         assert!((1..=LOAD_BYTES).contains(&bytes), "the batch size must be within its limits");
         Self { batch_bytes: bytes, ..self }
@@ -313,7 +313,7 @@ impl SnapshotLoader {
         Ok(store)
     }
 
-    /// Writes the complete rows in one transaction.
+    /// Writes all buffered rows that have arrived completely, in one transaction.
     pub(super) fn load(&mut self) -> Result<(), LoadError> {
         let mut txn = self.env.write_txn().map_err(Fault::from)?;
         while let Some(row) = self.stream.next()? {
@@ -362,7 +362,7 @@ pub(super) struct SnapshotParser {
     sum: u32,
 }
 
-/// The current part of the stream.
+/// Which part of the stream the parser expects next, or whether it has ended or failed.
 #[derive(Debug)]
 enum Progress {
     Header,
@@ -389,7 +389,7 @@ pub(super) enum SnapshotRefusal {
     Damaged { what: &'static str, offset: u64, row: Option<(Table, Bytes)> },
 }
 
-/// A part of the stream.
+/// One parsed element of the stream: the header, a row, or the trailer.
 enum Piece {
     Header,
     Row(SnapshotRow),
@@ -443,7 +443,7 @@ impl SnapshotParser {
         }
     }
 
-    /// A refusal at the current offset.
+    /// Creates the error for damage at the parser's current offset in the stream.
     pub(super) fn damaged(
         &self,
         what: &'static str,

@@ -44,7 +44,7 @@ const READERS_SPARE: u32 = 16;
 /// A state on disk. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Store {
-    /// Declared first, so that the file is closed by the time at which the environment counts as closed.
+    /// Declared before `env` so that it is dropped first: once the environment is closed, this file must be closed too.
     file: Arc<lmdb::DataFile>,
     pub(super) env: lmdb::Env,
     pub(super) tables: Tables,
@@ -130,12 +130,12 @@ impl Store {
         self.env.force_sync().map_err(lmdb::failed(&self.env))
     }
 
-    /// The size of the file.
+    /// The size of the LMDB data file, in bytes.
     pub(crate) fn bytes(&self) -> Result<u64, Fault> {
         self.file.bytes()
     }
 
-    /// The name and the identity of the file.
+    /// The path and identity of the LMDB file, with which a running node notices that the file was deleted or replaced.
     pub(crate) fn known_file(&self) -> &lmdb::KnownFile {
         self.file.known_file()
     }
@@ -157,13 +157,13 @@ impl Store {
         txn.commit().map_err(lmdb::failed(&self.env))
     }
 
-    /// The number of write transactions.
+    /// The number of write transactions that were committed to this environment.
     #[cfg(test)]
     pub(crate) fn commits(&self) -> usize {
         self.env.info().last_txn_id
     }
 
-    /// The head and the members in the tables.
+    /// Reads the head and the group's membership from the tables, as of the last flush.
     pub(super) fn read_head(&self) -> Result<(Head, Option<MembershipRow>), Fault> {
         let txn = self.writers_txn()?;
         Ok((self.tables.meta(&txn)?, self.tables.find_meta(&txn)?))
@@ -272,7 +272,7 @@ impl StateVersion {
         Self { store, head, membership, active, frozen, recent }
     }
 
-    /// The version that is in the tables, without memtables.
+    /// Creates a version that has only the flushed data in the tables, and no memtables.
     pub(super) fn flushed(store: Store, head: Head, membership: Option<MembershipRow>) -> Self {
         let recent = RecentFlushes::default();
         Self { store, head, membership, active: None, frozen: None, recent }
@@ -404,7 +404,7 @@ fn write_latest(txn: &mut RwTxn<'_>, tables: Tables, memtable: &Memtable) -> Res
             None => {
                 tables.put(txn, key, &Tombstone { at: change.at, sequence: change.sequence })?
             }
-            // The tombstone can be missing, because compaction may have deleted it.
+            // The key was created, so remove the tombstone of an earlier delete, if compaction has left one.
             Some(_) if !was_there => tables.remove_if_exists(txn, Table::Tombstones, key)?,
             Some(_) => {}
         }

@@ -44,7 +44,7 @@ use heed::types::Bytes as Raw;
 use heed::{CommitOrAbort, PutFlags, RoTxn, RwTxn};
 use std::ops::Bound;
 
-/// One table.
+/// The LMDB handle of one table, whose keys and rows are plain bytes.
 type RawTable = heed::Database<'static, Raw, Raw>;
 
 /// The open tables of an environment. They must not be used after the environment is closed.
@@ -239,7 +239,7 @@ impl Tables {
         if change.key == key { Ok(change) } else { Err(Table::History.corrupt(key)) }
     }
 
-    /// The large value of the put at a position.
+    /// Reads from `val` the value that the put at position `at` wrote. Fails if it is missing or not of `key`.
     pub(super) fn large_value(
         &self,
         txn: &RoTxn<'_>,
@@ -364,7 +364,7 @@ pub(super) const TABLE_KEY_BYTES_MAX: usize =
 /// Marks the end of an escaped key. It sorts before an escaped zero byte, so that a key sorts before longer keys that
 /// begin with it.
 const END: [u8; 2] = [0, 1];
-/// Follows each zero byte of an escaped key.
+/// The byte that escaping inserts after each zero byte of a key, to tell that zero byte from the start of `END`.
 const ZERO: u8 = 0xff;
 
 /// Encodes a position as a row key. A change in `ev` and its large value in `val` have the same row key.
@@ -414,7 +414,7 @@ pub(super) fn parse_attachment_key(bytes: &[u8]) -> Option<(LeaseId, &[u8])> {
     Some((LeaseId::from(u64::from_be_bytes(*lease)), key))
 }
 
-/// The key in `dedup` of a client.
+/// The row key of a client in the table `dedup`.
 pub(super) fn client_key(id: u64) -> [u8; 8] {
     id.to_be_bytes()
 }
@@ -424,7 +424,7 @@ pub(super) fn parse_client_key(bytes: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(bytes.try_into().ok()?))
 }
 
-/// The key in `lease` of a lease.
+/// The row key of a lease in the table `lease`.
 pub(super) fn lease_key(id: LeaseId) -> [u8; 8] {
     id.get().to_be_bytes()
 }
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_keys_are_not_decoded() {
+    fn decoding_a_malformed_row_key_returns_none() {
         assert_eq!(parse_position_key(&[0; 11]), None);
         assert_eq!(parse_history_key(&[0; 11]), None);
         assert_eq!(parse_history_key(&[0; 14]), None);

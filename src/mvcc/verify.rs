@@ -111,7 +111,7 @@ impl<V: Borrow<View>> FullScan<V> {
         Ok(bytes)
     }
 
-    /// The hash of the rows so far.
+    /// The hash of the state, computed from the rows that were scanned so far.
     fn hash(&self) -> u128 {
         self.sum.state_hash()
     }

@@ -30,7 +30,7 @@ use std::sync::{Arc, OnceLock};
 
 /// The number of entries in a chunk of `ChunkedList`, and the minimum number of slots in a hash table.
 const CHUNK: usize = 64;
-/// How often a size can double: enough for all entry numbers.
+/// The number of chunk groups, and of hash table sizes. Each doubles the previous one, so 27 cover all `u32` numbers.
 const DOUBLINGS: usize = 27;
 
 /// The map. A newer entry of a key hides the older ones.
@@ -46,7 +46,7 @@ pub(super) struct MapEntry<V> {
     pub(super) key: Bytes,
     pub(super) value: V,
     back: Option<BackLinks>,
-    /// In the first entry of a key: the number of the key's newest entry. A range finds it here without a lookup.
+    /// The number of the key's newest entry, kept up to date only in its first entry. It saves range scans a lookup.
     newest: AtomicU32,
 }
 
@@ -70,7 +70,7 @@ impl<V> VersionedMap<V> {
         Self { entries, index: HashIndex::with_capacity(seed, keys), order: ArcSwap::default() }
     }
 
-    /// Creates the next map, with room for as many keys.
+    /// Creates an empty map with the same seed, and with room for as many keys as this map has.
     pub(super) fn successor(&self) -> Self {
         Self::new(self.seed(), self.keys())
     }
@@ -99,7 +99,7 @@ impl<V> VersionedMap<V> {
         }
     }
 
-    /// The links of a new entry. `before` is the previous entry of its key.
+    /// Computes the back links for a new entry. `before` is the number of the previous entry of its key.
     fn back_to(&self, before: u32) -> BackLinks {
         let back = |number: u32| self.entry(number).and_then(|entry| entry.back);
         let count = |number: u32| back(number).map_or(0, |back| back.count.get());
@@ -175,8 +175,8 @@ impl<V> VersionedMap<V> {
         Some(&self.entry(self.newest(key, version)?)?.value)
     }
 
-    /// The keys between two bounds in a version, in order. Leaves out each key for whose first and newest value `skips`
-    /// is true.
+    /// Iterates in order over the keys between two bounds, as of `version`. Omits a key if `skips` returns true for the
+    /// key's first value and its newest value in `version`.
     pub(super) fn range(
         &self,
         (start, end): (Bound<&[u8]>, Bound<&[u8]>),
@@ -243,12 +243,12 @@ type Positions = std::ops::Range<usize>;
 type RangeItem<'a, V> = (&'a V, &'a MapEntry<V>);
 
 impl<V> Range<'_, V> {
-    /// Adds the keys at the positions `left` of a run.
+    /// Queues a sorted run for the merge, at its first key among the positions `left` that is visible and not skipped.
     fn add(&mut self, run: Arc<[u32]>, mut left: Positions) {
         let Self { map, version, skips, .. } = *self;
         let next = left.find_map(|at| {
             let first = map.entry(run[at])?;
-            // A key that was added after `version` has no entry in it.
+            // Skip a key that was first added after `version`: that version has no entry for the key.
             let newest = map.entry(map.in_version(first.newest.load(Memory::Acquire), version)?)?;
             (!skips(&first.value, &newest.value)).then_some((&first.value, newest))
         });
@@ -298,7 +298,7 @@ impl KeyOrder {
 /// A list that grows in chunks of [`CHUNK`] entries. Entries never move.
 #[derive(Debug)]
 struct ChunkedList<T> {
-    /// Group n has 2^n chunks.
+    /// The chunks, in groups that are allocated on demand. Group n has 2^n chunks.
     groups: [Slots<Slots<OnceLock<T>>>; DOUBLINGS],
     length: AtomicU32,
 }
@@ -345,7 +345,7 @@ impl<T> ChunkedList<T> {
 #[derive(Debug)]
 struct HashIndex {
     seed: u64,
-    /// Each table is twice as large as the previous one and replaces it.
+    /// The hash table in all its sizes, each twice as large as the previous one. `current` selects the one in use.
     tables: [Slots<AtomicU64>; DOUBLINGS],
     current: AtomicUsize,
     keys: AtomicU32,
@@ -439,7 +439,7 @@ mod tests {
 
         /// The test reads the versions in random order, and compares each with a `BTreeMap`.
         #[test]
-        fn each_version_matches_a_simple_map(
+        fn each_version_reads_the_same_as_a_btree_map_with_the_same_puts(
             puts in vec((0u8..40, any::<u32>()), 0..300),
             looks in vec((any::<prop::sample::Index>(), 0u8..40, 0u8..40), 0..20),
             capacity in 0usize..300,

@@ -20,7 +20,7 @@ fn change(revision: u64, value: Option<&[u8]>) -> MemtableChange {
     MemtableChange { at, new, prev: None, deleted_at: None, sequence: 1, large: None }
 }
 
-/// A key, a revision, and the value. `None` stands for a delete.
+/// A change in a test: the key, the revision, and the new value. A value of `None` stands for a delete.
 type FlushedChange<'a> = (&'a str, u64, Option<&'a [u8]>);
 
 fn flushed(changes: &[FlushedChange<'_>]) -> Arc<Memtable> {
@@ -97,7 +97,7 @@ proptest! {
     /// The flushes have random sizes, so that memtables are merged, indexed and dropped. A lookup returns the newest
     /// change of a key, or nothing if this change was dropped.
     #[test]
-    fn a_lookup_finds_the_newest_change_or_nothing(
+    fn a_cache_lookup_never_returns_an_outdated_change(
         flushes in vec(vec((0u16..400, 0usize..3000, any::<bool>()), 1..60), 1..60),
     ) {
         let (mut recent, mut revision) = (RecentFlushes::default(), 1);

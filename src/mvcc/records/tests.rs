@@ -144,7 +144,7 @@ fn the_encoding_of_leases_and_meta_rows_does_not_change() {
 }
 
 #[test]
-fn impossible_rows_are_refused() {
+fn rows_with_an_invalid_key_or_content_fail_the_row_check() {
     for (table, key, row) in [
         (Table::History, &b"short"[..], &[][..]),
         (Table::History, b"k\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0", b"content"),

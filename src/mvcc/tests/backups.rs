@@ -130,7 +130,7 @@ fn a_backup_consists_of_a_header_and_the_snapshot() {
 }
 
 #[test]
-fn each_flipped_byte_is_refused_with_its_offset() {
+fn a_backup_with_a_flipped_bit_is_refused_with_the_offset_of_the_damage() {
     let header = whole().windows(4).position(|it| it == b"QSNP").unwrap();
     for at in 0..whole().len() {
         for bit in [0, 3, 7] {
@@ -160,7 +160,7 @@ fn each_flipped_byte_is_refused_with_its_offset() {
 }
 
 #[test]
-fn each_truncation_is_refused_with_its_offset() {
+fn a_truncated_or_extended_backup_is_refused_with_the_offset_of_the_damage() {
     for length in 0..whole().len() {
         let (offset, _) = refusal_of(inspect(&whole()[..length], 999));
         assert_eq!(offset, length as u64);
@@ -172,7 +172,7 @@ fn each_truncation_is_refused_with_its_offset() {
 }
 
 #[test]
-fn the_refusal_names_the_damaged_row() {
+fn the_error_for_a_damaged_backup_names_the_table_and_the_row() {
     let at = whole().windows(4).position(|it| it == b"last").unwrap();
     let mut bytes = whole().to_vec();
     bytes[at + 8] ^= 1;
@@ -184,7 +184,7 @@ fn the_refusal_names_the_damaged_row() {
 }
 
 #[test]
-fn the_refusal_of_another_version_names_it() {
+fn a_backup_of_another_version_is_refused_as_unreadable_and_not_as_damaged() {
     for bytes in [&b"QBKP\x02"[..], b"QBKP\x00anything"] {
         let error = Error::from(inspect(bytes, 999).unwrap_err());
         assert!(matches!(error.reason(), Reason::UnreadableFormat { .. }), "{error}");
@@ -226,7 +226,7 @@ fn a_wrong_length_reserves_no_memory() {
 /// The test leaves out one row at a time. All checksums stay correct, so the verifier can notice the loss only by
 /// comparing the rows with each other.
 #[test]
-fn undamaged_rows_of_another_state_are_refused() {
+fn a_backup_with_a_missing_row_is_refused_despite_correct_checksums() {
     let header = whole().windows(4).position(|it| it == b"QSNP").unwrap();
     let (head, stream) = whole().split_at(header);
     let all = rows_of(stream);
@@ -246,7 +246,7 @@ fn undamaged_rows_of_another_state_are_refused() {
     }
 }
 
-/// Changes a row, given its table, key and content.
+/// A function that edits a row of a backup in place. Its arguments are the table number, the key and the row's bytes.
 type Edit<'a> = dyn FnMut(u8, &mut Vec<u8>, &mut Vec<u8>) + 'a;
 
 /// A restore must refuse rows that no sequence of writes can create, even if their checksums are correct.
@@ -270,7 +270,7 @@ fn manipulated_rows_with_correct_checksums_are_refused() {
     });
     let of_the_future = edited(&mut |table, key, row| {
         if table == Table::Latest as u8 && key == b"last" {
-            // The second byte of `create_revision`.
+            // Set the second-highest byte of `create_revision`, which puts it far above the backup's revision.
             row[2] = 1;
         }
     });
@@ -345,7 +345,7 @@ fn a_restored_state_has_current_keys_and_no_history() {
 }
 
 #[test]
-fn the_same_backup_and_bump_give_the_same_state() {
+fn restoring_a_backup_twice_with_the_same_revision_bump_gives_the_same_hash() {
     let hash = |cut: usize, bump: u64| {
         let folder = tempfile::tempdir().unwrap();
         restore_in(folder.path(), whole(), cut, bump).unwrap().view().unwrap().hash()
@@ -355,7 +355,7 @@ fn the_same_backup_and_bump_give_the_same_state() {
 }
 
 #[test]
-fn a_bump_of_zero_or_too_close_to_the_maximum_is_refused() {
+fn a_restore_refuses_a_revision_bump_of_zero_or_too_close_to_the_maximum() {
     for bump in [0, 1 << 61, u64::MAX] {
         let refused = restore(whole(), bump).unwrap_err();
         assert!(matches!(refused.reason(), Reason::BadOption { .. }), "{refused}");
@@ -437,7 +437,7 @@ fn the_history_of_a_restored_state_begins_with_its_next_write() {
 }
 
 #[test]
-fn an_empty_state_and_a_restored_state_can_be_restored() {
+fn backups_of_an_empty_state_and_of_a_restored_state_can_be_restored() {
     let (bytes, info) = backup(Lab::new().view());
     assert_eq!((info.revision, info.keys), (Revision::FIRST, 0));
     let (_folder, store) = restore(&bytes, BUMP).unwrap();
@@ -484,7 +484,7 @@ proptest! {
 
     /// Runs the fuzz target `backup` on a backup with random bytes changed and its checksums corrected.
     #[test]
-    fn random_changes_with_correct_checksums_are_refused_or_restored(
+    fn a_randomly_edited_backup_with_correct_checksums_is_refused_or_restored(
         edits in proptest::collection::vec((0..whole().len(), any::<u8>()), 1..4),
         how in any::<u8>(),
     ) {

@@ -101,7 +101,7 @@ fn a_watch_reads_many_events_in_several_steps() {
 }
 
 #[test]
-fn a_revision_that_is_too_large_for_a_step_is_fragmented() {
+fn a_revision_too_large_for_one_watch_step_is_split_across_steps() {
     const KEYS: u64 = 10_000;
     let mut lab = Lab::with_map(MAP_BYTES);
     for first in (0..KEYS).step_by(1000) {
@@ -189,7 +189,7 @@ fn a_page_ends_at_its_size_limit_and_the_next_one_continues() {
 /// The newest revision deletes all keys. Compaction can free their old data only after one more write. If that data
 /// counted as used, it could keep the storage quota exceeded, and this write would be rejected forever.
 #[test]
-fn data_replaced_by_the_newest_revision_does_not_count_as_used() {
+fn data_deleted_by_the_newest_revision_does_not_count_as_used_space_after_compaction() {
     let mut lab = Lab::new();
     for number in 0..3000 {
         lab.put(&format!("{number:0200}"), "ten bytes.");
@@ -301,7 +301,7 @@ fn a_transaction_with_a_too_large_answer_is_rejected_without_effect() {
     lab.txn([], own(11), []).unwrap();
     let range = [Op::put("k9", "small")].into_iter().chain(pages(3));
     lab.txn([], range, []).unwrap();
-    // Previous values are part of the answer.
+    // The previous values that a delete returns count towards the size of the answer.
     for key in 0..12 {
         lab.put(&format!("p{key:02}"), &value);
     }
@@ -312,7 +312,7 @@ fn a_transaction_with_a_too_large_answer_is_rejected_without_effect() {
 /// A transaction deletes a small entry, or moves it back in the sort order, and then reads pages with a limit of one
 /// entry. A much larger entry takes its place in each page, and the check of the answer's size must foresee this.
 #[test]
-fn entries_that_move_into_a_page_count_for_the_answer_limit() {
+fn entries_shifted_into_a_page_by_earlier_writes_count_towards_the_answer_size_limit() {
     let mut lab = Lab::with_map(MAP_BYTES);
     let value = "v".repeat(limits::VALUE_BYTES_MAX - 100);
     lab.put("k0", "small");
@@ -360,7 +360,7 @@ fn a_write_that_scans_too_many_keys_is_rejected() {
     let revision = lab.view().revision();
     assert_eq!(lab.txn([exist()], [put(), Op::range(all()).limit(1)], []).map(drop), refused);
     assert_eq!(lab.txn([exist(), exist()], [put()], []).map(drop), refused);
-    // A short list after a put, as for a lock, is not checked in advance if its scan is certain to be short.
+    // A put and a read of a range's first keys (as for a lock) skips the size check, but must not evade the scan limit.
     let first = RangeOp { limit: 1, shows: Shows::Entries, ..RangeOp::new(KeyRange::all()) };
     let none = RangeOp { mod_revision_max: Some(Revision::from(1)), ..first.clone() };
     let long = RangeOp { limit: limit as u32 + 1, ..first.clone() };
@@ -422,7 +422,7 @@ fn deleted(count: u64) -> OpResult {
 /// All keys of a lease are deleted in one revision, so the number of keys per lease is limited. An `Expire` command
 /// that has deleted many keys leaves its remaining leases to a later command.
 #[test]
-fn a_full_lease_rejects_keys_and_an_expiry_can_leave_leases_for_later() {
+fn a_lease_at_its_key_limit_rejects_more_keys_and_its_expiry_defers_other_leases() {
     let mut lab = Lab::with_map(MAP_BYTES);
     let [full, other, last] = [lab.grant(), lab.grant(), lab.grant()];
     let limit = limits::LEASE_KEYS_MAX;

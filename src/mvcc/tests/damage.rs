@@ -96,7 +96,7 @@ fn a_page_without_count_reads_no_rows_after_its_end() {
 }
 
 #[test]
-fn a_missing_or_moved_row_is_found() {
+fn verification_detects_a_missing_row_and_a_row_under_the_wrong_key() {
     let lab = Lab::with_all_kinds_of_rows(1000);
     let store = lab.store();
     let all = rows(store);
@@ -153,7 +153,7 @@ fn a_write_that_reads_a_damaged_row_fails() {
 }
 
 #[test]
-fn a_changed_byte_in_the_file_is_never_returned() {
+fn reading_a_value_that_was_damaged_in_the_data_file_fails_as_corrupt() {
     for marker in [&b"a small value that stands in a leaf"[..], &[0xA7; 5000]] {
         let mut lab = Lab::new();
         lab.run(Op::put("a", Bytes::from_static(marker))).unwrap();
@@ -177,7 +177,7 @@ fn a_changed_byte_in_the_file_is_never_returned() {
 }
 
 #[test]
-fn a_state_of_a_newer_version_is_refused_and_not_changed() {
+fn opening_a_state_with_a_newer_schema_or_an_invalid_data_file_fails() {
     let lab = Lab::with_all_kinds_of_rows(1000);
     let newest = Format::of(Level::NEWEST);
     let newer = Format { schema: newest.schema + 1, ..newest };
@@ -195,7 +195,7 @@ fn a_state_of_a_newer_version_is_refused_and_not_changed() {
 }
 
 #[test]
-fn the_fault_for_a_row_of_a_newer_version_names_the_version() {
+fn reading_a_row_of_a_newer_version_fails_as_an_unreadable_format() {
     let lab = Lab::with_all_kinds_of_rows(1000);
     let (table, key, row) = rows(lab.store()).remove(0);
     let content = &row[1..row.len() - 4];
@@ -208,7 +208,7 @@ fn the_fault_for_a_row_of_a_newer_version_names_the_version() {
 }
 
 #[test]
-fn a_full_disk_is_a_fault_and_the_last_flush_stays_complete() {
+fn a_full_lmdb_map_is_a_storage_fault_and_the_last_flush_stays_intact() {
     let mut lab = Lab::with_map(1 << 20);
     let mut committed = lab.view().hash();
     let fault = loop {
@@ -259,15 +259,15 @@ impl Pages {
         (leaf + 12, vec![self.0[leaf + 12].wrapping_sub(2)])
     }
 
-    /// Raises the separator key of the second child of a branch page, so that lookups miss the first keys of this
-    /// child.
+    /// The damage that raises the separator key of a branch page's second child, so that lookups miss the first keys of
+    /// this child.
     fn with_late_key(&self, branch: usize) -> (usize, Vec<u8>) {
         let node = self.node(branch, 1);
         let end = node + 8 + self.short(node + 6);
         (end - 1, vec![self.0[end - 1] ^ 0x40])
     }
 
-    /// Makes the second reference of a branch page lead to its first child page.
+    /// The damage that makes the second child pointer of a branch page point to its first child.
     fn with_repeated_child(&self, branch: usize) -> (usize, Vec<u8>) {
         let [first, second] = [0, 1].map(|number| self.node(branch, number));
         (second, self.0[first..first + 6].to_vec())

@@ -74,7 +74,7 @@ fn requests_with_unknown_or_forgotten_client_ids_are_rejected() {
         age(&mut lab, 1);
         send(&mut lab, (busy, slice, slice), Op::put("busy", "1")).unwrap();
     }
-    // The client is still registered, and this write restarts its idle timeout.
+    // The idle client is still registered, so this retry is not applied again. It restarts the client's idle timeout.
     send(&mut lab, (idle, 1, 1), Op::put("idle", "2")).unwrap();
     assert_eq!(lab.get("idle").unwrap().version, 1, "it is still known");
     age(&mut lab, CLIENT_TICKS);

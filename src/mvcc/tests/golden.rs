@@ -14,7 +14,7 @@ fn rev(number: u64) -> Revision {
 }
 
 #[test]
-fn the_golden_trace() {
+fn a_fixed_sequence_of_commands_gives_the_expected_revisions_results_and_events() {
     let mut lab = Lab::new();
 
     // 0: an empty store.
@@ -67,7 +67,7 @@ fn the_golden_trace() {
     let future = Err(Reason::FutureRevision { current: rev(5) });
     assert_eq!(lab.query(Op::range("a").at(rev(6))), future);
 
-    // 8: compaction.
+    // 8: after a compaction to revision 3, that revision is readable and older ones are not.
     let compacted = |at| Err(Reason::Compacted { at: rev(at) });
     let compact = |lab: &mut Lab, at| lab.apply(Command::Compact(rev(at)));
     assert_eq!(compact(&mut lab, 3), Ok(Applied::Compacted { revision: rev(5) }));
@@ -110,7 +110,7 @@ fn the_golden_trace() {
         [format!("10: delete c was {c}, delete d was {d}")]
     );
 
-    // 13 to 15: rejections.
+    // 13 to 15: an unknown lease, `ignore_value` on a missing key, and two writes to one key are rejected.
     let put = Op::put("e", "1").lease(lease);
     assert_eq!(lab.run(put), Err(Reason::LeaseNotFound { lease }));
     assert_eq!(lab.run(Op::put("e", "").ignore_value()), Err(Reason::KeyNotFound));
@@ -120,7 +120,7 @@ fn the_golden_trace() {
     assert_eq!(lab.txn([], [k(), prefix], []), Err(Reason::DuplicateKey));
     assert_eq!(lab.view().revision(), rev(10));
 
-    // 16, 17: comparisons of missing keys.
+    // 16, 17: no value comparison holds for a missing key, and a range without keys counts as absent.
     for compare in [
         Compare::value("missing").equals("x"),
         Compare::value("missing").differs("x"),
@@ -183,7 +183,7 @@ fn edit_range(op: Op, edit: impl FnOnce(&mut crate::types::RangeOp)) -> Op {
 }
 
 #[test]
-fn the_transaction_that_kills_etcd_is_a_rejection() {
+fn a_range_delete_followed_by_an_ignore_value_put_of_a_deleted_key_is_rejected() {
     let mut lab = Lab::new();
     lab.put("b", "1");
     let outcome = lab.txn([], [Op::delete("a"..), Op::put("b", "").ignore_value()], []);
@@ -192,7 +192,7 @@ fn the_transaction_that_kills_etcd_is_a_rejection() {
 }
 
 #[test]
-fn a_put_moves_keeps_or_drops_the_lease() {
+fn a_put_replaces_or_clears_the_lease_of_a_key_unless_ignore_lease_is_set() {
     let mut lab = Lab::new();
     let (one, two) = (lab.grant(), lab.grant());
     lab.run(Op::put("k", "v").lease(one)).unwrap();
@@ -208,7 +208,7 @@ fn a_put_moves_keeps_or_drops_the_lease() {
 }
 
 #[test]
-fn a_rejection_after_earlier_operations_leaves_nothing_behind() {
+fn a_transaction_rejected_at_its_last_operation_changes_nothing() {
     let mut lab = Lab::new();
     lab.put("a", "1");
     let before = lab.view().hash();
@@ -228,7 +228,7 @@ fn a_rejection_after_earlier_operations_leaves_nothing_behind() {
 }
 
 #[test]
-fn only_the_branch_that_is_taken_must_be_possible() {
+fn an_untaken_branch_may_name_an_unknown_lease_but_not_write_a_key_twice() {
     let mut lab = Lab::new();
     let impossible = || Op::put("x", "1").lease(LeaseId::from(99));
     let outcome = lab.txn([Compare::exists("x")], [impossible()], [Op::put("y", "1")]).unwrap();
@@ -238,7 +238,7 @@ fn only_the_branch_that_is_taken_must_be_possible() {
 }
 
 #[test]
-fn a_read_of_a_revision_inside_of_a_transaction_does_not_see_its_writes() {
+fn a_read_at_an_explicit_revision_does_not_see_the_writes_of_its_transaction() {
     let mut lab = Lab::new();
     lab.put("a", "1");
     let ops = [Op::put("a", "2"), Op::put("b", "1"), Op::get("a").at(rev(2)), Op::get("a")];
@@ -254,7 +254,7 @@ fn a_read_of_a_revision_inside_of_a_transaction_does_not_see_its_writes() {
 }
 
 #[test]
-fn the_revision_of_a_nested_answer_moves_with_the_first_change() {
+fn a_nested_transaction_reports_the_new_revision_only_after_the_first_change() {
     let mut lab = Lab::new();
     let look = || Op::txn([], [Op::range(..)], []);
     let outcome = lab.txn([], [look(), Op::delete("z"), look(), Op::put("a", "1"), look()], []);
@@ -268,7 +268,7 @@ fn the_revision_of_a_nested_answer_moves_with_the_first_change() {
 }
 
 #[test]
-fn the_group_chooses_lease_ids_that_are_free() {
+fn a_grant_without_an_id_gets_a_free_lease_id_that_was_never_chosen_before() {
     let mut lab = Lab::new();
     let ttl = Duration::from_secs(60);
     let grant = |lab: &mut Lab, id: u64| {
@@ -288,7 +288,7 @@ fn the_group_chooses_lease_ids_that_are_free() {
 }
 
 #[test]
-fn a_time_to_live_is_cut_to_what_the_log_carries() {
+fn a_lease_ttl_is_rounded_down_to_milliseconds_and_rejected_if_too_large() {
     let mut lab = Lab::new();
     let fine = Duration::from_millis(5000) + Duration::from_nanos(1);
     let outcome = lab.apply(Command::Grant { id: None, ttl: fine }).unwrap();
@@ -326,7 +326,7 @@ fn leases_that_expire_together_take_one_revision_each_in_order() {
 }
 
 #[test]
-fn a_top_n_is_sorted_before_it_is_cut() {
+fn a_range_is_sorted_before_its_limit_is_applied() {
     let mut lab = Lab::new();
     for (key, value) in [("a", "3"), ("b", "1"), ("c", "2"), ("a", "0")] {
         lab.put(key, value);
@@ -363,7 +363,7 @@ fn keys_only_keeps_the_lease_and_count_only_ignores_limit_and_filters() {
 }
 
 #[test]
-fn compacting_where_a_key_was_created_again_keeps_it() {
+fn compacting_at_the_revision_that_recreated_a_key_keeps_the_key() {
     let mut lab = Lab::new();
     lab.put("k", "1");
     lab.run(Op::delete("k")).unwrap();
@@ -376,7 +376,7 @@ fn compacting_where_a_key_was_created_again_keeps_it() {
 }
 
 #[test]
-fn the_revision_survives_when_all_history_is_gone() {
+fn the_revision_survives_a_full_compaction_and_a_restart_without_any_keys() {
     let mut lab = Lab::new();
     lab.put("k", "1");
     lab.run(Op::delete("k")).unwrap();
@@ -389,7 +389,7 @@ fn the_revision_survives_when_all_history_is_gone() {
 }
 
 #[test]
-fn history_is_forgotten_ten_slices_of_time_after_it_was_the_present() {
+fn a_history_tick_compacts_up_to_the_revision_of_ten_ticks_ago() {
     let mut lab = Lab::new();
     lab.put("k", "1");
     let age = |lab: &mut Lab| {
@@ -422,7 +422,7 @@ fn history_is_forgotten_ten_slices_of_time_after_it_was_the_present() {
 }
 
 #[test]
-fn without_room_whatever_takes_none_goes_on() {
+fn the_space_alarm_rejects_puts_and_grants_but_allows_deletes_and_compaction() {
     let mut lab = Lab::new();
     let lease = lab.grant();
     lab.run(Op::put("leased", "1").lease(lease)).unwrap();
@@ -467,7 +467,7 @@ fn a_query_that_writes_is_refused() {
 }
 
 #[test]
-fn what_no_gateway_lets_through_is_a_rejection_and_no_panic() {
+fn invalid_commands_that_reach_the_state_machine_are_rejected_without_a_panic() {
     let mut lab = Lab::new();
     assert_eq!(lab.run(Op::put("", "1")), Err(Reason::EmptyKey));
     assert_eq!(lab.run(Op::put("\0a", "1")), Err(Reason::ReservedKey));
@@ -488,7 +488,7 @@ fn what_no_gateway_lets_through_is_a_rejection_and_no_panic() {
 }
 
 #[test]
-fn the_longest_keys_fit() {
+fn keys_of_the_maximum_length_can_be_written_leased_and_read() {
     let mut lab = Lab::new();
     let plain = [b'k'; 1024];
     let mut zeros = [0; 1024];
@@ -507,7 +507,7 @@ fn the_longest_keys_fit() {
 }
 
 #[test]
-fn a_log_entry_that_comes_twice_is_a_fault() {
+fn applying_the_same_log_index_twice_is_a_fault() {
     let mut lab = Lab::new();
     lab.put("a", "1");
     lab.index -= 1;

@@ -1,4 +1,4 @@
-//! A state in a temporary folder, with short methods for tests.
+//! Test helpers. `Lab` is a state machine in a temporary folder, with shorthand methods for commands and reads.
 
 use crate::api::{Applied, Command, Cursor, Position};
 use crate::error::Reason;
@@ -189,7 +189,7 @@ pub(super) fn cursor(range: impl Into<KeyRange>, from: u64) -> Cursor {
     Cursor { range: range.into(), next, puts: true, deletes: true, prev: true }
 }
 
-/// Formats an entry as `key{created,modified,version}=value`.
+/// Formats an entry as `key{created,modified,version}=value`, with `@lease` before the `=` if it has a lease.
 pub(super) fn show(kv: &KeyValue) -> String {
     let KeyValue { key, value, create_revision, mod_revision, version, lease } = kv;
     let lease = lease.map(|lease| format!("@{lease}")).unwrap_or_default();

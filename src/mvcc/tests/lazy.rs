@@ -5,12 +5,12 @@ use crate::mvcc::fuzz::tape::Tape;
 use crate::mvcc::{CommittedEntry, Core, Flush, RecentFlushes, View};
 use std::sync::Arc;
 
-/// A state whose tables are behind the applied entries.
+/// A state machine whose tables on disk can lag behind the entries that it has applied in memory.
 pub(super) struct Lazy {
     folder: tempfile::TempDir,
     pub(super) core: Core,
     flush: Option<Flush>,
-    /// The recent flushes that are still in memory.
+    /// The read cache of recently flushed changes.
     recent: RecentFlushes,
 }
 

@@ -53,7 +53,7 @@ struct Client {
     answers: BTreeMap<u64, Outcome>,
 }
 
-/// A revision that is being created.
+/// The working copy of all keys on which a command runs, with the events that the command has caused so far.
 struct Draft<'model> {
     model: &'model Model,
     keys: Keys,
@@ -569,7 +569,7 @@ impl Pair {
         self.check_state(&loaded);
     }
 
-    /// After a last flush both real states must have equal tables.
+    /// Flushes and compacts both real states completely, and checks that their tables are then equal.
     fn check_end(&mut self) {
         self.lazy.settle();
         let (lab, lazy) = (self.lab.store(), self.lazy.core.state_version().store());

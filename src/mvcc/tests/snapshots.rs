@@ -77,7 +77,7 @@ fn a_loaded_snapshot_equals_the_original_state() {
 }
 
 #[test]
-fn the_stream_does_not_depend_on_physical_compaction() {
+fn a_snapshot_is_the_same_before_and_after_compacted_rows_are_deleted() {
     let lab = lab();
     let before = stream(lab.view(), 4096);
     for rows_max in [1, 2, 5, 100] {
@@ -111,13 +111,13 @@ fn a_snapshot_of_an_empty_state_can_be_loaded() {
 }
 
 #[test]
-fn a_stream_of_a_newer_version_is_refused_without_a_fault() {
+fn a_snapshot_of_a_newer_version_is_refused_as_bad_input_and_not_as_a_local_fault() {
     let refused = load_in_new_folder(&[Bytes::from_static(b"QSNP\x05")]);
     assert!(matches!(refused, Err(LoadError::Malformed(ANOTHER_VERSION))), "{refused:?}");
 }
 
 #[test]
-fn the_bytes_of_a_stream_do_not_change() {
+fn the_encoding_of_a_snapshot_does_not_change() {
     let chunks = stream(Lab::new().view(), 1 << 20);
     let mut golden = b"QSNP\x04".to_vec();
     golden.extend(b"\x09\x00\x06format\x00\x00\x00\x09\x01\x00\x04\x00\x01");
@@ -136,7 +136,7 @@ fn the_bytes_of_a_stream_do_not_change() {
 }
 
 #[test]
-fn a_folder_with_a_state_is_refused_by_the_loader() {
+fn the_loader_refuses_a_used_folder_and_a_half_loaded_folder_cannot_be_opened() {
     let lab = lab();
     let chunks = stream(lab.view(), 1000);
     let folder = lab.close();
@@ -172,7 +172,7 @@ fn a_truncated_or_extended_stream_is_refused() {
 }
 
 #[test]
-fn reordered_repeated_and_missing_pieces_are_refused() {
+fn a_snapshot_with_reordered_repeated_or_missing_chunks_is_refused() {
     let chunks = stream(lab().view(), 500);
     assert!(load_in_new_folder(&chunks).is_ok());
     for at in 0..chunks.len() - 1 {

@@ -44,7 +44,7 @@ enum Action {
 }
 
 #[test]
-fn pauses_and_kills_at_every_point_lose_nothing() {
+fn pausing_or_killing_a_member_at_each_fault_injection_point_loses_no_data() {
     let all_points = |action| {
         let mut fired = Run::of(action).finish();
         fired.extend(Run::of(action).found_and_lead());

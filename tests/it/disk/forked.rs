@@ -26,7 +26,7 @@ async fn a_forked_child_does_not_keep_the_folder_locked_after_a_shutdown() {
 /// Otherwise the program would keep the disk space of files that the node has removed.
 #[cfg(target_os = "linux")]
 #[tokio::test]
-async fn a_started_program_inherits_no_open_file_of_the_data_folder() {
+async fn a_spawned_child_process_inherits_no_open_file_of_the_data_folder() {
     let folder = tempfile::tempdir().unwrap();
     let node = builder(folder.path()).listen("127.0.0.1:0").solo().await.unwrap();
     node.client().put("k", "v").await.unwrap();

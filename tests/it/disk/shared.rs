@@ -58,7 +58,7 @@ async fn foreign_files_in_a_data_folder_are_ignored_and_kept() {
 
 /// Each part counts alone: if the state is lost, the log still has the vote of the member.
 #[tokio::test]
-async fn a_restore_is_refused_if_any_part_of_a_member_is_left() {
+async fn a_restore_is_refused_while_the_folder_has_any_data_of_a_member() {
     let folder = tempfile::tempdir().unwrap();
     let (data, path) = (folder.path().join("data"), folder.path().join("backup"));
     let node = builder(&data).solo().await.unwrap();

@@ -97,7 +97,7 @@ async fn connect_briefly(address: &str) -> Result<Client, Error> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn clients_near_the_limit_of_open_files_are_turned_away_and_members_are_admitted() {
+async fn near_its_open_file_limit_a_member_refuses_new_clients_but_accepts_peers() {
     let mut group = three_processes();
     order(&mut group, 0, "limit 128");
     let mut clients = Vec::new();
@@ -126,7 +126,7 @@ async fn clients_near_the_limit_of_open_files_are_turned_away_and_members_are_ad
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_follower_without_descriptors_explains_refusals_and_gets_its_snapshot_later() {
+async fn a_follower_out_of_descriptors_tells_refused_clients_why_and_gets_its_snapshot_later() {
     let mut group = three_processes();
     lead(&mut group, 0);
     let client = Client::connect([&group.addresses[0]]).await.unwrap();

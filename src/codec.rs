@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_above_the_input_is_an_error() {
+    fn decoding_a_list_that_claims_more_items_than_the_input_has_fails() {
         let huge = encode(&u64::MAX);
         assert!(decode::<Vec<u64>>(&huge).is_err());
     }

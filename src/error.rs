@@ -53,7 +53,7 @@ pub struct Error(Arc<Inner>);
 struct Inner {
     reason: Reason,
     may_have_applied: bool,
-    /// Replaces the message of the reason.
+    /// If set, `Display` shows this text instead of the standard message of `reason`.
     text: Option<String>,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
@@ -105,7 +105,7 @@ pub enum ErrorKind {
     Storage,
     /// The node or client was shut down.
     Closed,
-    /// The application's own work has failed.
+    /// A closure or future that the application passed to the call has returned an error.
     Work,
 }
 
@@ -134,7 +134,7 @@ pub enum Reason {
     KeyTooLong {
         /// Its length in bytes.
         actual: u64,
-        /// The longest key that is allowed.
+        /// The length limit of a key, in bytes.
         limit: u64,
     },
     /// The key begins with a zero byte. Such keys are reserved for the group itself.
@@ -145,14 +145,14 @@ pub enum Reason {
     ValueTooLarge {
         /// Its length in bytes.
         actual: u64,
-        /// The largest value that is allowed.
+        /// The size limit of a value, in bytes.
         limit: u64,
     },
     /// The request is too large.
     RequestTooLarge {
         /// Its size in bytes.
         actual: u64,
-        /// The largest request that is allowed.
+        /// The size limit of a request, in bytes.
         limit: u64,
     },
     /// The transaction would delete too many keys. Delete them in several steps.
@@ -170,7 +170,7 @@ pub enum Reason {
     TooManyOperations {
         /// The number of comparisons or operations in the transaction.
         actual: u64,
-        /// The most that are allowed.
+        /// The maximum number that a transaction may have.
         limit: u64,
     },
     /// Two operations of the transaction would change the same key. A key can change only once per revision.
@@ -345,7 +345,7 @@ pub enum Reason {
         /// How many voters are reachable, and how many voters the group would have after the change.
         detail: String,
     },
-    /// The nodes do not agree about the initial members of the group.
+    /// The nodes that form a new group do not agree about its initial members.
     FoundersDiffer {
         /// The difference.
         detail: String,
@@ -358,7 +358,7 @@ pub enum Reason {
     NoCommonVersion,
     /// The bytes of a message or record cannot be decoded.
     Malformed {
-        /// The expected message or record.
+        /// The kind of message or record that was expected.
         what: String,
     },
     /// A stored value does not decode as the requested type, or a value to be written could not be read back.
@@ -546,13 +546,13 @@ impl Reason {
 }
 
 impl Error {
-    /// An error of a call that has had no effect.
+    /// Creates the error of a call that has had no effect: `may_have_applied` returns false.
     pub(crate) fn new(reason: Reason) -> Self {
         Self(Arc::new(Inner { reason, may_have_applied: false, text: None, source: None }))
     }
 
     /// Converts the error of the application's [work](Work). An `Error` stays as it is. Any other error becomes the
-    /// source of one with [`WorkFailed`](Reason::WorkFailed). [`Work::new`] has an example.
+    /// source of a new `Error` with [`WorkFailed`](Reason::WorkFailed). [`Work::new`] has an example.
     pub fn of_work(error: impl Into<AnyError>) -> Self {
         error.into().downcast().map(|own| *own).unwrap_or_else(|other| {
             let mut failed = Self::new(Reason::WorkFailed);
@@ -575,14 +575,14 @@ impl Error {
         self
     }
 
-    /// Replaces the message of the reason by a more exact one. The text is not sent to other processes.
+    /// Makes `Display` show `text` instead of the reason's standard message. The text is not sent to other processes.
     #[must_use]
     pub(crate) fn worded(mut self, text: String) -> Self {
         Arc::make_mut(&mut self.0).text = Some(text);
         self
     }
 
-    /// Adds the cause to the error.
+    /// Records the underlying cause, which `source()` returns and `Display` shows.
     #[must_use]
     pub(crate) fn because(
         mut self,

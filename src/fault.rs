@@ -69,7 +69,7 @@ named! {
         StartLocked, StartLogOpen, StartStateOpen, StartFounded, StartServes,
         // The group switches to newer log, storage and message formats.
         LevelRaised,
-        // The process of another member has ended.
+        // A member reacts to the end of another member's process, or to the closed connection of a client.
         LeaderEnded, SessionsEnd,
         // The leader hands the leadership over.
         HandOverBegins, HandOverArrives,

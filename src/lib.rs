@@ -21,12 +21,12 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 // A build without the feature `node` uses only the client's half of the shared modules.
 #![cfg_attr(not(all(feature = "node", unix)), allow(dead_code, unused_imports))]
-// Such a build also lacks the types of a member, to which the overview links.
+// A build without the feature `node` also lacks types such as `Node`, to which the documentation above links.
 #![cfg_attr(not(feature = "node"), allow(rustdoc::broken_intra_doc_links))]
 // docs.rs builds with a nightly compiler, which can label each optional item with its feature.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-// In this case the modules of a member are not compiled either, so that this is the only error.
+// On systems other than Unix the modules of a member are left out too, so the user sees only this error.
 #[cfg(all(feature = "node", not(unix)))]
 compile_error!(
     "a member of a quorate group needs Linux or another Unix. On Windows, either use the client alone, with \

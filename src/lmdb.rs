@@ -68,7 +68,7 @@ pub(crate) type OwnedReadTxn = heed::RoTxn<'static, WithoutTls>;
 const CLOSE_TIMEOUT: Duration =
     if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(5) };
 
-/// The folder in which a new environment is created, inside its final folder.
+/// The name of a temporary subfolder. A new environment is created there, and then moved up to its final folder.
 const DRAFT: &str = "draft";
 
 /// The version of the bundled LMDB.
@@ -112,13 +112,13 @@ impl Sync {
     }
 }
 
-/// The data file of an open environment. heed would duplicate LMDB's descriptor for each question about the file, which
-/// fails while the process has no free descriptor.
+/// An open handle of an environment's data file. It is kept because heed duplicates LMDB's descriptor for each query
+/// about the file, such as its size, and that fails while the process has no free descriptor.
 #[derive(Debug)]
 pub(crate) struct DataFile {
     file: fs::File,
     known: KnownFile,
-    /// The full scans of the file that are running.
+    /// The number of running full scans, which read every page of the file.
     pub(crate) scans: ScanCount,
 }
 
@@ -197,7 +197,7 @@ fn remove_if_there(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes the folder of an environment, also while the process has no free descriptor to list its files.
+/// Removes an environment's folder. If that fails, as without a free descriptor, deletes the known files by name.
 pub(crate) fn remove(folder: &Path) -> io::Result<()> {
     fs::remove_dir_all(folder).or_else(|error| {
         let remove_by_names = |folder: &Path| {
@@ -232,7 +232,7 @@ fn open_mapped(folder: &Path, options: Options) -> Result<Env, Fault> {
             Ok(env) => {
                 return match close_on_exec(&env) {
                     Err(fault) if lacks_descriptors(&fault) => Err(fault),
-                    // The system may have no `/dev/fd`.
+                    // Ignore other failures to set close-on-exec: the system may have no `/dev/fd`.
                     Ok(()) | Err(_) => Ok(env),
                 };
             }
@@ -364,7 +364,7 @@ mod tests {
         Options { map_bytes: 16 << 20, tables: 1, readers: 8, sync: Sync::LastCommitMayBeLost };
 
     #[test]
-    fn a_second_opening_fails_and_names_the_folder() {
+    fn opening_an_environment_twice_fails_with_an_error_that_names_the_folder() {
         let folder = tempfile::tempdir().unwrap();
         let first = open(folder.path(), SMALL).unwrap();
         let text = open(folder.path(), SMALL).unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! What reaches the application's log, and how often.
+//! Controls which log records reach the application's log, and how often.
 //!
 //! - [`LoggedCondition`] limits the records about a lasting condition, such as a member that is down. The condition is
 //!   logged when it begins, when it ends, and once a minute in between. Code that retries ten times a second would
@@ -37,7 +37,7 @@ pub(crate) struct LoggedCondition {
     has_lasted: bool,
 }
 
-/// Which record is due. `LoggedCondition` writes no records itself: the code that calls `holds` writes them.
+/// The kind of log record that the caller of `holds` must write now. `LoggedCondition` writes no records itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Due {
     /// The condition has begun.

@@ -2,8 +2,8 @@
 
 // Only rustdoc compiles this file. It also runs the programs in the documents as doctests.
 //
-// A document links to another one with the path of that file as the label, and defines the label at its end. Markdown
-// uses the first definition of a label. So the definitions that `links!` puts in front redirect the links to these modules.
+// Documents link to each other by reference-style links whose label is the file's path, defined at the document's end.
+// Markdown uses a label's first definition, so those that `links!` prepends redirect the links to these modules.
 macro_rules! documents {
     ($($module:ident: $path:literal,)*) => {
         macro_rules! links {

@@ -94,7 +94,7 @@ async fn a_write_whose_answer_is_lost_is_retried_and_applied_once() {
 /// The group needs the client id to deduplicate retries. If it forgets the id after an attempt whose answer was lost,
 /// that write fails with an unknown outcome. Other writes get a new client id and succeed.
 #[tokio::test(start_paused = true)]
-async fn a_forgotten_client_registers_again() {
+async fn a_client_registers_again_after_the_group_has_dropped_its_id() {
     let fake = Fake::new();
     let client = fake.client();
     client.put("k", "1").await.unwrap();
@@ -139,7 +139,7 @@ async fn a_write_that_is_not_polled_blocks_others_only_for_a_short_time() {
     assert_eq!(client.get("begun").await.unwrap().unwrap().version, 1);
 }
 
-/// After the deadline of a write, the client lets the group forget its answer. So a retry would not be safe.
+/// After a write's deadline the client lets the group drop the stored result, so a retry could be applied twice.
 #[tokio::test(start_paused = true)]
 async fn a_write_is_not_sent_again_after_its_deadline() {
     let fake = Fake::new();
@@ -160,7 +160,7 @@ async fn a_write_is_not_sent_again_after_its_deadline() {
 /// Without a client id the group cannot deduplicate retries, so the client must not resend a write whose answer was
 /// lost.
 #[tokio::test(start_paused = true)]
-async fn a_client_that_cannot_register_sends_each_write_once() {
+async fn a_client_that_gets_no_client_id_does_not_retry_a_write_whose_answer_is_lost() {
     let fake = Fake::new();
     let client = fake.client();
     let refused = || Fault::Refuse(Reason::TooManyClients { limit: 1 });
@@ -179,7 +179,7 @@ async fn a_client_that_cannot_register_sends_each_write_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forgotten_client_with_many_writes_registers_once() {
+async fn concurrent_writes_share_one_new_registration_after_the_group_drops_the_client_id() {
     let fake = Fake::new();
     let client = fake.client();
     client.put("k", "0").await.unwrap();
@@ -206,7 +206,7 @@ async fn many_concurrent_writes_use_one_client_id() {
 /// Each write needs a sequence number, and only `OUTSTANDING_MAX` numbers can be in use at a time. A task that writes
 /// in a loop must not take each free number ahead of the writes that are waiting.
 #[tokio::test(start_paused = true)]
-async fn waiting_writes_get_free_numbers_first() {
+async fn waiting_writes_get_free_sequence_numbers_before_new_writes() {
     let (fake, second) = (Fake::new(), Duration::from_secs(1));
     let client = fake.client();
     client.put("k", "v").await.unwrap();
@@ -274,7 +274,7 @@ async fn a_timeout_is_limited_to_one_minute() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_reads_all_pages_at_the_revision_of_the_first() {
+async fn a_range_stream_reads_all_pages_at_the_revision_of_its_first_page() {
     let fake = Fake::new();
     let client = fake.client();
     for index in 0..7 {
@@ -292,7 +292,7 @@ async fn a_stream_reads_all_pages_at_the_revision_of_the_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_supports_descending_order_limits_and_sorting() {
+async fn a_range_stream_supports_descending_order_limits_and_sorting() {
     let fake = Fake::new();
     let client = fake.client();
     for (key, value) in [("a", "3"), ("b", "1"), ("c", "2"), ("d", "1"), ("e", "5")] {
@@ -326,7 +326,7 @@ async fn a_serializable_read_is_not_older_than_what_the_client_has_seen() {
 
 /// The client sorts a stream, and the member sorts a page. Both must break ties in the same way.
 #[tokio::test(start_paused = true)]
-async fn a_stream_has_the_same_order_as_a_page() {
+async fn a_sorted_range_has_the_same_order_as_a_stream_and_as_a_single_page() {
     let fake = Fake::new();
     let client = fake.client();
     fake.commit(vec![Op::put("a", "1"), Op::put("b", "1"), Op::put("c", "0")]);
@@ -340,7 +340,7 @@ async fn a_stream_has_the_same_order_as_a_page() {
 
 /// The test compacts the revision of the first page before the second page is read.
 #[tokio::test(start_paused = true)]
-async fn a_range_is_read_again_if_its_revision_is_compacted() {
+async fn read_all_starts_again_if_its_revision_is_compacted_between_two_pages() {
     let fake = Fake::new();
     let client = fake.client();
     for n in 0..4 {
@@ -367,7 +367,7 @@ async fn a_range_is_read_again_if_its_revision_is_compacted() {
 
 /// Adding `Duration::MAX` to the current time would overflow.
 #[tokio::test(start_paused = true)]
-async fn the_longest_timeout_does_not_panic() {
+async fn a_timeout_of_duration_max_causes_no_panic() {
     let fake = Fake::new();
     let client = fake.client_within(Duration::MAX);
     fake.put("k", "v");
@@ -414,7 +414,7 @@ async fn a_map_stores_json_and_concurrent_updates_are_not_lost() {
     assert_eq!(map.entries().await.unwrap(), [("a".to_owned(), 42), ("b".to_owned(), 7)]);
     assert_eq!(map.update("b", |_| None).await.unwrap(), None);
     assert!(!map.delete("b").await.unwrap());
-    // Another client writes first, twice.
+    // Another client changes the key between the read and the write of `update`, in its first two attempts.
     let (other, mut races) = (fake.clone(), 0);
     let edit = |n: Option<u64>| {
         if races < 2 {
@@ -436,7 +436,7 @@ async fn connecting_without_endpoints_fails() {
     assert_eq!(error.kind(), ErrorKind::InvalidInput);
 }
 
-/// A request that times out while it waits for a permit is not sent.
+/// A request that times out while it waits for one of the two concurrency permits is never sent.
 #[tokio::test(start_paused = true)]
 async fn requests_beyond_the_concurrency_limit_wait() {
     let fake = Fake::new();
@@ -458,14 +458,14 @@ async fn requests_beyond_the_concurrency_limit_wait() {
     };
     let (slow, ()) = futures::future::join(slow, late).await;
     slow.unwrap();
-    // A watch needs no permit.
+    // Open watches do not count towards the concurrency limit.
     let _watches = [client.watch("a").await.unwrap(), client.watch("b").await.unwrap()];
     client.put("e", "5").await.unwrap();
 }
 
 /// The retry budget limits retries to a fraction of the requests, so that clients do not flood an unavailable group.
 #[tokio::test(start_paused = true)]
-async fn retries_are_limited_by_a_budget() {
+async fn a_retry_budget_limits_the_retries_of_writes_during_an_outage() {
     let fake = Fake::new();
     let client = fake.client();
     client.put("k", "v").await.unwrap();

@@ -82,7 +82,7 @@ impl Codec {
         }
     }
 
-    /// Encodes a value, and reads it back to check that nothing is lost. [`Map`](crate::Map) stores values so.
+    /// Encodes a value, and reads it back to check that nothing is lost. [`Map`](crate::Map) uses this method.
     ///
     /// # Errors
     ///

@@ -189,7 +189,7 @@ impl<'a> IntoFuture for WatchBuilder<'a> {
     }
 }
 
-/// Turns existing entries into changes, as if they had just been written.
+/// Turns existing entries into put events, grouped by the revision of their last write, the oldest first.
 fn by_revision(entries: Vec<KeyValue>) -> VecDeque<Changes> {
     let mut revisions = BTreeMap::<Revision, Vec<Event>>::new();
     for kv in entries {
@@ -283,7 +283,7 @@ impl Watch {
         self.client.multiplexer().position(&self.buffer)
     }
 
-    /// Asks the member how far this watch has come, and returns the revision up to which all its changes have arrived.
+    /// Requests a progress report from the member. Returns the revision up to which this watch has got all its changes.
     /// [`recv`](Self::recv) yields those without waiting, and [`position`](Self::position) is then past that revision.
     ///
     /// Without this call, the position of a watch on a quiet range can lag for many seconds. The call takes one round
@@ -296,7 +296,7 @@ impl Watch {
     /// # Errors
     ///
     /// [`Timeout`](crate::ErrorKind::Timeout) if the member does not answer within the timeout of the client. The watch
-    /// goes on. If the watch has ended, its error.
+    /// stays open in that case. If the watch has already ended, the call returns the error that ended it.
     ///
     /// ```
     /// # #[tokio::main]

@@ -1,4 +1,4 @@
-//! Buffers that are used again, so that encoding a row, a batch of the log or the input of a hash allocates nothing.
+//! Reusable buffers, so that encoding a table row, a batch of log entries or the input of a hash allocates nothing.
 
 use std::cell::Cell;
 
@@ -12,7 +12,7 @@ thread_local! {
 /// Lends an empty buffer of this thread to `work`. Calls can be nested; the inner call then gets a new buffer.
 #[inline]
 pub(crate) fn with_scratch<T>(work: impl FnOnce(&mut Vec<u8>) -> T) -> T {
-    // `try_with` fails only while the thread ends.
+    // `try_with` fails only while the thread is exiting. A new buffer is used then.
     let mut buffer = SCRATCH.try_with(Cell::take).unwrap_or_default();
     let result = work(&mut buffer);
     if buffer.capacity() <= KEPT_BYTES_MAX {
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_small_buffer_is_lent_again() {
+    fn a_scratch_buffer_is_reused_only_if_it_is_within_the_size_limit() {
         for (bytes, is_kept) in [(1000, true), (KEPT_BYTES_MAX + 1, false)] {
             with_scratch(|buffer| buffer.resize(bytes, 1));
             let (length, capacity) = with_scratch(|buffer| (buffer.len(), buffer.capacity()));

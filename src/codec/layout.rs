@@ -375,7 +375,7 @@ mod tests {
     layout!(enum Shape { 1 => Point, 2 => Circle { radius, name }, 7 => Group(shapes) });
 
     #[test]
-    fn encoded_values_are_decoded() {
+    fn a_value_is_encoded_to_the_expected_bytes_and_decoded_unchanged() {
         let shape =
             Shape::Group(vec![Shape::Point, Shape::Circle { radius: 258, name: "c".into() }]);
         let bytes = shape.to_bytes();

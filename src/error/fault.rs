@@ -35,8 +35,8 @@ impl Fault {
         Self { is_of_tables: true, ..Self::corrupt(what) }
     }
 
-    /// Clears `is_of_tables`. Use this if the damage is not in the tables that the member uses, but for example in an
-    /// unfinished copy of them.
+    /// Marks the fault as one that fetching the tables from another member does not repair. Use this if the damage is
+    /// not in the tables that the member uses, but for example in an unfinished copy of them.
     pub(crate) fn elsewhere(self) -> Self {
         Self { is_of_tables: false, ..self }
     }

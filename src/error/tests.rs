@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn the_text_has_the_reason_and_whether_the_write_may_have_applied() {
+fn an_error_message_states_the_reason_and_whether_the_write_may_have_been_applied() {
     let error = Error::new(Reason::DeadlinePassed { waited: Duration::from_secs(2) });
     assert_eq!(error.clone().to_string(), "no answer within 2s");
     let rest = Reason::DeadlinePassed { waited: Duration::from_nanos(4_999_997_206) };
@@ -16,7 +16,7 @@ fn the_text_has_the_reason_and_whether_the_write_may_have_applied() {
 /// Only `Fault::damaged` may count as damage of the state machine's tables, because a member reacts to such damage by
 /// replacing its state with that of another member.
 #[test]
-fn only_damaged_tables_are_reported_as_damage_of_tables() {
+fn only_a_fault_of_damaged_tables_counts_as_repairable_from_another_member() {
     let damaged = Fault::damaged("a row");
     assert!(damaged.is_of_tables() && !damaged.clone().elsewhere().is_of_tables());
     assert_eq!(*damaged.reason(), Reason::Corrupt { detail: "a row".to_owned() });
@@ -30,6 +30,6 @@ fn only_damaged_tables_are_reported_as_damage_of_tables() {
 }
 
 #[test]
-fn an_error_is_one_word_wide() {
+fn an_error_has_the_size_of_a_pointer() {
     assert_eq!(size_of::<Error>(), size_of::<usize>());
 }

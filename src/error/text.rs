@@ -164,7 +164,7 @@ impl fmt::Display for Reason {
     }
 }
 
-/// Rounds a time of a millisecond or more to milliseconds: the rest of a deadline of 5 s is 4.999997 s.
+/// Rounds a time of 1 ms or more to whole milliseconds, so that a message shows a 5 s timeout as 5s, not 4.999997s.
 fn rounded(time: Duration) -> Duration {
     match u64::try_from(time.as_micros()) {
         Ok(micros @ 1000..) => Duration::from_millis(micros.saturating_add(500) / 1000),

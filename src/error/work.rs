@@ -1,4 +1,4 @@
-//! The errors of work that the application gives to a call, such as `Election::run_as_leader`.
+//! The error type of *work*: the application's closure or future, passed to a call such as `Election::run_as_leader`.
 //!
 //! Applications write such work in two ways, and both have to compile without a type annotation:
 //!
@@ -55,7 +55,7 @@ pub trait DefaultsTo<E> {}
 impl<T, E> DefaultsTo<E> for T {}
 
 impl<F, E> Work<F, E> {
-    /// Wraps the future of a recipe's own call that runs the application's work.
+    /// Wraps a future that runs the application's work. Use it to write your own function like `Session::try_run`.
     ///
     /// ```
     /// use quorate::{DefaultsTo, Error, Result, Session, Work};

@@ -401,7 +401,7 @@ impl Audit {
     }
 }
 
-/// The nodes of a page, in the order of the offset list.
+/// Parses the entries (LMDB's *nodes*) of page number `at`, in offset-list order. Fails if they overlap or overrun.
 fn nodes(at: u64, page: &[u8], kind: u16) -> Result<Vec<Node<'_>>, Finding> {
     let (lower, upper) = (usize::from(short(&page[12..])), usize::from(short(&page[14..])));
     // In a page of 64 KiB, `upper` is 0 for the end of the page, because that offset does not fit into 16 bits.
@@ -427,7 +427,7 @@ fn nodes(at: u64, page: &[u8], kind: u16) -> Result<Vec<Node<'_>>, Finding> {
     }
 }
 
-/// A node, and its length in bytes; `None` if it extends beyond the page or has unknown flags.
+/// Parses one entry of a page, and returns its length too; `None` if it extends beyond the page or has unknown flags.
 fn node(bytes: &[u8], kind: u16) -> Option<(Node<'_>, usize)> {
     let (size, flags, key_bytes) = (word(bytes), short(&bytes[4..]), short(&bytes[6..]));
     let key = bytes.get(NODE_HEAD..NODE_HEAD + usize::from(key_bytes))?;
@@ -556,7 +556,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::print_stdout, reason = "a failure can be repeated with the printed seed")]
-    fn every_file_that_lmdb_writes_passes_and_damage_never_causes_a_panic() {
+    fn the_audit_accepts_files_that_lmdb_wrote_and_never_panics_on_damaged_ones() {
         use std::os::unix::fs::FileExt;
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("data.mdb");
@@ -594,7 +594,7 @@ mod tests {
             set(at, whole[at]);
         }
         assert!(found > 0, "none of 400 flipped bits was found");
-        // A truncated file.
+        // A file cut in half fails the audit. One cut inside its first meta page passes: LMDB itself refuses it.
         std::fs::write(&file, &whole[..whole.len() / 2]).unwrap();
         audit(&file, Depth::Small).unwrap_err();
         std::fs::write(&file, &whole[..100]).unwrap();

@@ -40,8 +40,8 @@ pub(crate) fn disk_fault(context: String, path: &Path, error: io::Error) -> Faul
     Fault::disk(text, error)
 }
 
-/// Whether the process or the system had no free file descriptor. Then a file was not opened, and no write or sync has
-/// failed.
+/// Whether the process or the system had no free file descriptor. Such a fault only means that a file could not be
+/// opened: no write or sync has failed.
 pub(crate) fn lacks_descriptors(fault: &Fault) -> bool {
     let error = fault.source().and_then(|source| source.downcast_ref::<io::Error>());
     matches!(error.and_then(Errno::from_io_error), Some(Errno::MFILE | Errno::NFILE))
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn an_io_error_on_a_disk_with_free_space_is_reported_as_it_is() {
+    fn an_io_error_on_a_disk_with_free_space_is_not_reported_as_a_full_disk() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(DATA);
         let fault = lmdb_fault("write", &path, heed::Error::Io(Errno::IO.into()));

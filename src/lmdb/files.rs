@@ -63,7 +63,7 @@ pub(crate) fn sync_folder(folder: &Path) -> Result<(), Fault> {
     OpenFolder::open(folder)?.sync()
 }
 
-/// A folder that can be synced while the process has no free file descriptor.
+/// A folder that is kept open, so that it can be synced even while the process has no free file descriptor.
 #[derive(Debug)]
 pub(crate) struct OpenFolder {
     path: PathBuf,
@@ -98,11 +98,11 @@ fn draft_of(path: &Path) -> PathBuf {
     path.with_extension("draft")
 }
 
-/// The new content of a file, in a temporary file beside it. The two halves of [`replace_file`].
+/// A file's new content in a temporary file beside it. `write` and `publish` are the two steps of [`replace_file`].
 #[derive(Debug)]
 pub(crate) struct FileDraft {
     path: PathBuf,
-    /// Opened before the rename, so that no lack of descriptors can keep the rename from being synced.
+    /// The parent folder. It is opened before the rename, so that the sync afterwards needs no new file descriptor.
     folder: Option<OpenFolder>,
 }
 
@@ -121,8 +121,8 @@ impl FileDraft {
         Ok(Self { path: path.to_owned(), folder: path.parent().map(OpenFolder::open).transpose()? })
     }
 
-    /// Gives the draft the name of the file. If this fails, it is unknown which content the file has after a loss of
-    /// power.
+    /// Renames the draft to `path`, and syncs the folder. If this fails, it is unknown which content the file has after
+    /// a loss of power.
     pub(crate) fn publish(self) -> Result<(), Fault> {
         fs::rename(draft_of(&self.path), &self.path).map_err(cannot("write", &self.path))?;
         point(Point::FileRenamed);

@@ -1,8 +1,8 @@
 //! Notices that a file of a running member was deleted, moved or replaced.
 //!
 //! An open file can still be written and synced after its name is gone, so no write fails. But a restart finds the
-//! files by their names, and would lack everything that was written. A [`KnownFile`] remembers a name and the file that
-//! it led to. The check needs no file descriptor.
+//! files by their names, and would lack everything that was written. A [`KnownFile`] remembers a path and the inode
+//! that the path referred to. The check needs no file descriptor.
 
 use crate::error::{Fault, Reason};
 use std::os::unix::fs::MetadataExt;
@@ -12,17 +12,17 @@ use std::{fs, io};
 /// The name of the lock file of a folder.
 pub(super) const LOCK: &str = "LOCK";
 
-/// A name at which the next start expects a file.
+/// A path at which the member expects a file when it restarts, and the identity of that file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KnownFile {
     /// Absolute, because the process may change its working directory.
     path: PathBuf,
-    /// The device and the inode of the file. `None` if any file may have the name.
+    /// The device and the inode of the file. `None` if the check only requires that some file exists at the path.
     identity: Option<(u64, u64)>,
 }
 
 impl KnownFile {
-    /// The file that is at `path` now. The caller keeps it open, so that no other file can get its inode.
+    /// Remembers the file that is at `path` now. The caller keeps it open, so that no other file can get its inode.
     pub(crate) fn at(path: &Path) -> Self {
         Self { identity: identity(path).ok(), ..Self::any_at(path) }
     }
@@ -32,15 +32,15 @@ impl KnownFile {
         Self::at(&folder.join(LOCK))
     }
 
-    /// A file that has to exist, and that may be replaced.
+    /// Remembers only the path: `check` then requires a file there, but allows that it was replaced.
     pub(crate) fn any_at(path: &Path) -> Self {
         Self { path: path::absolute(path).unwrap_or_else(|_| path.to_owned()), identity: None }
     }
 
-    /// Fails if the name leads to no file, or to another one. Blocks while the disk stalls.
+    /// Fails if the file at the path is missing or was replaced. Blocks while the disk stalls.
     pub(crate) fn check(&self) -> Result<(), Fault> {
         use io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
-        // A simulation rewrites the folders of its members.
+        // Skip the check in a simulation, which itself replaces files in the folders of its members.
         #[cfg(feature = "sim")]
         if crate::sim::world().is_some() {
             return Ok(());
@@ -58,7 +58,7 @@ impl KnownFile {
         }
     }
 
-    /// `lost` is the file, or the folder with which it has gone.
+    /// Builds the fault, with advice for the operator. `lost` is the file, or its topmost missing parent folder.
     fn fault(&self, lost: &Path, what: &str) -> Fault {
         let advice = if lost == self.path && lost.ends_with(LOCK) {
             "this file has no data, so if the other files are unchanged, start the member again"

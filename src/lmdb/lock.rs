@@ -38,7 +38,7 @@ impl FolderLock {
         }
     }
 
-    /// The lock file. The lock keeps other nodes out only as long as this file has its name.
+    /// The lock file. The lock keeps other nodes out only as long as this file is not deleted, moved or replaced.
     pub(crate) fn known_file(&self) -> &KnownFile {
         &self.known
     }

@@ -10,8 +10,8 @@
 //! ```
 //!
 //! Invariants
-//! - Before an environment is opened, the file is rewritten if it has holes. A loss of power or an earlier version of
-//!   quorate may have left holes.
+//! - Before an environment is opened, the file is rewritten if it has *holes* (parts without disk space). A loss of
+//!   power or an earlier version of quorate may have left holes.
 //! - A file that is large enough and has no holes is not rewritten. A tool such as `mdb_stat` may have the file open,
 //!   and a rewrite (read, then write back) could undo the tool's concurrent change of a reader slot.
 
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reader_table_has_no_holes_after_an_opening() {
+    fn opening_an_environment_allocates_disk_space_for_the_whole_reader_table() {
         let folder = tempfile::tempdir().unwrap();
         assert!(open_and_close(folder.path(), OPTIONS) >= OPTIONS.readers);
         assert_no_holes(folder.path(), OPTIONS.readers);
@@ -145,7 +145,7 @@ mod tests {
     /// Another process may be changing the table, and a rewrite could undo that change.
     #[test]
     #[cfg(target_os = "linux")]
-    fn a_reader_table_without_holes_is_not_written_again() {
+    fn a_fully_allocated_reader_table_file_is_not_rewritten() {
         let folder = tempfile::tempdir().unwrap();
         open_and_close(folder.path(), OPTIONS);
         let table = folder.path().join(TABLE);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn filling_the_holes_of_the_reader_table_keeps_its_content() {
+    fn allocating_disk_space_for_the_reader_table_keeps_its_content() {
         let folder = tempfile::tempdir().unwrap();
         let table = folder.path().join(TABLE);
         fs::write(&table, [7; 5000]).unwrap();

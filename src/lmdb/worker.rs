@@ -166,7 +166,7 @@ mod tests {
     use std::sync::Mutex;
 
     #[test]
-    fn a_worker_handles_everything_in_order_before_it_ends() {
+    fn a_worker_handles_all_queued_messages_in_order_before_join_returns() {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let sink = Arc::clone(&seen);
         let worker = Worker::spawn("test", move |batch: Vec<u32>| {
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_ends_the_worker_with_its_cause() {
+    fn a_panic_in_the_handler_ends_the_worker_and_is_reported_as_the_cause() {
         let worker =
             Worker::spawn("test", |batch: Vec<u32>| assert!(batch.is_empty(), "not empty"))
                 .unwrap();

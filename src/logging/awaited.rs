@@ -1,14 +1,14 @@
-//! What a start is waiting for. Each step of the start describes its wait here, and `node/waiting.rs` logs the latest
-//! description if the start takes long. So the steps need no timers, and a step that hangs is reported too.
+//! What a starting node is waiting for. Each step of the start describes its wait here, and `node/waiting.rs` logs the
+//! latest description if the start takes long. So the steps need no timers, and a step that hangs is reported too.
 
 use crate::poison::IgnorePoison;
 use std::sync::{Arc, Mutex};
 
-/// The next step for an operator whose group has no majority.
+/// The advice that log messages give to an operator whose group has no majority.
 pub(crate) const IF_NO_MAJORITY: &str = "Start the members that are down. If a majority of the voters has lost its data, \
      make a new group with `quorate recover` from a member that is left, or from a backup";
 
-/// The end of the sentence "the start waits for", followed by the next step. All clones share it.
+/// A log text that completes "the start waits for …", followed by advice for the operator. Clones share the text.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Awaited(Arc<Mutex<String>>);
 

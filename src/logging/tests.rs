@@ -52,7 +52,7 @@ async fn a_condition_is_logged_when_it_begins_when_it_ends_and_once_a_minute() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_condition_shorter_than_its_patience_is_not_logged() {
+async fn a_condition_that_ends_before_its_minimum_duration_is_not_logged() {
     let mut episode = LoggedCondition::new(SECOND);
     for _ in 0..100 {
         assert_eq!(episode.holds(), None);
@@ -96,7 +96,7 @@ fn work() {
 }
 
 #[test]
-fn an_application_that_wants_info_gets_no_records_of_the_libraries() {
+fn a_subscriber_at_info_level_gets_no_records_of_openraft_or_tarpc() {
     let records = Records::up_to(Level::INFO);
     with_default(records.clone(), work);
     let target = "WARN quorate::logging::tests:";
@@ -105,7 +105,7 @@ fn an_application_that_wants_info_gets_no_records_of_the_libraries() {
 }
 
 #[test]
-fn an_application_that_wants_debug_gets_the_records_of_the_libraries() {
+fn a_subscriber_at_debug_level_gets_the_records_of_openraft_and_tarpc() {
     let records = Records::up_to(Level::DEBUG);
     with_default(records.clone(), work);
     assert_eq!(records.containing(&["a message"]).len(), 2);
@@ -115,7 +115,7 @@ fn an_application_that_wants_debug_gets_the_records_of_the_libraries() {
 
 /// tracing caches for each callsite whether it is enabled. A first use under `quiet` must not cache "disabled".
 #[test]
-fn silence_does_not_disable_the_callsite_for_the_application() {
+fn a_callsite_first_reached_while_records_are_discarded_still_logs_afterwards() {
     let records = Records::up_to(Level::INFO);
     let log = || info!(target: "tarpc", "at one place");
     with_default(records.clone(), || {
@@ -140,7 +140,7 @@ impl<S: Subscriber> Layer<S> for Counter {
 /// remembers its "no" until the next record. That stale answer must not make the layer drop the INFO record that
 /// follows.
 #[test]
-fn an_application_with_a_level_per_layer_loses_no_record_after_a_call() {
+fn a_subscriber_with_per_layer_filters_loses_no_record_after_a_call_of_quiet() {
     let (terminal, file) = (Counter::default(), Counter::default());
     let application = Registry::default()
         .with(terminal.clone().with_filter(LevelFilter::INFO))

@@ -78,13 +78,13 @@ pub(crate) struct Batch {
     pub(crate) outcomes: Vec<Option<Outcome>>,
     /// The newest revision.
     pub(crate) revision: Revision,
-    /// The memtable with the changes of keys, and the numbers of these changes in it.
+    /// The memtable that holds this batch's changes of keys, and their index range in its list of changes.
     changes: (Arc<Memtable>, Range<u32>),
     /// The changes of leases, in order. The leader needs them to track the deadlines of leases.
     pub(crate) leases: Vec<LeaseChange>,
     /// The new compact revision, if the entries changed it.
     pub(crate) compacted: Option<Revision>,
-    /// The hash after each entry whose index is a multiple of [`HASH_CHECKPOINT_INTERVAL`].
+    /// The hash of the state after each entry whose index is a multiple of [`HASH_CHECKPOINT_INTERVAL`].
     pub(crate) checkpoints: Vec<HashCheckpoint>,
 }
 
@@ -139,8 +139,8 @@ impl std::fmt::Debug for Core {
 }
 
 impl Core {
-    /// Continues from the state in the tables of a store. The seed randomizes the hash table of the memtable, so that
-    /// clients cannot choose keys that collide.
+    /// Creates a `Core` that starts from the state in the tables of `store`. The seed randomizes the hash table of the
+    /// memtable, so that clients cannot choose keys that collide.
     pub(crate) fn new(store: Store, seed: u64) -> Result<Self, Fault> {
         let (head, membership) = store.read_head()?;
         let txn = store.writers_txn()?;
@@ -258,7 +258,7 @@ impl Core {
     /// slow, so the caller can do that on another thread.
     pub(crate) fn flushed(&mut self, recent: RecentFlushes) -> impl Send + use<> {
         if self.active.is_empty() {
-            // The writes have paused. The successor of an empty memtable has a small hash table.
+            // No writes came during the flush. Free memory: the successor of an empty memtable has a small hash table.
             self.active = Arc::new(self.active.successor());
         }
         (self.frozen.take(), std::mem::replace(&mut self.recent, recent))
@@ -335,7 +335,7 @@ impl<'core> Writer<'core> {
         if self.head.is_short_of_room && proposal.summary.needs_space {
             return Err(Reason::NoSpace.into());
         }
-        // No rule can reject a plain put, so it needs no plan.
+        // A plain put (one key; no condition, lease or option) cannot be rejected, so it skips a transaction's checks.
         if let Some(put) = proposal.plain_put() {
             self.put(&put)?;
             self.end_revision();
@@ -378,8 +378,8 @@ impl<'core> Writer<'core> {
     }
 
     fn transaction(&mut self, txn: &TxnOp, is_valid: bool) -> Result<TxnOutcome, OpError> {
-        // Do not rely on the member that received the request: an invalid transaction would stop every member, again
-        // after each restart. `is_valid` means that this process has already run `check_txn` with success.
+        // Validate again here, whatever the receiving member checked: an invalid transaction would stop every member,
+        // again after each restart. `is_valid` means that `check_txn` has already passed in this process.
         if !is_valid {
             check_txn(txn)?;
         }
@@ -500,7 +500,7 @@ impl<'core> Writer<'core> {
         self.change(key, change);
     }
 
-    /// Adds one change to the memtable and to the hash.
+    /// Adds one change to the memtable, and updates the state hash, the key count and the key's lease attachment.
     fn change(&mut self, key: Bytes, change: MemtableChange) {
         let head = &mut *self.head;
         if let Some(prev) = &change.prev {
@@ -548,7 +548,7 @@ impl<'core> Writer<'core> {
         if self.changes == 0 { self.head.revision } else { self.head.revision.next() }
     }
 
-    /// The position of the next change.
+    /// The position of the next change in the history: its revision, and its index within that revision.
     fn position(&self) -> Position {
         Position { revision: self.head.revision.next(), sub: self.changes }
     }

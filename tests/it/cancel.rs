@@ -201,7 +201,7 @@ async fn dropped_reads_have_no_effect() {
 
 /// Dropping `watch()` or `recv()` neither loses nor repeats an event.
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_watch_calls_lose_and_repeat_no_event() {
+async fn dropped_watch_calls_neither_lose_nor_repeat_an_event() {
     const CHANGES: usize = 200;
     let setup = Setup::start().await;
     for client in &setup.clients {
@@ -240,7 +240,7 @@ async fn dropped_watch_calls_lose_and_repeat_no_event() {
 
 /// Dropping `changed()` of a mirror or configuration does not lose a change.
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_waits_of_mirrors_and_configurations_lose_no_change() {
+async fn dropping_the_changed_future_of_a_mirror_or_config_loses_no_change() {
     let setup = Setup::start().await;
     for client in &setup.clients {
         client.put("c/0", "1").await.unwrap();
@@ -477,7 +477,7 @@ async fn dropped_and_repeated_membership_changes_happen_once() {
 
 /// Founders whose `form` is dropped and repeated still found exactly one group.
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_and_repeated_founding_creates_one_group() {
+async fn dropped_and_repeated_form_calls_create_exactly_one_group() {
     let (folder, addresses) = (tempfile::tempdir().unwrap(), addresses(3));
     let form = async |founder: usize| {
         let data = folder.path().join(founder.to_string());

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 /// A client that knows one endpoint learns the others, and continues its calls through them. No write is lost or
 /// applied twice, a watch delivers each event, and a session survives.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_continues_through_other_members() {
+async fn a_remote_client_continues_through_other_members_when_its_member_stops() {
     let mut group = Nodes::start(3).await;
     let client = Client::connect([group.addresses[0].clone()]).await.unwrap();
     let session = client.session(Duration::from_secs(20)).await.unwrap();
@@ -81,7 +81,7 @@ async fn a_call_leaves_an_endpoint_that_hangs() {
 
 /// Tests that mostly wait for timeouts. They run at the same time.
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_leave_endpoints_that_do_not_help() {
+async fn clients_fail_over_from_hung_or_unusable_endpoints_or_report_why_they_cannot() {
     join_all([
         watches_leave_an_endpoint_that_hangs().boxed(),
         calls_with_short_timeouts_leave_an_endpoint_that_hangs().boxed(),
@@ -227,7 +227,7 @@ async fn connecting_waits_until_the_group_starts() {
 
 /// A load balancer closes idle connections. Calls, watches and sessions continue without an error.
 #[tokio::test(flavor = "multi_thread")]
-async fn closed_connections_are_opened_again() {
+async fn a_client_reconnects_without_an_error_after_its_connections_are_closed() {
     let group = Nodes::start(1).await;
     let proxy = Proxy::to(&group.addresses[0]).await;
     let client = Client::connect([proxy.address.clone()]).await.unwrap();

@@ -1,4 +1,4 @@
-//! The keys that a recipe attaches to a session: their unique names, and their deletion by a destructor.
+//! The keys that a recipe, such as a lock, attaches to a session: their unique names, and their background deletion.
 
 use super::{KeyNumbers, Session};
 use crate::api;
@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The last part of a key that no other contender uses. Made by [`Session::key_suffix`].
+/// A suffix that makes a key unique among the keys of all sessions. Made by [`Session::key_suffix`].
 ///
 /// It is displayed as the id of the session's lease and a number, both in hexadecimal digits: `00000000000000a7-0`.
 /// [`Client::force_out`](crate::Client::force_out) recognizes the keys that end in a slash and such a suffix.
@@ -31,7 +31,7 @@ impl KeySuffix {
     /// key is in flight.
     ///
     /// This is optional. A deleted key stays in the history until a compaction, and reads of its range have to skip it.
-    /// So a busy recipe is faster if it uses few different keys.
+    /// So code that often creates and deletes keys, such as a lock, is faster if it reuses their names.
     pub fn reuse(self) {
         *self.numbers.free.lock().ignore_poison() = Some(self.number);
     }
@@ -70,7 +70,7 @@ impl Session {
     pub fn delete_in_background(&self, key: impl AsRef<[u8]>, created: Option<Revision>) {
         let (client, key) = (self.client(), key.as_ref());
         let whole = client.sender().namespace().key(Bytes::copy_from_slice(key));
-        // An invalid key cannot exist, and its deletion would fail the call that it shares with other cleanups.
+        // Skip an invalid key: it cannot exist, and its deletion would fail the whole batch of background deletions.
         if !client.is_forked() && api::check_key(key).and(api::check_key(&whole)).is_ok() {
             client.keep_alive().delete(&self.inner.state, whole, created);
         }

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 
 /// How long all destructors of one client together wait for the group.
 const WAIT_MAX: Duration = Duration::from_millis(500);
-/// Once the destructors have waited this long, they leave their cleanups to the destructor of the last session. A
-/// connection for each of a thousand sessions would take longer than [`WAIT_MAX`].
+/// After the destructors have waited this long in total, they only queue their cleanups, and the last session's
+/// destructor sends them. One connection for each of 1,000 sessions would take longer than [`WAIT_MAX`].
 const SINGLY_MAX: Duration = Duration::from_millis(100);
 
 /// The cleanups of one remote client that no task can send any more.
@@ -45,13 +45,13 @@ impl LastCleanups {
         self.state.lock().ignore_poison().sessions += 1;
     }
 
-    /// Records that the last clone of a session was dropped. Blocks only if [`Self::send`] has left cleanups.
+    /// Records that the last clone of a session was dropped. Blocks only to send cleanups queued by [`Self::send`].
     pub(super) fn note_dropped(&self) {
         self.state.lock().ignore_poison().sessions -= 1;
         self.send([]);
     }
 
-    /// Sends cleanups, and blocks until the group has answered.
+    /// Sends cleanups and blocks until the answer. After `SINGLY_MAX` of waiting, only queues them if sessions remain.
     pub(super) fn send(&self, cleanups: impl IntoIterator<Item = Cleanup>) {
         // The lock is held during the wait, so that destructors on several threads share one limit.
         let mut state = self.state.lock().ignore_poison();
@@ -60,7 +60,7 @@ impl LastCleanups {
             return;
         }
         let mut cleanups = std::mem::take(&mut state.cleanups);
-        // Without this check, a process with many clients would wait for an unreachable group once for each of them.
+        // Skip leases that expire now anyway. Otherwise each client of a process would wait for an unreachable group.
         cleanups.retain(|cleanup| !cleanup.session.is_past_deadline());
         let left = WAIT_MAX.saturating_sub(state.waited);
         if cleanups.is_empty() || left.is_zero() {

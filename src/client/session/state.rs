@@ -51,7 +51,7 @@ pub(crate) struct SessionState {
     liveness: watch::Sender<Liveness>,
     /// Why the latest renewal failed, if it did.
     last_error: Mutex<Option<Error>>,
-    /// Whether an operator may have moved the keys to another lease, so that they outlive the session.
+    /// Whether `Client::force_out` may have moved the session's keys to another lease, so that they outlive it.
     may_be_forced_out: AtomicBool,
 }
 
@@ -70,7 +70,7 @@ enum Liveness {
 }
 
 impl SessionState {
-    /// The state after a lease was granted. The request for it was sent at `sent`.
+    /// Creates the state of a session whose lease was just granted. `sent` is when the grant request was sent.
     pub(super) fn new(lease: LeaseId, ttl: Duration, sent: Instant) -> Self {
         let liveness = Liveness::Alive { deadline: deadline(sent, ttl), closed: None };
         let (process, liveness) = (ProcessId::current(), watch::Sender::new(liveness));
@@ -150,8 +150,8 @@ impl SessionState {
         self.lose_because(cause);
     }
 
-    /// Whether other clients may wait for the deletion of this session's keys. The keys of a lost session end with its
-    /// lease. The exception is `Client::force_out`, which keeps them until the holder deletes them or its deadline passes.
+    /// Whether the client must still delete this session's keys, for which others may wait. A lost session's keys end
+    /// with its lease, unless `Client::force_out` keeps them until the holder deletes them or its deadline passes.
     pub(super) fn has_keys_to_delete(&self) -> bool {
         self.is_alive()
             || (self.may_be_forced_out.load(Ordering::SeqCst) && !self.is_past_deadline())
@@ -267,7 +267,7 @@ pub(super) async fn unless_lost<F: Future>(
 mod tests {
     use super::*;
 
-    /// After a pause of the process the work may be woken before the timer.
+    /// After a pause of the process, the future in `unless_lost` may be woken before the deadline's timer fires.
     #[tokio::test(start_paused = true)]
     async fn work_is_not_polled_after_the_deadline_even_if_no_timer_has_fired() {
         let fake = crate::client::fake::Fake::new();
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_session_needs_a_new_renewal_when_a_connection_has_closed() {
+    async fn after_a_closed_connection_only_a_newly_sent_renewal_extends_the_deadline() {
         let (ttl, started) = (Duration::from_secs(10), Instant::now());
         let state = SessionState::new(LeaseId::from(1), ttl, started);
         let second = Duration::from_secs(1);

@@ -74,7 +74,7 @@ async fn a_session_is_lost_when_a_renewal_finds_no_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_renewals_are_repeated_quickly() {
+async fn a_session_survives_five_failed_renewals_in_a_row() {
     let fake = Fake::new();
     let session = open(&fake).await;
     for _ in 0..3 {
@@ -87,11 +87,11 @@ async fn failed_renewals_are_repeated_quickly() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_thousand_sessions_share_their_renewals() {
+async fn the_renewals_of_a_thousand_sessions_are_batched_into_few_calls() {
     let fake = Fake::new();
     let client = fake.client();
     let sessions = join_all((0..1000).map(async |index: u64| {
-        // The test spreads the opening of the sessions over a quarter of a second.
+        // Open the sessions at different times within a quarter of a second.
         sleep(Duration::from_micros(index * 250)).await;
         client.session(TTL).await.unwrap()
     }))
@@ -186,7 +186,7 @@ async fn a_dropped_session_is_revoked_after_an_outage_longer_than_its_ttl() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_background_task_ends_if_the_group_stays_unavailable() {
+async fn the_task_that_revokes_a_dropped_session_ends_if_the_group_stays_unavailable() {
     let fake = Fake::new();
     let session = open(&fake).await;
     fake.down();
@@ -210,7 +210,7 @@ async fn sessions_are_lost_when_the_node_is_shut_down() {
 
 /// The first revocation fails with `Closed`. The client must retry, because another member can carry it out.
 #[tokio::test(start_paused = true)]
-async fn a_cleanup_is_repeated_if_the_member_that_got_it_has_ended() {
+async fn a_background_revocation_is_retried_if_its_member_has_shut_down() {
     let fake = Fake::new();
     let session = open(&fake).await;
     session.client().put("k", "v").lease(session.lease_id()).await.unwrap();
@@ -233,7 +233,7 @@ async fn a_session_is_renewed_in_time_even_if_its_grant_was_slow() {
 /// A lock guard or a task may still hold a clone of the session, so `close` cannot leave the revocation to the
 /// destructor.
 #[tokio::test(start_paused = true)]
-async fn a_failed_close_continues_in_the_background_with_or_without_clones() {
+async fn a_failed_close_revokes_the_lease_in_the_background_even_if_a_clone_remains() {
     let faults = || [Fault::Hang, Fault::Refuse(Reason::NoLeader), Fault::LoseAnswer];
     for (has_clone, fault) in
         [false, true].into_iter().flat_map(|it| faults().map(|fault| (it, fault)))
@@ -261,7 +261,7 @@ async fn a_grant_that_takes_longer_than_the_ttl_is_repeated() {
     }
 }
 
-/// Each answer comes after the next renewal was sent, and still in time.
+/// The answer to each renewal comes after the next renewal was sent, but before the session's deadline.
 #[tokio::test(start_paused = true)]
 async fn a_session_survives_renewals_that_take_most_of_the_time_until_its_deadline() {
     let fake = Fake::new();
@@ -273,7 +273,7 @@ async fn a_session_survives_renewals_that_take_most_of_the_time_until_its_deadli
 
 /// The test calls `delete_in_background`, as the destructor of a lock guard does.
 #[tokio::test(start_paused = true)]
-async fn cleanups_share_calls_and_stop_when_the_session_is_lost() {
+async fn background_deletions_are_batched_and_stop_when_the_session_is_lost() {
     let fake = Fake::new();
     let session = open(&fake).await;
     let mut created = Vec::new();
@@ -301,9 +301,9 @@ async fn cleanups_share_calls_and_stop_when_the_session_is_lost() {
     assert_eq!(fake.count(Kind::Propose), calls);
 }
 
-/// The write of the key is still on its way when its deletion is requested.
+/// The test calls `delete_in_background` while the write that creates the key is still in flight.
 #[tokio::test(start_paused = true)]
-async fn a_deletion_finds_a_key_that_is_written_later() {
+async fn a_background_deletion_also_deletes_a_key_whose_write_arrives_late() {
     let fake = Fake::new();
     let session = open(&fake).await;
     session.delete_in_background("late", None);
@@ -383,7 +383,7 @@ async fn clear_up_completes_after_the_lease_is_revoked() {
 /// The application goes on using a client after the client's runtime has ended. This happens with a static client in
 /// tests, where each test has its own runtime.
 #[test]
-fn all_errors_name_the_end_of_the_runtime() {
+fn after_the_runtime_of_a_client_has_ended_every_error_names_that_cause() {
     let build = || tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let (one, other) = (build(), build());
     let fake = Fake::new();
@@ -422,7 +422,7 @@ fn all_errors_name_the_end_of_the_runtime() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reopened_session_ends_when_it_is_dropped_or_the_first_one_is_closed() {
+async fn a_reopened_session_ends_when_it_is_dropped_or_the_original_session_is_closed() {
     let fake = Fake::new();
     let session = open(&fake).await;
     session.revoke_after(Duration::MAX);

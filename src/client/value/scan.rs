@@ -194,7 +194,7 @@ impl Scan {
 #[derive(Clone, Copy, PartialEq)]
 enum Role {
     Value,
-    /// The content of a `Some`. `is_unit` tells that its type has no size, like `()`.
+    /// The content of a `Some`. `is_unit` is true if the content has a zero-sized type, such as `()`.
     InSome {
         is_unit: bool,
     },

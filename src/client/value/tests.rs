@@ -118,7 +118,7 @@ fn floats_are_read_back_unchanged() {
 /// If serde_json's feature `arbitrary_precision` is enabled and decoding fails, the codec tries again with
 /// `from_plain_numbers`.
 #[test]
-fn numbers_keep_their_value_in_the_second_attempt_to_read() {
+fn the_fallback_decoding_for_arbitrary_precision_keeps_numbers_exact() {
     let value = Flat {
         number: Number { double: 985.6906946328695, single: 0.1, count: u64::MAX },
         rest: [("x".to_owned(), -0.0)].into(),
@@ -238,7 +238,7 @@ fn a_some_that_json_writes_as_null_is_refused_unless_the_type_reads_it_as_some()
 }
 
 #[test]
-fn keys_that_are_the_same_as_text_are_refused() {
+fn json_refuses_a_map_with_two_keys_that_serialize_to_the_same_string() {
     #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
     #[serde(untagged)]
     enum Key {
@@ -269,7 +269,7 @@ fn bincode_refuses_a_value_with_a_skipped_field() {
 }
 
 #[test]
-fn bincode_refuses_a_value_that_it_would_read_as_another() {
+fn bincode_refuses_a_value_that_would_be_read_back_as_a_different_value() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Written {
         #[serde(skip_serializing)]
@@ -302,7 +302,7 @@ fn bincode_refuses_a_value_that_it_would_read_as_another() {
 }
 
 #[test]
-fn bincode_refuses_types_that_it_cannot_read() {
+fn bincode_refuses_to_write_types_that_need_a_self_describing_format() {
     let number = || Number { double: 0.5, single: 0.5, count: 1 };
     for text in [
         refusal(Codec::Bincode, &Tagged::Number(number())),
@@ -450,7 +450,7 @@ fn a_syntax_error_is_reported_with_its_line_and_column() {
 }
 
 #[test]
-fn no_error_contains_data_of_a_value() {
+fn codec_errors_never_reveal_the_content_of_a_value() {
     #[derive(Debug, Deserialize, Serialize)]
     #[serde(deny_unknown_fields)]
     struct Login {

@@ -96,7 +96,7 @@ pub(super) fn redact(text: &str, has: impl FnOnce(&ErrorText) -> bool) -> String
 /// checking whether it contains data of the value.
 const CUSTOM_BYTES_MAX: usize = 512;
 
-/// The words and numbers of an error text, which may come from the value.
+/// The words and numbers of an error text. `redact` hides the text if one of them may come from the stored value.
 pub(super) struct ErrorText {
     words: Vec<String>,
     numbers: Vec<f64>,

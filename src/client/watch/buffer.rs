@@ -31,8 +31,8 @@ pub(super) const BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// The estimated memory overhead of one event, in addition to the bytes of its keys and values.
 const EVENT_BYTES: usize = 128;
 
-/// How far the stream of the client has come. `step` is the number of the latest step. If a cursor got no changes in
-/// that step, it has already delivered all its changes up to and including `revision`.
+/// The progress of the client's stream. `step` is the number of the latest step. If a cursor got no changes in that
+/// step, it has already delivered all its changes up to and including `revision`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress {
     pub(super) step: u64,

@@ -1,4 +1,4 @@
-//! The watches' side of the [multiplexer](super::multiplexer), the background task that receives their changes.
+//! The watches' handle to the [multiplexer](super::multiplexer), the background task that receives their changes.
 
 use super::buffer::{Progress, WatchBuffer, lock};
 use super::messages::{Message, WatchId, WatchPlan};
@@ -28,7 +28,7 @@ pub(crate) struct WatchMultiplexer {
     messages: mpsc::UnboundedSender<Message>,
     /// How many watches are open. The task decrements this when it handles a `Close`.
     open: Arc<AtomicUsize>,
-    /// The bytes of the ranges of all open watches.
+    /// The total size of the range bounds of all open watches, in bytes.
     range_bytes: AtomicUsize,
     ids: AtomicU64,
     progress: Arc<Mutex<Progress>>,
@@ -83,7 +83,7 @@ impl WatchMultiplexer {
         Ok(id)
     }
 
-    /// Takes the changes of the next revision from a buffer. If that empties a paused buffer, the task fills it again.
+    /// Takes the next revision's changes from a buffer. If that empties a full buffer, tells the task to refill it.
     pub(super) fn poll_take(
         &self,
         id: WatchId,
@@ -126,7 +126,7 @@ impl WatchMultiplexer {
         buffer.arrived(*lock(&self.progress))
     }
 
-    /// Closes a watch whose range has `range_bytes` bytes.
+    /// Closes a watch, and subtracts `range_bytes`, the size of its range bounds, from the client's total.
     pub(super) fn close(&self, id: WatchId, range_bytes: usize) {
         if self.runtime.is_forked() {
             return;

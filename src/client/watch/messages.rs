@@ -8,7 +8,7 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct WatchId(pub(super) u64);
 
-/// Which changes a watch receives.
+/// The range and options of a watch, which select the changes that it receives.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct WatchPlan {
     pub(super) range: KeyRange,

@@ -74,7 +74,7 @@ const EMPTY_ANSWER_PAUSE: Duration = Duration::from_millis(20);
 /// next call, to get more events with it: the overhead of a call is as large as that of dozens of events.
 const BUSY_REVISIONS: usize = 8;
 const BUSY_PAUSE: Duration = Duration::from_millis(1);
-/// The client does not wait after an answer of this size. Larger answers would save little, and fill the buffers.
+/// The client skips `BUSY_PAUSE` after an answer this large: larger ones would save little, and fill the buffers.
 const BUSY_BYTES_MAX: usize = BUFFER_BYTES_MAX / 4;
 
 /// The state of the task.
@@ -101,10 +101,10 @@ pub(super) struct MultiplexerLoop {
     bytes_max: u32,
     /// Whether the next call waits [`BUSY_PAUSE`], if it is a waiting call.
     is_busy: bool,
-    /// How far the stream has come. Only this task writes it; watches read it to compute their positions.
+    /// The progress of the stream. Only this task writes it; watches read it to compute their positions.
     progress: Arc<Mutex<Progress>>,
     pub(super) prompts: Arc<Prompts>,
-    /// The number of the latest prompt that the task has noticed.
+    /// The number of the latest prompt (a call of `Watch::progress`) that the task has noticed.
     latest_prompt: u64,
     /// The number of the latest prompt that the task has answered.
     pub(super) answered_prompt: watch::Sender<u64>,
@@ -112,7 +112,7 @@ pub(super) struct MultiplexerLoop {
     backoff: Backoff,
 }
 
-/// A watch, as the task knows it.
+/// The task's state for one watch.
 struct WatchEntry {
     buffer: Arc<WatchBuffer>,
     plan: WatchPlan,
@@ -239,8 +239,8 @@ impl MultiplexerLoop {
                 cursor.is_some_and(|cursor| self.leave_cursor(id, cursor))
             }
             Message::Prompt => {
-                // The messages that open the watches of these prompts are in the channel already. `run` handles them
-                // before it sends the next call.
+                // A watch sends its `Open` before it can ask for progress. `run` handles all queued messages before the
+                // next call, so no such watch is still unknown when that call answers the prompts.
                 self.latest_prompt = self.prompts.take();
                 true
             }
@@ -388,7 +388,7 @@ impl MultiplexerLoop {
                 | Response::StaleWatch(WatchResponse::Step { number, progress, updates }),
             ) => {
                 if number <= after {
-                    // The member has repeated an answer that was handled before.
+                    // The member has repeated a step that was already handled, so the expected step is still missing.
                     return self.handle_lost_answer(call);
                 }
                 if number > after + 1 {
@@ -614,7 +614,7 @@ impl MultiplexerLoop {
     }
 }
 
-/// Whether a small answer shows that a range is [busy](BUSY_REVISIONS).
+/// Whether an answer is smaller than `BUSY_BYTES_MAX` and shows that a range is [busy](BUSY_REVISIONS).
 fn is_busy(updates: &[(CursorId, CursorUpdate)]) -> bool {
     let mut of_cursors = updates.iter().filter_map(|(_, update)| match update {
         CursorUpdate::Changes { changes, .. } => Some(changes),

@@ -1,12 +1,12 @@
 //! Requests for the progress of a client's watches.
 //!
-//! A member holds the call of a client's watches until one of them has changes. So the client does not learn that other
-//! keys have changed meanwhile. A *prompt* makes the background task send a call that the member answers at once. One call
-//! answers all prompts that were made before it was sent.
+//! A background task polls the member for all watches of a client, and the member delays its answer until a watch has
+//! changes. So the client does not learn that other keys have changed. A *prompt* makes the task send a call that the
+//! member answers at once. One call answers all prompts that were made before it was sent.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Numbers the prompts, from 1.
+/// Gives each prompt a number, starting at 1, and keeps at most one wake-up message in the task's channel.
 #[derive(Debug, Default)]
 pub(super) struct Prompts {
     latest: AtomicU64,

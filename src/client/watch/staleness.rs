@@ -1,6 +1,6 @@
 //! Tells whether the watches of a client may be missing changes that the group has committed.
 //!
-//! The watches of a client share one waiting call to a member. They may be stale in three cases:
+//! The watches of a client share one *waiting call* (a long poll) to a member. They may be stale in three cases:
 //!
 //! ```text
 //! the member says so in its answer     it is not ready: it has no leader, or is behind
@@ -55,7 +55,7 @@ impl Staleness {
         }
     }
 
-    /// Records a call that the member may hold for `wait`.
+    /// Records that a call was sent, whose answer the member may delay by up to `wait`.
     pub(super) fn sent(&self, wait: Duration) {
         let mut calls = lock(&self.0);
         // If the previous call was overdue, count it as failed. The watches then stay stale until an answer shows that

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The revisions that a watch yields, up to `last`.
+/// Receives from a watch until it yields `last` or stays silent for ten minutes. Returns the received revisions.
 async fn revisions(watch: &mut Watch, last: Revision) -> Vec<u64> {
     let mut seen = Vec::new();
     while seen.last() != Some(&last.get()) {
@@ -74,7 +74,7 @@ async fn a_watch_can_begin_in_the_past_or_in_the_future() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn existing_entries_come_before_changes() {
+async fn a_watch_with_existing_yields_the_existing_entries_before_later_changes() {
     let fake = Fake::new();
     let client = fake.client();
     fake.put("k/b", "1");
@@ -97,7 +97,7 @@ async fn existing_entries_come_before_changes() {
 /// The watch `late` is catching up, so the progress of the stream stays below the revision that `live` has just
 /// yielded. A read after that must still ask for a state that includes this revision.
 #[tokio::test(start_paused = true)]
-async fn a_read_after_an_event_is_not_older_while_another_watch_catches_up() {
+async fn a_read_is_not_older_than_a_received_event_even_if_another_watch_lags() {
     let fake = Fake::new();
     let client = fake.client();
     let mut live = client.watch("live").await.unwrap();
@@ -148,7 +148,7 @@ async fn filters_leave_out_puts_or_deletes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_calls_lose_and_repeat_no_changes() {
+async fn a_watch_neither_loses_nor_repeats_changes_when_its_calls_fail() {
     let lost = Reason::ConnectionLost;
     let faults = [
         Fault::LoseAnswer,
@@ -250,7 +250,7 @@ async fn a_revision_is_delivered_at_once_if_the_remaining_fragments_do_not_match
 }
 
 #[tokio::test(start_paused = true)]
-async fn repeated_changes_are_delivered_once() {
+async fn changes_that_the_member_sends_again_are_delivered_only_once() {
     let fake = Fake::new();
     let client = fake.client();
     fake.world().stale = 3;
@@ -266,7 +266,7 @@ async fn repeated_changes_are_delivered_once() {
 
 /// A new watch that begins far in the past lowers the progress of the stream. The other watch must keep its position.
 #[tokio::test(start_paused = true)]
-async fn positions_never_decrease() {
+async fn the_position_of_a_watch_does_not_decrease_when_another_watch_begins_in_the_past() {
     let fake = Fake::new();
     let client = fake.client();
     let mut quiet = client.watch("k").await.unwrap();
@@ -303,7 +303,7 @@ async fn a_new_watch_does_not_wait_for_changes_of_other_watches() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn fragments_are_joined_if_the_stream_breaks_between_them() {
+async fn a_revision_is_delivered_complete_if_the_stream_breaks_between_its_fragments() {
     for fault in [Fault::LoseAnswer, Fault::Forget, Fault::Refuse(Reason::ConnectionLost)] {
         let fake = Fake::new();
         let client = fake.client();
@@ -323,7 +323,7 @@ async fn fragments_are_joined_if_the_stream_breaks_between_them() {
 
 /// The test uses large values, so that the buffer of the watch becomes full in the middle of a revision.
 #[tokio::test(start_paused = true)]
-async fn a_watch_can_be_paused_between_two_fragments() {
+async fn a_watch_whose_buffer_fills_in_the_middle_of_a_revision_loses_no_events() {
     let fake = Fake::new();
     let client = fake.client();
     fake.world().fragment = 5;
@@ -344,9 +344,9 @@ async fn a_watch_can_be_paused_between_two_fragments() {
     assert!(is_quiet(&mut watch).await);
 }
 
-/// The member forgets the stream after each answer.
+/// The member forgets the stream after each answer, so the client must back off between its new streams.
 #[tokio::test(start_paused = true)]
-async fn a_member_that_forgets_streams_is_not_called_in_a_loop() {
+async fn the_client_backs_off_if_the_member_forgets_each_watch_stream() {
     let fake = Fake::new();
     let client = fake.client();
     let mut watch = client.watch("k").await.unwrap();
@@ -441,7 +441,7 @@ async fn a_position_advances_without_matching_changes_and_can_be_resumed() {
     assert_eq!(resumed.recv().await.unwrap().revision, next);
 }
 
-/// A member that lags behind reports less progress than the client has seen.
+/// The test replaces the member's state by an older one, so it reports a lower revision than the client has seen.
 #[tokio::test(start_paused = true)]
 async fn a_watch_at_a_lagging_member_misses_no_changes() {
     let fake = Fake::new();
@@ -574,7 +574,7 @@ async fn a_watch_misses_no_changes_when_it_returns_to_an_earlier_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_background_task_ends_with_the_last_watch_and_client() {
+async fn the_background_task_ends_when_the_last_watch_and_client_are_dropped() {
     let fake = Fake::new();
     let client = fake.client();
     let mut watch = client.watch("k").await.unwrap();
@@ -612,7 +612,7 @@ fn a_watch_fails_after_its_runtime_has_ended() {
 
 /// After a timeout the client must ask for a smaller answer, because the same size would time out again.
 #[tokio::test(start_paused = true)]
-async fn answers_get_smaller_on_a_slow_network() {
+async fn the_client_asks_for_smaller_watch_answers_while_the_network_is_slow() {
     let fake = Fake::new();
     let client = fake.client();
     let last = put_often(&fake, "k", 5);
@@ -645,7 +645,7 @@ async fn a_watch_keeps_its_position_when_it_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn progress_comes_at_once_and_covers_all_watches_of_the_client() {
+async fn a_progress_request_is_answered_at_once_and_advances_all_watches_of_the_client() {
     let fake = Fake::new();
     let client = fake.client();
     let (quiet, mut busy) =

@@ -37,7 +37,7 @@ async fn an_invalid_option_is_refused_and_creates_nothing() {
 
 /// The maximum values mean "no limit" and "never", and must not overflow.
 #[tokio::test]
-async fn the_largest_options_mean_no_limit() {
+async fn a_node_works_with_the_maximum_values_of_its_options() {
     let folder = tempfile::tempdir().unwrap();
     let address = &crate::kit::addresses(1)[0];
     let node = builder(folder.path())
@@ -56,7 +56,7 @@ async fn the_largest_options_mean_no_limit() {
 
 /// With `snapshot_every(1)` each entry leads to a snapshot, and the log keeps no entries before it.
 #[tokio::test]
-async fn the_smallest_options_work() {
+async fn a_node_with_the_minimum_map_size_and_snapshot_interval_restarts_with_its_data() {
     let folder = tempfile::tempdir().unwrap();
     let node = || builder(folder.path()).map_size(16 << 20).snapshot_every(1);
     let first = node().solo().await.unwrap();

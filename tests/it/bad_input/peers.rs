@@ -378,7 +378,7 @@ fn resident_bytes() -> usize {
 /// Silent connections only occupy the slots for handshakes, and only for a short time. Members that are connected are
 /// not affected; a new connection waits at most that long.
 #[tokio::test]
-async fn silent_connections_are_limited_and_closed() {
+async fn connections_without_a_handshake_are_closed_and_do_not_disturb_the_group() {
     let group = LoadedGroup::start().await;
     let started = Instant::now();
     let leader = group.address(group.leader());

@@ -53,7 +53,7 @@ async fn an_empty_key_is_refused_by_every_request() {
 }
 
 #[tokio::test]
-async fn an_oversized_key_is_refused_by_every_request_and_the_longest_is_kept() {
+async fn an_oversized_key_is_refused_by_every_request_and_a_key_at_the_limit_is_stored() {
     let solo = Solo::shared().await;
     let client = solo.client();
     let kept = Kept::write(&client, "long-key").await;
@@ -108,7 +108,7 @@ async fn an_empty_range_is_refused() {
 }
 
 #[tokio::test]
-async fn an_oversized_value_is_refused_and_the_largest_is_kept() {
+async fn an_oversized_value_is_refused_and_a_value_at_the_limit_is_stored() {
     let solo = Solo::shared().await;
     let client = solo.client();
     let kept = Kept::write(&client, "large-value").await;
@@ -135,7 +135,7 @@ async fn an_oversized_value_is_refused_and_the_largest_is_kept() {
 }
 
 #[tokio::test]
-async fn an_oversized_transaction_is_refused_whole() {
+async fn an_oversized_transaction_is_refused_and_none_of_its_operations_is_applied() {
     let solo = Solo::shared().await;
     let client = solo.client();
     let kept = Kept::write(&client, "large-txn").await;
@@ -170,7 +170,7 @@ async fn an_oversized_transaction_is_refused_whole() {
 }
 
 #[tokio::test]
-async fn a_put_that_keeps_and_sets_a_value_or_lease_is_refused() {
+async fn a_put_with_ignore_value_and_a_value_or_ignore_lease_and_a_lease_is_refused() {
     let solo = Solo::shared().await;
     let client = solo.client();
     let kept = Kept::write(&client, "contradiction").await;
@@ -325,7 +325,7 @@ async fn the_error_for_a_compacted_revision_names_the_start_of_history() {
 }
 
 #[tokio::test]
-async fn the_error_for_a_future_revision_names_the_newest_one() {
+async fn the_error_for_a_future_revision_names_the_current_revision() {
     let solo = Solo::shared().await;
     let client = solo.client();
     let kept = Kept::write(&client, "future").await;

@@ -1,8 +1,8 @@
-//! Tests of the pause with which a remote client collects the events of a busy range.
+//! After an answer with many small revisions, a remote client pauses its watch calls for 1 ms to batch more events.
 
 use super::*;
 
-/// The time until a change arrives that is written right after the client has received `burst` revisions at once.
+/// Lets a watch receive `burst` revisions at once, then writes one more change. Returns how long it takes to arrive.
 async fn delay_after(fake: &Fake, client: &Client, burst: u64, value: &str) -> Duration {
     let mut watch = client.watch("k").await.unwrap();
     assert!(is_quiet(&mut watch).await);
@@ -14,7 +14,7 @@ async fn delay_after(fake: &Fake, client: &Client, burst: u64, value: &str) -> D
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_remote_client_pauses_and_only_after_many_small_revisions() {
+async fn only_a_remote_client_delays_its_next_watch_call_after_many_small_revisions() {
     let (fake, large) = (Fake::new(), "v".repeat(4096));
     let (remote, local) = (fake.remote_client(), fake.client());
     assert_eq!(delay_after(&fake, &remote, 8, "v").await, Duration::from_millis(1));
@@ -24,7 +24,7 @@ async fn only_a_remote_client_pauses_and_only_after_many_small_revisions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_watch_does_not_wait_for_the_pause() {
+async fn a_new_watch_is_not_delayed_by_the_batching_pause_of_a_busy_watch() {
     let fake = Fake::new();
     let client = fake.remote_client();
     let mut busy = client.watch("k").await.unwrap();

@@ -6,7 +6,7 @@ use super::*;
 
 /// Many watches of the same key cost the member only one cursor.
 #[tokio::test(start_paused = true)]
-async fn watches_with_the_same_plan_share_a_cursor() {
+async fn watches_with_the_same_range_and_options_share_a_cursor() {
     let fake = Fake::new();
     let client = fake.client();
     let added = || {
@@ -113,7 +113,7 @@ async fn a_watch_does_not_share_a_cursor_that_is_far_behind() {
 
 /// The large change fills every buffer, so all watches leave their cursor. Each rejoins when its buffer is emptied.
 #[tokio::test(start_paused = true)]
-async fn watches_share_a_cursor_again_after_a_large_change() {
+async fn watches_share_a_cursor_again_after_a_large_change_has_filled_their_buffers() {
     let fake = Fake::new();
     let client = fake.client();
     let open = join_all((0..10).map(|_| client.watch("k").into_future())).await;
@@ -137,7 +137,7 @@ async fn watches_share_a_cursor_again_after_a_large_change() {
 /// A revision is split into fragments, and the stream is lost between two of them. At that point all watches have
 /// received the same fragments.
 #[tokio::test(start_paused = true)]
-async fn watches_with_the_same_fragment_share_a_cursor_again() {
+async fn watches_share_a_cursor_again_after_the_stream_is_lost_in_the_middle_of_a_revision() {
     let fake = Fake::new();
     let client = fake.client();
     let open = join_all((0..10).map(|_| client.watch(KeyRange::all()).into_future())).await;

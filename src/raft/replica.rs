@@ -1,8 +1,8 @@
 //! The replica: the core of a running member, which most of its tasks work with. It joins openraft, the applied state
 //! and the connection to the leader, and knows why the member has stopped.
 //!
-//! A task gets the replica, and the parts of its own subject as further arguments. A part that only one subject uses
-//! does not belong here.
+//! Only what several features need belongs here. A part that a single feature uses (leases or backups, for example) is
+//! passed to that feature's tasks as a separate argument.
 
 use super::bootstrap::BootstrapState;
 use super::bootstrap::identity::{FOUNDERS_MAX, Identity, is_removed};
@@ -29,8 +29,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// A flush of the tables counts as stalled after this many heartbeats. The limit is high because a large flush can take
-/// seconds even on a healthy disk. A member whose tasks have not run for this long counts as dead.
+/// A flush of the state to LMDB counts as stalled after this many heartbeats. The limit is high because a large flush
+/// can take seconds even on a healthy disk. A member whose tasks have not run for this long counts as dead.
 pub(super) const LONG_HEARTBEATS: u32 = 50;
 
 /// This member as a participant in Raft.
@@ -71,7 +71,7 @@ impl Replica {
         at.is_some_and(|at| is_removed(node, members.membership(), at.index))
     }
 
-    /// Returns a function that tells whether a lease is a session, of a current member or of a remote client.
+    /// Returns a test for whether a lease is a *session* (auto-renewed lease) of a current member or a remote client.
     pub(crate) fn sessions(&self) -> impl Fn(LeaseId) -> bool + use<> {
         let group = self.identity.group;
         let mut all = vec![MemberLeases::of_remote_clients(group)];
@@ -119,7 +119,7 @@ impl Replica {
         self.applied(self.read_index.confirm().await?.index).await
     }
 
-    /// Proposes a command of the leader itself. Errors are ignored, because the calling task decides again later.
+    /// Proposes a command for a background task of the leader. Errors are ignored, because the task checks again later.
     pub(crate) async fn propose(&self, command: Command) {
         let proposed = self.raft.client_write(Proposal::from(command).into());
         let _ = timeout(self.timing.patience(), quietly(Library::Openraft, proposed)).await;
@@ -137,7 +137,7 @@ impl Replica {
         self.failed.borrow().clone()
     }
 
-    /// The error for callers after openraft has ended.
+    /// The error to give callers after openraft has ended: this member's fault if it has failed, otherwise `Closed`.
     pub(crate) fn stopped(&self) -> Error {
         self.fault().unwrap_or_else(|| Reason::Closed.into())
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A shorter wait is not logged.
+/// A warning is logged once the wait for a file descriptor has lasted this long.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Repeats `attempt` as long as it fails for a lack of descriptors, and blocks the thread meanwhile. Returns that fault

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 const VERSIONS: [&str; 2] = ["5fdf7b6", "level-2"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_of_one_that_was_shut_down_opens_whole() {
+async fn a_solo_member_of_an_earlier_release_restarts_with_all_its_data() {
     for folder in VERSIONS.map(unpack) {
         let expected = noted(&folder.path().join("solo.json"));
         // The first start may convert the data.
@@ -35,7 +35,7 @@ async fn a_group_of_one_that_was_shut_down_opens_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_of_three_that_was_killed_opens_whole() {
+async fn a_killed_group_of_an_earlier_release_restarts_with_all_its_data() {
     let _ports = reserve_ports();
     for folder in VERSIONS.map(unpack) {
         let expected = noted(&folder.path().join("three.json"));
@@ -54,7 +54,7 @@ async fn a_group_of_three_that_was_killed_opens_whole() {
 
 /// A backup has no history, but the keys keep their revisions.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_is_restored_with_every_key_and_lease() {
+async fn a_backup_of_an_earlier_release_is_restored_with_every_key_and_lease() {
     for folder in VERSIONS.map(unpack) {
         let mut expected = noted(&folder.path().join("three.json"));
         // This key was written after the backup.

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn five_requests_a_minute_are_logged_and_the_next_one_counts_the_rest() {
+    async fn five_slow_requests_a_minute_are_logged_and_skipped_ones_are_counted() {
         let slow = SlowRequests::new(Duration::ZERO);
         assert_eq!((0..100_000).filter_map(|_| slow.may_log()).collect::<Vec<_>>(), [0; 5]);
         tokio::time::advance(PERIOD).await;

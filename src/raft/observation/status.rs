@@ -24,7 +24,7 @@ impl MemberContext {
         // Read the indexes in this order, so that `applied_index <= committed_index` holds in the status.
         let committed_index = self.committed_index().max(progress.applied);
         let last_index = self.raft.metrics().borrow_watched().last_log_index;
-        // The monitor task clears an alarm about a removed member only at its next heartbeat.
+        // Hide alarms about removed members. The periodic monitor task clears them only at its next run.
         let is_current = |alarm: &Alarm| match alarm {
             Alarm::Unreachable { member } | Alarm::Diverged { member } => {
                 membership.get_node(&member.get()).is_some()
@@ -62,8 +62,8 @@ impl MemberContext {
     }
 
     /// The id and the term of the leader, as this member reports them. `None` after this member has failed, because it
-    /// then receives no more messages. Also `None` if the leader is [in doubt](super::vitals::Vitals::doubt) and
-    /// counts as lost.
+    /// then receives no more messages. Also `None` if the leader counts as lost: it fell silent, and has stayed
+    /// [in doubt](super::vitals::Vitals::doubt) because no quorum has confirmed it since.
     pub(crate) fn known_leader(&self) -> Option<(u64, u64)> {
         let (leadership, vitals) = (self.leader.current(), &self.observation.vitals);
         let is_lost = vitals.is_leader_lost(leadership.term, self.leader.changed_at(), self.timing);
@@ -97,8 +97,8 @@ impl MemberContext {
         } else if !has_leader {
             problems.push(Problem::NoLeader);
         } else if !vitals.is_current(applied, knows_committed.then_some(committed), timing) {
-            // Report `ReceivingSnapshot` only here, where the member is behind. `is_receiving` alone is not enough,
-            // because it stays true for minutes after the sender has abandoned a transfer.
+            // Report `ReceivingSnapshot` only if the member is also behind. `is_receiving` alone is not enough, because
+            // it stays true for minutes after the sender has abandoned a transfer.
             problems.push(match self.state.is_receiving() {
                 true => Problem::ReceivingSnapshot,
                 false => Problem::Behind { entries },

@@ -74,9 +74,9 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    /// Records that the entries up to `last` have passed the step now.
+    /// Records the current time as the time at which the entries up to index `last` completed the step.
     pub(crate) fn note(&mut self, last: u64) {
-        // After a truncation of the log, the same indexes pass the step again.
+        // A truncation of the log reuses indexes, so forget the times of the batches that end at or after `last`.
         self.batches.truncate(self.batches.partition_point(|(index, _)| *index < last));
         if self.batches.len() == BATCHES_MAX
             && let Some((oldest, _)) = self.batches.pop_front()
@@ -86,7 +86,7 @@ impl Timeline {
         self.batches.push_back((last, Instant::now()));
     }
 
-    /// The time at which the entry at `index` passed the step. `None` if it has not yet, or if its batch was forgotten.
+    /// When the entry at `index` completed the step. `None` if it has not yet, or if its batch was forgotten.
     pub(crate) fn time_of(&self, index: u64) -> Option<Instant> {
         let batch = self.batches.get(self.batches.partition_point(|(last, _)| *last < index));
         batch.filter(|_| index >= self.forgotten_below).map(|(_, at)| *at)

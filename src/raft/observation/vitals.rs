@@ -20,7 +20,7 @@ pub(crate) struct Vitals {
     /// member's runtime is blocked.
     monitored: Mutex<Instant>,
     progress: Mutex<CatchUp>,
-    /// The term whose leader has fallen silent and was not confirmed by a quorum since, and when that was noticed.
+    /// If a leader is *in doubt* (it fell silent, and no quorum has confirmed it since): its term, and since when.
     doubt: Mutex<Option<(u64, Instant)>>,
 }
 
@@ -155,7 +155,7 @@ mod tests {
     use tokio::time::advance;
 
     #[test]
-    fn a_late_confirmation_of_an_earlier_leader_does_not_end_the_doubt() {
+    fn confirming_an_earlier_leader_does_not_confirm_the_silent_leader_of_a_later_term() {
         let vitals = Vitals::new();
         vitals.doubt(5);
         vitals.end_doubt(4);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_that_was_given_up_stays_lost_until_a_quorum_confirms_it() {
+    async fn a_silent_leader_counts_as_lost_despite_new_heartbeats_until_a_quorum_confirms_it() {
         let (vitals, timing, elected) = (Vitals::new(), Timing::default(), Instant::now());
         advance(timing.election_max()).await;
         vitals.doubt(5);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_under_load_is_current_and_one_that_stops_applying_is_not() {
+    async fn a_member_counts_as_caught_up_under_load_but_not_after_it_stops_applying() {
         let (vitals, timing) = (Vitals::new(), Timing::default());
         assert!(!vitals.is_current(None, Some(100), timing), "it has just started");
         assert!(

@@ -1,4 +1,4 @@
-//! Lets the commit index travel to a follower with the next entries, if these are about to come.
+//! Delays a commit notification to a follower if new entries are expected soon, so that one message carries both.
 //!
 //! openraft tells a follower of each commit in a message without entries, here called a *commit message*. The leader
 //! has one message in flight to each follower, so the next entries wait for the answer to it. A caller that writes in a
@@ -9,11 +9,11 @@
 //! with      ├─ entries ─┼─ commit and entries ─┼─ commit and entries ─┤
 //! ```
 //!
-//! The leader expects entries in two cases: [`GroupCommit`] waits for several callers to write again, or entries have
-//! closely followed many commit messages in a row, a [`Streak`].
+//! The leader expects entries in two cases: [`GroupCommit`] is waiting for several clients to send their next writes,
+//! or each of many recent commit messages in a row was closely followed by entries (a [`Streak`]).
 //!
 //! Invariant: a commit message waits for [`COMMIT_DELAY`] at most, which the timer may round up by a millisecond. It is
-//! left out only in favour of the next message, which begins at the same entry and carries the commit index too.
+//! dropped only when replaced by the next message, which begins at the same entry and carries the commit index too.
 
 use crate::raft::Types;
 use crate::raft::requests::group_commit::GroupCommit;
@@ -26,10 +26,10 @@ use tokio::time::{Instant, timeout};
 pub(crate) const COMMIT_DELAY: Duration = Duration::from_millis(2);
 /// Entries follow a commit message *closely* if they come at most this long after the follower's answer to it.
 const CLOSELY: Duration = Duration::from_micros(500);
-/// After a pause of this length the next writes probably have another caller, so earlier waits no longer count.
+/// After this long without a message, `Streak::needed` is reset, because the next writes are probably another client's.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(1);
-/// The limits of [`Streak::needed`]. On a fast network, one useless wait costs about as much as `NEEDED_MIN` saved
-/// round trips gain.
+/// The bounds of [`Streak::needed`]. On a fast network, a wait after which no entries come loses about as much time as
+/// `NEEDED_MIN` successful waits save.
 const NEEDED_MIN: u32 = 16;
 const NEEDED_MAX: u32 = 1024;
 
@@ -37,13 +37,13 @@ type Append = AppendEntriesRequest<Types>;
 
 /// Predicts whether entries will follow the next commit message.
 ///
-/// The prediction fails for a caller that writes again only after this follower has applied its last write: it may read
-/// or watch there. So each useless wait doubles the streak that is needed, and each useful one lowers it by one.
+/// The prediction fails if a client reads or watches at this follower, and writes again only after it sees its last
+/// write there. So each wait that times out doubles `needed`, and each wait that ends with a message lowers it by one.
 #[derive(Debug)]
 struct Streak {
-    /// How many of the commit messages that were sent have been closely followed by entries, in a row.
+    /// The number of consecutive commit messages that were sent and then closely followed by entries.
     length: u32,
-    /// The length from which on commit messages wait.
+    /// Commit messages are delayed once `length` has reached this value.
     needed: u32,
     /// Whether the latest message that was sent is a commit message.
     is_after_commit: bool,
@@ -54,7 +54,7 @@ impl Streak {
         self.length >= self.needed
     }
 
-    /// Notes a message of openraft, which has come `after` the follower's answer to the previous one.
+    /// Records openraft's next message. `after` is the time since the follower answered the previous one.
     fn note_message(&mut self, has_entries: bool, after: Duration) {
         if after >= FORGOTTEN_AFTER {
             self.needed = NEEDED_MIN;
@@ -65,7 +65,7 @@ impl Streak {
         }
     }
 
-    /// Notes the end of the wait of a commit message.
+    /// Records how the delay of a commit message ended. `was_replaced` is true if the next message came in time.
     fn note_wait(&mut self, was_replaced: bool) {
         if self.expects_entries() {
             let needed = if was_replaced { self.needed - 1 } else { 2 * self.needed };

@@ -169,7 +169,7 @@ pub(super) fn received(guard: Option<&SnapshotGuard>, transfer: u64) -> Option<u
     incoming.filter(|it| it.transfer == Some(transfer)).map(|it| it.received)
 }
 
-/// Whether the chunk at `offset` is the next one.
+/// Whether a chunk that begins at byte `offset` directly follows the bytes received so far.
 pub(super) fn is_next(guard: &SnapshotGuard, offset: u64) -> bool {
     guard.as_ref().is_some_and(|incoming| incoming.received == offset)
 }

@@ -13,9 +13,9 @@
 //! because the view is still open. A receiver that was restarted meanwhile needs a new snapshot.
 //!
 //! After a snapshot, the receiver needs the log entries that follow it. So the log is not purged while a snapshot is
-//! sent ([`StateMachine`](crate::raft::state::state_machine::StateMachine)), unless the log gets too large. A transfer that is far
-//! slower than the rate is therefore aborted ([`TransferLimit`](super::rate_limit::TransferLimit)), and
-//! openraft begins another one with a new view.
+//! sent ([`StateMachine`](crate::raft::state::state_machine::StateMachine)), unless it gets too large. A very slow
+//! transfer is therefore aborted ([`TransferLimit`](super::rate_limit::TransferLimit)), and openraft begins another one
+//! with a new view.
 
 use super::commit_delay::delaying_commits;
 use super::rate_limit::{CHUNK_BYTES, RateLimiter};
@@ -73,9 +73,9 @@ pub(crate) mod method {
     pub(crate) const SNAPSHOT_END: u16 = 7;
     /// Requests the hash checkpoints of a member: the hashes of its state at recent log indexes.
     pub(crate) const HASH_CHECKPOINTS: u16 = 8;
-    /// `transfer u64`: asks the called member, leader or not, to begin a transfer of its whole state under this id, for
-    /// the caller's repair. Returns the log id up to which the state is applied. Drops an unfinished transfer to the
-    /// same caller.
+    /// `transfer u64`: asks the called member, leader or not, to begin sending its whole state under this id, so that
+    /// the caller can replace its own faulty state (a *repair*). Returns the state's last applied log id. Drops an
+    /// unfinished transfer to the same caller.
     pub(crate) const REPAIR_BEGIN: u16 = 9;
     /// `transfer u64 | offset u64`: requests the next bytes of a repair transfer, from `offset` on. An empty answer
     /// marks the end of the state.
@@ -120,7 +120,7 @@ fn chunk_bytes() -> usize {
     CHUNK_BYTES
 }
 
-/// The members that refuse this member for good, with their reasons. Temporary errors do not count.
+/// The members that permanently reject this member's calls (for a wrong group or timing, say), each with its error.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Refusals {
     by: Arc<Mutex<BTreeMap<u64, Error>>>,
@@ -221,7 +221,7 @@ impl Network {
         }
     }
 
-    /// The group commit whose rounds these connections carry.
+    /// The shared `GroupCommit`, which batches the leader's writes. Connections ask it whether more entries are coming.
     pub(crate) fn group_commit(&self) -> GroupCommit {
         self.group_commit.clone()
     }
@@ -307,7 +307,7 @@ pub(crate) struct PeerConnection {
     source: SnapshotSource,
     group_commit: GroupCommit,
     spares: SpareConnections,
-    /// The factor by which timeouts are extended for large messages.
+    /// Multiplies the timeout of large messages. It doubles after a call has timed out, and halves after a fast answer.
     timeout_factor: u32,
 }
 
@@ -350,7 +350,7 @@ impl PeerConnection {
         answer.and_then(read_answer).map_err(|error| rpc_error(&error))
     }
 
-    /// Asks for a vote or a pre-vote. openraft drops this value afterwards, so the connection becomes a spare one.
+    /// Asks for a vote or a pre-vote. openraft then drops `self`, so its connection is saved in `spares` for reuse.
     async fn ask_for_vote(
         &mut self,
         method: u16,
@@ -359,7 +359,7 @@ impl PeerConnection {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut other = self.client.another();
         let answer = {
-            // A candidate that wins needs two connections, so open the second one meanwhile.
+            // A new leader needs two connections, for entries and heartbeats. Open the second one during the vote.
             let ahead = pin!(async {
                 if method == method::VOTE {
                     other.connect_ahead().await;

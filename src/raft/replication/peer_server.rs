@@ -118,7 +118,7 @@ impl PeerServer {
         meters.count(Count::PeerReceived, body.len() as u64);
         let answer = match (kind, number) {
             (PeerKind::Raft, method::APPEND) => self.append(from, body).await,
-            // This future is allocated for each message, so keep the large futures of rare messages out of it.
+            // Box the large future of rare messages. Otherwise each append would allocate a future of that size.
             _ => Box::pin(self.rare_call(kind, from, number, body)).await,
         };
         answer.inspect(|answer| meters.count(Count::PeerSent, answer.len() as u64))
@@ -210,7 +210,7 @@ impl PeerServer {
         if request.leadership_transfer {
             self.context.leader.note_hand_over(request.vote.leader_id.term.saturating_sub(1));
         }
-        // The candidate may have found the leader unreachable. This member votes for it only after finding the same.
+        // Probe the leader now: this member grants the pre-vote only if it too finds the leader unreachable.
         if pre_vote {
             self.context.leader.request_probe();
         }
@@ -239,8 +239,8 @@ impl PeerServer {
         Ok(self.context.comparison.report().to_bytes())
     }
 
-    /// Tells a new leader for how long this member has certainly not counted towards the quorum of an earlier leader. A
-    /// lease renewal needs a quorum, so such answers tell the new leader when leases can last have been renewed.
+    /// Tells a new leader how long ago this member may last have acknowledged a leader of an earlier term. A lease
+    /// renewal needs a quorum, so the answers tell the new leader when a lease can last have been renewed.
     async fn last_leader(&self, body: Bytes) -> Result<Bytes, Error> {
         let term: u64 = read(body)?;
         let mut metrics = self.context.raft.server_metrics();

@@ -1,17 +1,17 @@
-//! Limits the rate of bulk transfers, so that they leave disk, network and processor to the requests.
+//! Limits the rate of bulk transfers, so that client requests still get enough disk, network and processor time.
 //!
 //! ```text
 //! chunk ── due ──▶ chunk ── due ──▶ chunk …        after a chunk of n bytes the next one is due n / rate later
 //! ```
 //!
-//! Lost time is not made up for: if a slow disk delays a chunk, a burst afterwards would slow the disk down further.
+//! A transfer that falls behind does not catch up: after a slow disk has delayed a chunk, a burst would slow it more.
 //!
 //! A long transfer of the state is costly for the sender: its log is not purged, and LMDB grows its file instead of
 //! reusing pages. So [`TransferLimit`] cancels a transfer that stays far below its share of the rate, or during which
 //! the file has grown so much that the disk or LMDB's memory map could fill up.
 //!
-//! After a cancellation for growth, the next attempt can run longer: LMDB first reuses the pages that the cancellation
-//! has freed, and only then grows the file.
+//! If a transfer was cancelled because the file grew, the next attempt can run longer: LMDB first reuses the pages that
+//! the cancellation has freed, and only then grows the file.
 
 use crate::error::Reason;
 use crate::poison::IgnorePoison;
@@ -103,7 +103,7 @@ impl Drop for CountGuard {
     }
 }
 
-/// The limits of one transfer of a whole state.
+/// Decides when to cancel one transfer of the whole state: if it is too slow, or the sender's file grows too large.
 #[derive(Debug)]
 pub(crate) struct TransferLimit {
     begun: Instant,
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pieces_go_at_their_rate_and_never_faster() {
+    async fn chunks_never_exceed_the_rate_even_after_a_pause_or_from_two_senders() {
         let rate_limiter = RateLimiter::new(NonZeroU64::new(1 << 20).unwrap());
         let begin = Instant::now();
         for _ in 0..64 {
@@ -175,7 +175,7 @@ mod tests {
     /// A receiver takes ten seconds for each chunk, so no single call times out. The transfer must still be cancelled:
     /// it would take days, and the sender's file would grow all that time.
     #[tokio::test(start_paused = true)]
-    async fn a_transfer_far_below_its_rate_is_given_up() {
+    async fn a_transfer_far_below_its_share_of_the_rate_is_cancelled() {
         const PIECE: u64 = 512 << 10;
         let rate_limiter = RateLimiter::new(NonZeroU64::new(16 << 20).unwrap());
         let slowly = async |each: Duration, sharing: usize| {

@@ -1,8 +1,8 @@
-//! Keeps the connections of an election for its next step.
+//! Reuses a candidate's connections: those of the pre-vote for the vote, and those of the vote once it is the leader.
 //!
 //! openraft asks for a new connection for each pre-vote, for each vote, and for the messages of the new leader. A
 //! handshake takes three round trips, and more with TLS. Without reuse, an election between distant members would take
-//! longer than a session can wait for its renewal.
+//! so long that clients would lose their sessions, which only a leader can renew.
 
 use crate::poison::IgnorePoison;
 use crate::raft::Peer;
@@ -17,7 +17,7 @@ const PER_MEMBER: usize = 2;
 /// Connections to members that have just answered a request for a vote. Clones share them.
 #[derive(Clone, Debug)]
 pub(super) struct SpareConnections {
-    /// An older connection is not used, because the network may have dropped it without notice. It stays open until
+    /// A connection idle for this long is not used: the network may have dropped it without notice. It stays open until
     /// the next election, or until the other member closes it as idle.
     age_max: Duration,
     spares: Arc<Mutex<Vec<Spare>>>,

@@ -71,8 +71,8 @@ pub(crate) async fn forward(
     }
 }
 
-/// Converts the outcome of a proposal. The result is [`Attempt::NotAppended`] only if the error proves that the leader
-/// has not appended the proposal.
+/// Decides from its outcome whether a proposal may be retried. The result is [`Attempt::NotAppended`] only if the error
+/// proves that the leader has not appended the proposal.
 pub(crate) fn classify(outcome: Result<Applied, Error>) -> Attempt {
     match outcome {
         Err(error) if error.may_have_applied() || error.reason().is_of_clients() => {
@@ -84,7 +84,7 @@ pub(crate) fn classify(outcome: Result<Applied, Error>) -> Attempt {
     }
 }
 
-/// The limit of [`Admission`], in kilobytes.
+/// The capacity of [`Admission`]: the total size of the writes that may run at once, in kilobytes.
 const ADMISSION_UNITS: u32 = 64 << 10;
 
 /// Limits the total size of the writes that a member handles at once. Each running write takes part of this capacity.

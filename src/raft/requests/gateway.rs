@@ -55,8 +55,8 @@ use tokio::time::{Instant, timeout_at};
 /// The shortest and the longest pause before the next attempt of a request.
 const RETRY_MIN: Duration = Duration::from_millis(1);
 const RETRY_MAX: Duration = Duration::from_millis(25);
-/// A remote client's request stops waiting for a leader a tenth of its timeout early, within these bounds. Otherwise the
-/// client would time out before the answer arrives, and could not know that its write was not applied.
+/// Bounds for `answer_ahead`, which is a tenth of a remote request's timeout. If the member waited for a leader until
+/// the deadline, the client would time out before the answer arrives, and not learn that its write was not applied.
 const ANSWER_AHEAD_MIN: Duration = Duration::from_millis(20);
 const ANSWER_AHEAD_MAX: Duration = Duration::from_millis(200);
 
@@ -72,7 +72,7 @@ pub(crate) struct Gateway {
     pub(crate) connection: Option<Arc<ClientConnection>>,
     /// Whether the caller is another member.
     pub(crate) is_of_member: bool,
-    /// Whether writes that would have to wait for a leader or for capacity are returned instead, with an error.
+    /// Whether a write fails at once if it would have to wait for a leader or for capacity. See `for_batches`.
     returns_writes: bool,
     /// How long before its deadline the current request stops waiting for a leader.
     answer_ahead: Duration,
@@ -100,8 +100,8 @@ impl tower::Service<Call> for Gateway {
             record_invalid(&self.context, &request);
             return ready(Err(reason.into())).boxed();
         }
-        // Record the metrics here only for requests that just the leader answers. Reads and writes are recorded further
-        // down, together with the durations of their phases.
+        // Record metrics here only for leader-only requests, such as lease renewals. Reads and writes are recorded
+        // further down, together with the durations of their phases.
         let Some(kind) = kind_at_leader(&request) else {
             return self.clone().answer(request, times);
         };
@@ -129,10 +129,10 @@ impl Gateway {
         }
     }
 
-    /// Creates the gateway for the batched writes of the clients in this process. It returns writes that cannot be
+    /// Creates the gateway for the batched writes of the clients in this process. It rejects writes that cannot be
     /// appended now, and each caller then sends its write alone. If a batch waited here for a leader, a write in it
-    /// would be applied although its caller had long dropped it. A batch does wait for the expiry of a due lease that
-    /// one of its writes names.
+    /// could be applied long after its caller had dropped it. A batch does wait if one of its writes uses a lease whose
+    /// deadline has passed, until that lease has expired.
     pub(crate) fn for_batches(context: Arc<MemberContext>) -> Self {
         Self { returns_writes: true, ..Self::new(context) }
     }
@@ -166,7 +166,7 @@ impl Gateway {
     /// of them, so frequent requests would pay for rare ones.
     fn answer(mut self, request: Request, times: RequestTimes) -> ResponseFuture {
         let deadline = times.deadline;
-        // A renewal uses all of its time, because a session depends on it.
+        // A lease renewal waits for a leader until its very deadline, because giving up early could end a session.
         let is_renewal = matches!(request, Request::KeepAlive { .. } | Request::RenewSessions(_));
         if self.connection.is_some() && !self.is_of_member && !is_renewal {
             let tenth = (deadline - times.arrived) / 10;
@@ -406,7 +406,7 @@ impl Gateway {
         }
     }
 
-    /// Converts the result of a write that was forwarded to the leader.
+    /// Turns the leader's error for a forwarded write into the error for this member's client.
     fn convert_forwarded(&self, tried: Attempt) -> Attempt {
         match tried {
             Attempt::Answered(Err(error)) => {
@@ -480,8 +480,8 @@ impl Gateway {
         tried
     }
 
-    /// Waits until the expiry is applied of those `leases` whose deadline has passed. Without this wait, a write could
-    /// use a lease after its deadline.
+    /// If any of `leases` is past its deadline, waits until the entry that expires it is applied. Without this wait, a
+    /// write could use a lease after its deadline.
     async fn wait_for_expiry(&self, leases: &[LeaseId], deadline: Instant) {
         let mut progress = self.context.state.progress_changes();
         while self.context.state.lessor.any_due(leases) {
@@ -491,8 +491,8 @@ impl Gateway {
         }
     }
 
-    /// After a request has not reached a leader: waits until the leader changes, or for a short pause. Returns whether
-    /// there is time left.
+    /// Waits before the retry of a request that has not reached a leader: until the leader changes, or for a short
+    /// pause. Returns whether there is time left for the retry.
     pub(super) async fn wait_for_change(&self, before: &LeadershipTerm, deadline: Instant) -> bool {
         self.context.leader.request_probe();
         let deadline = deadline.checked_sub(self.answer_ahead).unwrap_or(deadline);
@@ -557,7 +557,7 @@ impl Gateway {
 /// The maximum number of long reads (of ranges or of many keys) of one caller at a time.
 const OWN_READS_MAX: usize = 2;
 
-/// Converts openraft's error for a write.
+/// Decides from openraft's error whether a write may be retried, has an unknown outcome, or has failed for good.
 fn refused(context: &MemberContext, error: &ClientWriteError<crate::raft::Types>) -> Attempt {
     match error {
         ClientWriteError::ForwardToLeader(forward) => {

@@ -1,21 +1,21 @@
 //! Joins the writes of several calls into one round of replication, on the leader.
 //!
 //! A round costs every member a sync of its log and several wake-ups of threads, however few writes it carries. Callers
-//! that write again as soon as they have their answer fall into groups that take turns: each group waits for the round
-//! of the other one, and then for its own. So the leader holds writes back until the callers of the last round are
-//! back.
+//! that write again as soon as they have their answer split into groups that take turns: each group waits for the
+//! other's round, and then for its own. So the leader *holds* (delays) new writes until the callers of the last round
+//! have *returned*, that is, sent their next writes.
 //!
 //! ```text
 //! without   ├─ round of A ─┼─ round of B ─┼─ round of A ─┼─ round of B ─┤    a write takes two rounds
 //! with      ├─ round of A and B ─┤ they return ├─ round of A and B ─┤        one round, and the way back
 //! ```
 //!
-//! That pays only if the callers do return soon. Each time they do not, the leader passes on twice as many calls
-//! without holding them, before it tries again.
+//! Holding helps only if the callers return soon. Each time they do not, the leader backs off: it appends a number of
+//! calls without holding them, and that number doubles with each such failure.
 //!
 //! Invariants
 //! - A write is held while the latest round runs, but no longer than [`ROUND_MAX`], and then for at most twice the time
-//!   of that round. A caller that was alone in the latest round is not held, unless others have come.
+//!   of that round. The only caller of the latest round is not held, unless other calls have arrived.
 //! - The writes of a call whose future is dropped while they are held are never appended.
 
 use crate::logging::{Library, quietly};
@@ -38,7 +38,7 @@ const ROUND_MAX: Duration = Duration::from_millis(20);
 /// A round with this many writes or bytes is large enough: waiting for more would only leave the members idle.
 const ENOUGH_WRITES: usize = 256;
 const ENOUGH_BYTES: usize = 128 << 10;
-/// The most calls that are passed on between two attempts to hold writes.
+/// The limit of the back-off: at most this many calls are appended at once before the leader tries holding again.
 const SKIPS_MAX: u32 = 256;
 
 /// openraft's answers to the writes of a call, in order.
@@ -53,10 +53,10 @@ struct Rounds {
     latest: Option<Round>,
     held: Vec<HeldCall>,
     held_size: CallSize,
-    /// How many more calls are passed on at once, and how many after the next failure.
+    /// The back-off: how many more calls are not held, and the value that `skips` gets when a wait next times out.
     skips: u32,
     next_skips: u32,
-    /// Whether the task runs that appends held writes.
+    /// Whether `GroupCommit::run`, the task that appends held writes, is running.
     is_open: bool,
 }
 
@@ -100,7 +100,7 @@ impl std::fmt::Debug for HeldCall {
     }
 }
 
-/// Counts a call as unanswered until it is dropped.
+/// A guard that counts one call of a round as unanswered until the guard is dropped.
 pub(crate) struct InRound {
     owner: GroupCommit,
     number: u64,
@@ -148,7 +148,7 @@ impl GroupCommit {
         self.0.0.lock().ignore_poison()
     }
 
-    /// Passes writes to openraft. Keep the second result until they are answered. `None` means that openraft has
+    /// Passes writes to openraft. Keep the `InRound` guard until they are answered. `None` means that openraft has
     /// ended, and that nothing was appended.
     pub(crate) async fn append(
         &self,
@@ -164,7 +164,7 @@ impl GroupCommit {
         Some((answers.ok()?, in_round))
     }
 
-    /// Holds the writes of a call back. Fails if the caller has to append them at once.
+    /// Queues the writes of a call for the next round. Returns `Err` if the caller must instead append them at once.
     fn hold(
         &self,
         batch: &[&Payload],
@@ -225,7 +225,7 @@ impl GroupCommit {
         }
     }
 
-    /// Fails with the time at which to look again, or with `None` if no call is held.
+    /// Begins the next round if it is due. Otherwise `Err` has the time to check again, or `None` if no call is held.
     fn try_next_round(&self) -> Result<Vec<(HeldCall, InRound)>, Option<Instant>> {
         let mut rounds = self.rounds();
         if rounds.held.is_empty() {
@@ -255,7 +255,7 @@ impl GroupCommit {
     }
 }
 
-/// Lets writes be held while it exists. Dropping it tells the held calls that they were not appended.
+/// Writes may be held only while this guard exists. Dropping it tells the held calls that they were not appended.
 struct Open<'a>(&'a GroupCommit);
 
 impl<'a> Open<'a> {

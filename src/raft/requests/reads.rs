@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout_at};
 const QUERIES_BYTES: usize = 4 << 20;
 /// The approximate size of a lease in a response.
 const LEASE_BYTES: usize = 48;
-/// A read of more keys than this is a long one.
+/// A read of more keys than this counts as a long read, like the read of a range.
 const SHORT_READ_KEYS: usize = 8;
 /// A batch of queries yields to other tasks each time it has answered this many queries.
 const QUERIES_PER_POLL: usize = 32;
@@ -44,7 +44,7 @@ impl Gateway {
         self.read(&query)
     }
 
-    /// Answers several queries, until the response has [`QUERIES_BYTES`].
+    /// Answers a batch of queries. Once the results exceed [`QUERIES_BYTES`], the remaining queries get an error.
     pub(super) async fn queries(
         &self,
         queries: Vec<Query>,

@@ -121,7 +121,7 @@ mod tests {
 
     /// A change of the leader discards the current piece, so longer pieces could keep history for longer than promised.
     #[test]
-    fn pieces_of_an_interval_last_a_minute_at_most() {
+    fn the_time_between_ticks_is_measured_in_pieces_of_at_most_a_minute() {
         for seconds in [1, 59, 119, 121, 126, 360, 8640, 10 * 86_400] {
             let pieces = pieces(Duration::from_secs(seconds));
             let piece = Duration::from_secs(seconds) / pieces;

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 const LOG_CHECK_EVERY: Duration = Duration::from_millis(500);
 /// How long to wait for a purge before the size is checked again.
 const PURGE_LIMIT: Duration = Duration::from_secs(5);
-/// How long creating a snapshot may take. This is one flush of the state.
+/// The time limit for creating a snapshot, which only has to flush the applied state to the disk.
 const SNAPSHOT_LIMIT: Duration = Duration::from_secs(30);
 /// The disk counts as fast again after this time without a slow sync.
 const RECOVERED_AFTER: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });

@@ -10,9 +10,9 @@
 //! `tables` or `log` on any member ─▶ that member purges its log earlier
 //! ```
 //!
-//! The *reserve* is the disk space that should stay free. There are two thresholds because the tables can reuse the
-//! free pages of their file, while the log needs free space on the disk. A member whose disk is full fails, without
-//! losing data. The alarm prevents that on the leader, and clears by itself when there is space again.
+//! The *reserve* is the disk space that should stay free. There are two thresholds because the *tables* (the state's
+//! LMDB file) can reuse their free pages, while the log needs free space on the disk. A member whose disk is full
+//! fails, without losing data. The alarm prevents that on the leader, and clears by itself when there is space again.
 //!
 //! Invariants
 //! - Only the space of the leader counts, and the alarm is an entry in the log. If each member decided for itself, they
@@ -90,7 +90,7 @@ impl Shortage {
     fn of(space: &Space, was_short: bool) -> Self {
         let state = &space.replica.state;
         let rows = space.quota.is_short(state.used(), was_short);
-        // The entries that are applied but not flushed will need space too.
+        // Entries that are applied in memory, but not yet written to the tables, will need disk space too.
         let ahead = state.version().map_or(0, |version| version.bytes_ahead());
         let (tables, log) = match state.disk() {
             Some((disk, free)) => {
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_shortage_ends_with_a_quarter_more_than_the_reserve() {
+    fn a_disk_shortage_ends_only_when_free_space_is_a_quarter_above_its_threshold() {
         // Each pair is the size of a disk in bytes, and its expected reserve in MiB.
         for (all, reserve) in [(100 << 20, 25), (1 << 30, 96), (2 << 30, 128), (1 << 40, 256)] {
             let part = |percent: u64| ((reserve * percent) << 20) / 100;

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_adapt_to_the_disk_and_pauses_get_shorter_under_pressure() {
+    fn compaction_steps_adapt_to_disk_speed_and_pauses_shrink_when_behind_or_out_of_space() {
         let mut step_size = StepSize::new();
         // `row` is the time that the disk takes for each row.
         let ten_steps = |step_size: &mut StepSize, row: Duration| {

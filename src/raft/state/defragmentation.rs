@@ -186,7 +186,7 @@ impl Defragmented {
     }
 }
 
-/// Records all flushes until it is dropped.
+/// While this guard exists, each flush is recorded, so that it can be replayed on the copy.
 #[derive(Debug)]
 struct RecordingGuard(Arc<State>);
 

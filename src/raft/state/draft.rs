@@ -1,5 +1,5 @@
-//! A draft: a new state that is built beside the current state, from a received snapshot, for a repair, or as a
-//! defragmented copy. The file `CURRENT` names the folder of the state in use.
+//! A draft: a new state that is built beside the current state, from a received snapshot, from a peer's state that
+//! repairs this one, or as a defragmented copy. The file `CURRENT` names the folder of the state in use.
 //!
 //! ```text
 //! Draft: chunks ─▶ checked rows ─▶ Loaded: complete, verified, on the disk ─▶ CURRENT names it

@@ -1,4 +1,4 @@
-//! The files of the state, and the rule for changing those that name it: `CURRENT` and `UNTRUSTED`.
+//! Guards the files `CURRENT`, which names the state in use, and `UNTRUSTED`, which marks it as damaged or diverged.
 //!
 //! Invariant: a member changes these two only while its state is open and it has the lock of the folder.
 
@@ -41,7 +41,7 @@ impl State {
         if self.version.load().is_none() {
             return Err(Fault::from_reason(Reason::Closed));
         }
-        // If another folder has taken the place of the locked one, leave its files alone.
+        // If the lock file was removed or replaced, this path may now be another node's folder. Do not write to it.
         if held.as_ref().is_some_and(|lock| lock.known_file().check().is_err()) {
             self.known_files().iter().try_for_each(KnownFile::check)?;
         }

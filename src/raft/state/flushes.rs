@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_steady_stream_of_small_writes_is_collected() {
+    fn a_flush_is_postponed_only_during_a_steady_stream_of_small_writes() {
         let slow = Unflushed {
             age: CHECK_EVERY,
             bytes: 50_000,

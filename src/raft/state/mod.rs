@@ -160,12 +160,12 @@ pub(crate) struct State {
     hash_checkpoints: Mutex<HashCheckpoints>,
     pub(crate) sending: Counter,
     pub(crate) meters: Meters,
-    /// When the latest entries were committed.
+    /// The times at which recent log entries were committed, for the log of slow requests.
     committed: Mutex<Timeline>,
     /// When the flush thread began its current flush.
     flushing_since: Mutex<Option<Instant>>,
     fault: watch::Sender<Option<Error>>,
-    /// The first fault, with the details that `fault` does not have.
+    /// This member's first fault. The field `fault` publishes it as an `Error`, which has fewer details.
     first: OnceLock<Fault>,
     /// The log index of the latest installed snapshot.
     #[cfg(feature = "sim")]
@@ -487,7 +487,7 @@ impl State {
         Ok(bytes.saturating_add(self.growth_max(store, bytes)))
     }
 
-    /// Limits the duration and the file growth of a transfer that begins now and sends `reader` to another member.
+    /// Creates the limits on duration and file growth for sending the rows of `reader` to another member, starting now.
     pub(super) fn transfer(&self, reader: &SnapshotReader) -> Result<TransferLimit, Fault> {
         Ok(TransferLimit::begin(self.file_max(&reader.store())?))
     }

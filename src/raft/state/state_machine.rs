@@ -165,7 +165,7 @@ fn stop(state: &State, fault: Fault) -> io::Error {
     io_error(fault)
 }
 
-/// Copies a view to a new state.
+/// Copies all rows of `view` into a new state on the disk, which can then be installed like a received snapshot.
 pub(crate) fn copy(state: &State, view: View) -> Result<Loaded, Fault> {
     let mut draft = state.draft()?;
     let mut reader = SnapshotReader::new(view);
@@ -175,7 +175,7 @@ pub(crate) fn copy(state: &State, view: View) -> Result<Loaded, Fault> {
     Ok(draft.finish()?)
 }
 
-/// Converts an entry for the `mvcc` module.
+/// Turns openraft's log entry into the type that `mvcc` applies, which does not depend on openraft.
 pub(crate) fn plain(entry: &Entry) -> mvcc::CommittedEntry {
     let body = match &entry.payload {
         EntryPayload::Blank => EntryBody::Blank,
@@ -320,7 +320,7 @@ mod tests {
     /// If the tables were ahead of the log, a loss of power would leave a state that its log contradicts. Only the
     /// flush waits for the log; reads and writes do not.
     #[tokio::test]
-    async fn tables_are_flushed_after_the_log() {
+    async fn applied_entries_reach_the_tables_only_after_the_log_is_on_disk() {
         let folder = tempfile::tempdir().unwrap();
         let (mut log, mut machine) = open(folder.path());
         let seam = seam::of(&folder.path().join("raft"));
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_log_write_stops_the_state() {
+    async fn after_a_failed_log_write_every_flush_of_the_state_fails() {
         let folder = tempfile::tempdir().unwrap();
         let (mut log, mut machine) = open(folder.path());
         seam::of(&folder.path().join("raft")).set(seam::Disk::Fails);
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_gap_in_the_applied_entries_stops_the_state() {
+    async fn applying_an_entry_after_a_gap_in_the_log_indexes_fails() {
         let folder = tempfile::tempdir().unwrap();
         let (mut log, mut machine) = open(folder.path());
         log.append([put(0), put(1), put(2)], IOFlushed::noop()).await.unwrap();

@@ -62,7 +62,7 @@ impl State {
     }
 }
 
-/// Blocks an idle thread until the returned sender is dropped.
+/// Blocks the thread to which `send` passes its callback, until the returned sender is dropped.
 fn hold(send: impl FnOnce(threads::StateCallback)) -> mpsc::Sender<()> {
     let ((held, free), (inside, is_inside)) = (mpsc::channel(), mpsc::channel());
     let wait = move |_: &Arc<State>| {
@@ -159,7 +159,7 @@ async fn entries_are_applied_and_read_during_a_slow_flush() {
 /// log at startup are applied: if applying them crashes the process on a damaged page, every restart would otherwise
 /// crash in the same way. A small state needs no marker, because all its pages are read when it is opened.
 #[tokio::test]
-async fn the_scan_marker_exists_until_the_log_of_the_start_is_applied() {
+async fn the_page_scan_marker_stays_until_the_log_found_at_startup_is_applied() {
     let folder = tempfile::tempdir().unwrap();
     let walk = folder.path().join("state-000001/WALK");
     let state = State::open_unsynced(folder.path());
@@ -267,7 +267,7 @@ async fn memory_is_bounded_however_slow_the_disk_is() {
 
 /// A compaction starts a flush by itself, and the compacted history is then removed from the tables.
 #[tokio::test]
-async fn a_compaction_is_visible_at_once_and_removes_rows_soon() {
+async fn a_compaction_is_visible_at_once_and_reaches_the_tables_without_a_flush_request() {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
     submit(&state, 0..5).await;
@@ -338,7 +338,7 @@ async fn a_large_batch_is_applied_completely() {
 }
 
 #[tokio::test]
-async fn other_jobs_see_the_entries_that_were_submitted_before_them() {
+async fn a_job_on_the_apply_thread_sees_exactly_the_entries_submitted_before_it() {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
     let held = hold_applying(&state);
@@ -383,7 +383,7 @@ async fn a_read_returns_the_newest_value_before_and_after_a_flush() {
 
 /// If the start of a node is cancelled, its state is dropped without a call to `close`.
 #[tokio::test]
-async fn a_state_that_is_dropped_closes_its_folder() {
+async fn a_state_dropped_without_close_releases_its_tables_and_can_be_reopened() {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
     submit(&state, 0..5).await;
@@ -441,7 +441,7 @@ fn state_and_loaded(folder: &Path) -> (Arc<State>, Loaded) {
 }
 
 #[tokio::test]
-async fn a_state_that_may_be_current_after_an_error_is_not_removed() {
+async fn the_files_of_a_snapshot_are_kept_if_switching_to_it_fails() {
     let folder = tempfile::tempdir().unwrap();
     let (state, loaded) = state_and_loaded(folder.path());
     let draft = loaded.folder.path.clone();
@@ -510,7 +510,7 @@ async fn a_dropped_node_does_not_replace_the_current_state() {
 /// Members apply the same entries in different batches. They must still record their hashes at the same log indexes, or
 /// they could not compare them.
 #[tokio::test]
-async fn hash_checkpoints_do_not_depend_on_batches() {
+async fn state_hashes_are_recorded_at_the_same_indexes_however_entries_are_batched() {
     let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [state, other] = folders.each_ref().map(|folder| State::open_unsynced(folder.path()));
     submit(&state, 0..40).await;
@@ -567,7 +567,7 @@ async fn a_state_that_differs_from_the_group_is_not_readable() {
 /// if it passes a new check, but a state that differs from the group's may never be. So `IsDamaged` must not overwrite
 /// `Differs`. The test also checks that a failed member can still write the mark.
 #[tokio::test]
-async fn the_mark_of_a_differing_state_is_not_replaced_by_that_of_a_damaged_one() {
+async fn marking_a_state_as_damaged_does_not_overwrite_its_mark_as_diverged() {
     let [differs, damaged] =
         [DistrustReason::Differs, DistrustReason::IsDamaged].map(|why| (why, why.encode(None)));
     for (first, second, stays) in [

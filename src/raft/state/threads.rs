@@ -127,9 +127,9 @@ impl ApplyBatch {
     }
 }
 
-/// Sends jobs to the two threads.
+/// The methods that send jobs to the apply thread and the flush thread.
 impl State {
-    /// A view of the state after all entries that were submitted before.
+    /// Opens a view of the state once all entries that were submitted before this call are applied.
     pub(crate) async fn view_in_order(self: &Arc<Self>) -> Result<View, Fault> {
         self.in_order(|state| state.view()).await
     }
@@ -266,7 +266,7 @@ pub(super) struct Applier {
     switch: TableSwitch,
 }
 
-/// Whether a defragmented copy is going to replace the tables.
+/// The progress of replacing the tables with their defragmented copy.
 enum TableSwitch {
     No,
     /// The copy replaces the tables after the current flush.

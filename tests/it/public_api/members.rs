@@ -76,7 +76,7 @@ async fn members_without_an_address_cannot_form_or_join_a_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_is_inspected_and_restored() -> Result<()> {
+async fn a_backup_reports_its_contents_and_is_restored_at_a_higher_revision() -> Result<()> {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
     let node = Node::builder(path("data")).group_name("billing").solo().await?;
@@ -131,7 +131,7 @@ async fn missing_certificates_are_refused_before_a_connection_is_opened() {
 
 /// Other packages name these features in their manifests. The tests are compiled with all of them.
 #[test]
-fn the_features_are_declared_and_members_are_a_default() {
+fn cargo_features_node_tls_and_discover_exist_and_node_is_a_default() {
     let manifest = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml"));
     let section = manifest.split("\n[").find_map(|section| section.strip_prefix("features]\n"));
     let features = |name: &str| section.unwrap().lines().find_map(|line| line.strip_prefix(name));

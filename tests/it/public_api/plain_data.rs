@@ -23,7 +23,7 @@ macro_rules! check_number {
 }
 
 #[test]
-fn numbers_convert_compare_and_print() {
+fn revisions_ids_and_tokens_convert_compare_and_print_like_numbers() {
     const fn after(revision: Revision) -> u64 {
         revision.next().get()
     }
@@ -65,7 +65,7 @@ fn ranges_convert_from_keys_and_bounds() {
 }
 
 #[test]
-fn comparisons_take_values_of_their_subject() {
+fn each_comparison_accepts_values_of_the_type_of_the_compared_field() {
     let value: fn(&'static str) -> Comparand<Bytes> = Compare::value;
     let created: fn(&'static str) -> Comparand<Revision> = Compare::create_revision;
     let written: fn(&'static str) -> Comparand<Revision> = Compare::mod_revision;
@@ -109,7 +109,7 @@ fn operations_take_options_in_any_order() {
 }
 
 #[test]
-fn options_have_their_defaults() {
+fn the_defaults_are_sorting_by_key_linearizable_reads_and_json() {
     let name = |sort| match sort {
         SortBy::Key => "key",
         SortBy::Value => "value",
@@ -133,7 +133,7 @@ fn options_have_their_defaults() {
 }
 
 #[test]
-fn events_are_matched_and_made_with_all_their_fields() {
+fn applications_can_construct_and_destructure_events_with_all_their_fields() {
     let kv: KeyValue = super::stored::key_value();
     let put = Event::Put { kv: kv.clone(), prev: None };
     let delete = Event::Delete { key: kv.key.clone(), revision: 9.into(), prev: Some(kv.clone()) };
@@ -154,7 +154,7 @@ fn events_are_matched_and_made_with_all_their_fields() {
 
 /// Programs choose their keys, values and timeouts by these limits.
 #[test]
-fn no_limit_is_lower_than_released() {
+fn no_public_limit_is_lower_than_in_the_released_version() {
     static LONGEST_KEY: [u8; limits::KEY_BYTES_MAX] = [b'k'; limits::KEY_BYTES_MAX];
     let sizes: [(usize, usize); 11] = [
         (LONGEST_KEY.len(), 1024),

@@ -25,7 +25,7 @@ fn limits(per_second: u32) -> Limits {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recipes_work_as_released() -> Result<()> {
+async fn locks_elections_maps_services_and_configs_keep_their_released_api() -> Result<()> {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::builder(folder.path()).solo().await?;
     spawnable(locks(node.client())).await?;

@@ -47,7 +47,7 @@ yields! {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn local_and_remote_clients_answer_each_request() -> Result<()> {
+async fn every_kind_of_request_works_through_local_and_remote_clients() -> Result<()> {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::builder(folder.path()).listen("127.0.0.1:0").solo().await?;
     let address = node.local_address().unwrap();

@@ -40,7 +40,7 @@ fn has_fields_of(new: &Value, old: &Value) -> bool {
 }
 
 #[test]
-fn entries_and_events_are_read() {
+fn released_json_of_entries_and_events_still_round_trips() {
     let kv = key_value();
     assert_eq!((&kv.key[..], &kv.value[..]), (&b"k"[..], &b"v\xff"[..]));
     assert_eq!((kv.create_revision.get(), kv.mod_revision.get(), kv.version), (2, 3, 2));
@@ -57,7 +57,7 @@ fn entries_and_events_are_read() {
 }
 
 #[test]
-fn results_of_reads_and_transactions_are_read() {
+fn released_json_of_read_and_transaction_results_still_round_trips() {
     let kv = key_value();
     let page = format!(r#"{{"entries":[{KEY_VALUE}],"more":true,"count":2,"revision":5}}"#);
     let inner = r#"{"succeeded":false,"revision":5,"results":[]}"#;
@@ -82,7 +82,7 @@ fn results_of_reads_and_transactions_are_read() {
 }
 
 #[test]
-fn the_state_of_members_and_leases_is_read() {
+fn released_json_of_member_and_lease_status_still_round_trips() {
     let status: Status = read(
         r#"{"id":1,"group":340282366920938463463374607431768211455,"leader":2,"term":3,
             "revision":4,"applied_index":5,"state_hash":6,"bytes_in_use":7,"bytes_on_disk":8,
@@ -115,7 +115,7 @@ fn the_state_of_members_and_leases_is_read() {
 }
 
 #[test]
-fn ranges_options_and_numbers_are_read() {
+fn released_json_of_ranges_options_and_ids_still_round_trips() {
     assert_eq!(read::<KeyRange>(r#"{"start":[97],"end":[98]}"#), KeyRange::prefix("a"));
     assert_eq!(read::<KeyRange>(r#"{"start":[],"end":null}"#), KeyRange::all());
     let consistencies: [Consistency; 2] = read(r#"["Linearizable","Serializable"]"#);

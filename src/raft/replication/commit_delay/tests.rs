@@ -8,7 +8,7 @@ use futures::channel::mpsc::{UnboundedSender, unbounded};
 use futures::stream::BoxStream;
 use tokio::time::sleep;
 
-/// A message with so many entries.
+/// An append request with `entries` blank entries. With 0, it only carries the commit index.
 pub(crate) fn append(entries: u64) -> Append {
     let id = |index| log_id(LogPosition { term: 1, node: 1, index });
     Append {
@@ -19,7 +19,7 @@ pub(crate) fn append(entries: u64) -> Append {
     }
 }
 
-/// The messages to one follower.
+/// A fake replication stream to one follower: the test sends as openraft, and reads what `delaying_commits` passes on.
 struct Replication {
     of_openraft: UnboundedSender<Append>,
     sent: BoxStream<'static, Append>,
@@ -42,8 +42,8 @@ impl Replication {
         is_commit
     }
 
-    /// Commits a write. The caller writes again `pause` after the follower has learned that. Returns for how long the
-    /// commit was delayed.
+    /// Commits a write. The caller writes again `pause` after the commit has reached the follower. Returns for how long
+    /// the commit was delayed.
     async fn commit_and_wait(&mut self, pause: Duration) -> Duration {
         let began = Instant::now();
         self.of_openraft.unbounded_send(append(0)).unwrap();

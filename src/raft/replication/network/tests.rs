@@ -239,7 +239,7 @@ async fn a_snapshot_resumes_after_its_connection_broke() {
 }
 
 #[tokio::test]
-async fn a_restarted_receiver_needs_a_new_snapshot() {
+async fn a_snapshot_transfer_fails_instead_of_resuming_if_the_receiver_restarted() {
     let folder = tempfile::tempdir().unwrap();
     let (snapshot, _) = snapshot(folder.path());
     let mut kit = kit(&[(2, Then::Forgets)], 1 << 40).await;
@@ -250,7 +250,7 @@ async fn a_restarted_receiver_needs_a_new_snapshot() {
 }
 
 #[tokio::test]
-async fn a_refused_chunk_is_not_sent_again() {
+async fn a_transfer_fails_if_the_receiver_reports_an_unexpected_offset_at_resume() {
     let folder = tempfile::tempdir().unwrap();
     let (snapshot, _) = snapshot(folder.path());
     let mut kit = kit(&[], 1 << 40).await;
@@ -314,7 +314,7 @@ async fn a_snapshot_is_sent_at_the_configured_rate() {
 /// Other members refuse the calls of this member. Refusals by learners are ignored, except one that says that this
 /// member was removed: any member reports a removal only after the group has committed it.
 #[tokio::test]
-async fn only_refusals_of_voters_count() {
+async fn refusals_by_learners_are_ignored_unless_they_report_this_members_removal() {
     let refusals = Refusals::default();
     let refused = |reason: Reason| Err::<(), Error>(reason.into());
     let voters = BTreeSet::from([1, 2, 3]);

@@ -148,7 +148,7 @@ impl FakeLeader {
     }
 }
 
-/// The mistake is the sender's. If the receiver treated it as a fault of its own storage, the receiver would stop.
+/// The receiver must blame the sender. If it took the bad membership for a fault of its own storage, it would stop.
 #[tokio::test]
 async fn a_snapshot_with_an_unreadable_membership_is_refused_as_malformed() {
     let folder = tempfile::tempdir().unwrap();
@@ -195,7 +195,7 @@ async fn a_snapshot_with_entries_of_an_earlier_leader_is_acknowledged() {
 /// The leader sends the same snapshot again after the member's restart. The member has nothing to write to its log
 /// then, so it would never answer if it waited for a log write before the acknowledgement.
 #[tokio::test]
-async fn an_installed_snapshot_is_acknowledged_after_a_restart() {
+async fn an_installed_snapshot_that_is_sent_again_after_a_restart_is_acknowledged() {
     let folder = tempfile::tempdir().unwrap();
     for _ in 0..2 {
         let member = member(folder.path()).await;
@@ -233,7 +233,7 @@ async fn a_snapshot_is_installed_after_conflicting_entries_are_removed_from_disk
 
 /// A failed member must not take part in the comparison of state hashes, nor send its state to repair another member.
 #[tokio::test]
-async fn a_member_shares_its_checkpoints_and_state_until_it_fails() {
+async fn a_member_serves_its_state_hashes_and_repair_data_only_until_it_fails() {
     let folder = tempfile::tempdir().unwrap();
     let member = member(folder.path()).await;
     let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
@@ -289,7 +289,7 @@ async fn a_member_shares_its_checkpoints_and_state_until_it_fails() {
 
 /// Snapshots, and states that are sent to repair another member, count towards the same rate limit.
 #[tokio::test]
-async fn a_repair_source_sends_at_the_rate_of_snapshots() {
+async fn a_state_sent_for_a_repair_shares_the_rate_limit_of_snapshots() {
     let folder = tempfile::tempdir().unwrap();
     let member = member_at(folder.path(), NonZeroU64::new(1 << 20).unwrap()).await;
     let leader = FakeLeader::of(&member, 3);
@@ -391,9 +391,9 @@ async fn a_transfer_resumes_at_the_last_received_byte() {
     assert_eq!(leader.received(7).await, None, "the transfer has ended");
 }
 
-/// A dropped call leaves its chunk either complete or not begun.
+/// The test drops each call after 0, 1 or 2 polls. The receiver must never report a part of a chunk as received.
 #[tokio::test]
-async fn a_chunk_of_a_dropped_call_is_complete_or_not_begun() {
+async fn a_snapshot_chunk_is_written_fully_or_not_at_all_if_its_call_is_dropped() {
     let folder = tempfile::tempdir().unwrap();
     let (member, leader, chunks) = incoming(folder.path()).await;
     leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
@@ -420,7 +420,7 @@ async fn a_chunk_of_a_dropped_call_is_complete_or_not_begun() {
 
 /// The validation of a snapshot can take longer than a call's timeout. The sender's repeated call gets the result.
 #[tokio::test]
-async fn validation_continues_after_its_call_is_dropped() {
+async fn snapshot_validation_continues_after_its_call_is_dropped() {
     let folder = tempfile::tempdir().unwrap();
     let (member, leader, chunks) = incoming(folder.path()).await;
     leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
@@ -454,7 +454,7 @@ async fn validation_continues_after_its_call_is_dropped() {
 
 /// An unfinished snapshot must not take disk space for ever if its sender has ended or no longer leads.
 #[tokio::test]
-async fn an_idle_snapshot_is_dropped() {
+async fn a_partly_received_snapshot_is_dropped_after_five_idle_minutes() {
     let folder = tempfile::tempdir().unwrap();
     let (_member, leader, chunks) = incoming(folder.path()).await;
     leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();

@@ -25,7 +25,7 @@ fn held(owner: &GroupCommit, writes: usize) -> Held {
     call(owner, writes).ok().expect("the call must be held")
 }
 
-/// Runs a round of one call, during which a second call arrives. The first caller has its answer afterwards.
+/// Runs a round of one call to its end. A second call arrives meanwhile and is held; returns the receiver of that call.
 async fn two_callers(owner: &GroupCommit) -> Held {
     let first = at_once(owner, 1).expect("it begins a round");
     let second = held(owner, 1);
@@ -35,7 +35,7 @@ async fn two_callers(owner: &GroupCommit) -> Held {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_single_caller_is_never_held() {
+async fn the_writes_of_a_single_caller_are_never_delayed() {
     let owner = GroupCommit::default();
     let _open = Open::new(&owner);
     for _ in 0..10 {
@@ -47,7 +47,7 @@ async fn a_single_caller_is_never_held() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_round_begins_when_the_callers_of_the_last_one_are_back() {
+async fn the_next_round_begins_once_the_callers_of_the_last_one_have_written_again() {
     let owner = GroupCommit::default();
     let _open = Open::new(&owner);
     let _second = two_callers(&owner).await;
@@ -57,7 +57,7 @@ async fn the_next_round_begins_when_the_callers_of_the_last_one_are_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn callers_that_do_not_return_make_the_leader_hold_ever_fewer_calls() {
+async fn the_leader_delays_ever_fewer_calls_if_callers_do_not_write_again() {
     let owner = GroupCommit::default();
     let _open = Open::new(&owner);
     for skips in [0, 1, 3, 7, 15, 31, 63, 127, 255, SKIPS_MAX, SKIPS_MAX] {
@@ -79,7 +79,7 @@ async fn a_round_that_is_never_answered_delays_only_the_next_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn enough_writes_do_not_wait_for_the_latest_round() {
+async fn a_full_batch_of_writes_does_not_wait_for_the_running_round() {
     let owner = GroupCommit::default();
     let _open = Open::new(&owner);
     let _running = (at_once(&owner, 1), at_once(&owner, ENOUGH_WRITES));
@@ -89,7 +89,7 @@ async fn enough_writes_do_not_wait_for_the_latest_round() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_write_is_held_unless_the_appending_task_runs() {
+async fn delayed_writes_fail_and_new_ones_are_not_delayed_after_the_append_task_ends() {
     let owner = GroupCommit::default();
     let open = Open::new(&owner);
     let second = two_callers(&owner).await;

@@ -315,7 +315,7 @@ async fn defragmentation_stops_when_the_free_disk_space_is_low() {
 
 /// After a failure, a batch of entries may be applied only in part, so readers must not get a new version of the state.
 #[tokio::test]
-async fn no_version_is_published_after_a_failure_during_the_replacement() {
+async fn readers_keep_the_old_tables_if_the_member_fails_while_they_are_replaced() {
     let folder = tempfile::tempdir().unwrap();
     let state = with_free_pages(folder.path()).await;
     let (view, _recording) = state.begin_recording(TAIL_BYTES).await.unwrap();
@@ -353,7 +353,7 @@ async fn no_version_is_published_after_a_failure_during_the_replacement() {
 }
 
 #[tokio::test]
-async fn the_member_stops_if_it_is_unknown_whether_the_copy_is_current() {
+async fn the_member_stops_if_switching_to_the_defragmented_copy_has_an_unknown_outcome() {
     let folder = tempfile::tempdir().unwrap();
     let state = with_free_pages(folder.path()).await;
     let current = folder.path().join("CURRENT");
@@ -491,7 +491,7 @@ fn begun(members: &mut [Schedule], now: Instant) -> (usize, usize) {
 }
 
 #[test]
-fn members_that_pass_the_limits_together_begin_at_different_times() {
+fn members_that_need_defragmentation_together_begin_it_at_different_times() {
     let limits = DefragmentLimits::NORMAL;
     let mut members: Vec<Schedule> = (0..100).map(|_| Schedule::new(&limits)).collect();
     let mut now = Instant::now();

@@ -6,7 +6,7 @@ use crate::mvcc::{CommittedEntry, EntryBody, LogPosition};
 use crate::types::{LeaseId, Op, OpKind, TxnOp};
 
 #[test]
-fn an_entry_that_can_change_any_number_of_keys_is_the_last_of_its_group() {
+fn an_entry_that_can_change_any_number_of_keys_is_the_last_of_its_apply_batch() {
     let entry = |command: Command| {
         let position = LogPosition { term: 1, node: 1, index: 1 };
         CommittedEntry { position, body: EntryBody::Command(command.into()) }

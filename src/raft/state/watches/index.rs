@@ -207,7 +207,7 @@ mod tests {
         woken
     }
 
-    /// With many adjacent ranges, a key is compared with few of them.
+    /// The index holds 50,000 adjacent ranges. A lookup must check fewer than 100 of them.
     #[test]
     fn a_key_is_compared_with_few_of_many_adjacent_ranges() {
         let mut index = WatchIndex::default();

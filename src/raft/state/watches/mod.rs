@@ -80,7 +80,7 @@ pub(crate) struct WatchRegistry {
     /// The cursors of all commits up to this revision have been woken.
     woken: AtomicU64,
     next_stream: AtomicU64,
-    /// Has a single permit, so that callers whose cursors need more than one read to catch up take turns.
+    /// Has a single permit, so that only one caller at a time reads a long backlog of events.
     catching_up: Semaphore,
     /// Whether this member is *stale*: it may lack committed changes.
     is_stale: AtomicBool,
@@ -617,7 +617,7 @@ impl Cursors {
 /// The result of reading one cursor.
 enum Read {
     Events(Events),
-    /// The cursor's position was compacted.
+    /// The watch ends, because the history at the cursor's position was compacted.
     Ended(Reason),
     /// The cursor was not read, because the answer was full or the time was up.
     Postponed,

@@ -6,7 +6,7 @@ use std::time::Duration;
 const SPAN_MIN: Duration = Duration::from_millis(50);
 const SPAN_MAX: Duration = Duration::from_secs(2);
 
-/// Each pause is a random time between `span / 2` and `span`, and doubles `span`.
+/// Each pause lasts a random time between `span / 2` and `span`. Then `span` doubles, up to `SPAN_MAX`.
 pub(super) struct RetryPauses {
     span: Duration,
 }

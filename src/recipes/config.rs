@@ -306,7 +306,7 @@ impl<T: Serialize> Config<T> {
     }
 }
 
-/// Keeps a shared value current, until its watch fails for good.
+/// Applies each change of the key to the local value, until the watch fails permanently. Returns that error.
 async fn keep_current<T: DeserializeOwned>(
     mut range: RangeWatch,
     default: Arc<T>,

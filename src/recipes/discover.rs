@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_stream_goes_on_after_the_client_was_closed() {
+    async fn the_stream_stays_pending_instead_of_ending_after_the_client_is_closed() {
         let fake = Fake::new();
         let client = fake.client();
         fake.put("s/a", "1");

@@ -37,7 +37,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const KIND: &str = "election";
-/// The lease of a lost session is revoked after a tenth of its time to live, and at least after this time.
+/// The minimum delay before the lease of a lost session is revoked. The normal delay is a tenth of its time to live.
 const REVOKE_DELAY_MIN: Duration = Duration::from_millis(100);
 
 /// An election, for candidates and observers. Made by [`Session::election`].
@@ -220,8 +220,8 @@ impl Election {
         .await
     }
 
-    /// Ends `campaigns` when the application closes `self.session`, even if that session was lost earlier and the
-    /// candidate now campaigns with a new one.
+    /// Runs `campaigns`, but fails with `SessionLost` as soon as the application closes `self.session`. That holds even
+    /// if this session was lost earlier and the candidate now campaigns with a new one.
     async fn unless_closed<T>(&self, campaigns: impl Future<Output = Result<T>>) -> Result<T> {
         select_biased! {
             () = self.session.closed().fuse() => Err(Reason::SessionLost.into()),
@@ -239,7 +239,7 @@ impl Election {
                     pauses.wait(self.session.client()).await;
                     if !self.session.is_alive() {
                         *self = self.with_new_session().await?;
-                        // Otherwise a candidate that never leads would campaign later after each lost session.
+                        // Reset the backoff, or the pause would grow with each session lost before the candidate leads.
                         pauses = RetryPauses::new();
                     }
                 }
@@ -324,7 +324,7 @@ impl ResignOnDrop {
     /// Runs `work` and resigns. Returns `None` if the leadership was lost and `work` was dropped.
     async fn run<T>(&self, work: impl Future<Output = Result<T>>) -> Option<Result<T>> {
         let Leadership { entry, is_over } = &*self.0;
-        // Keep the result outside, because `run` discards it if the work ends after the loss.
+        // Store the result here, because `entry.run` discards it if the work ends after the leadership is lost.
         let mut result = None;
         let ran = entry.run(async { result = Some(work.await) }).await;
         match ran {
@@ -340,7 +340,7 @@ impl ResignOnDrop {
             // The work finished, but only after the leadership was lost. Another campaign would run it a second time.
             Err(lost) if result.is_some() => result.map(|result| result.and(Err(lost))),
             Err(error) => {
-                // A lost session has logged its loss already.
+                // Warn only if the session is alive: a lost session has already logged its own loss.
                 if entry.session().is_alive() {
                     tracing::warn!(%error, "a leadership is lost");
                 }
@@ -498,7 +498,7 @@ impl Leadership {
     }
 
     async fn over(&self) {
-        // This cannot fail, because `self` has the sender.
+        // `wait_for` fails only if the channel's sender is dropped, and `self` owns that sender.
         let _ = self.is_over.subscribe().wait_for(|is_over| *is_over).await;
     }
 

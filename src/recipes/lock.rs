@@ -8,7 +8,7 @@
 //! the group, the session is lost, and so is the lock. The holder tracks the lease with its own clock, and treats the
 //! session as lost before the group gives the lock to the next contender.
 //!
-//! The value of a contender's key is its name for operators, which is `host:pid` unless the program gives another.
+//! Each contender writes a key whose value identifies it to operators: `host:pid`, or a name that the program passes.
 //!
 //! A lock alone does not guarantee mutual exclusion. [`recipes`](super) explains why, and how fencing tokens solve
 //! that.
@@ -242,14 +242,14 @@ impl LockGuard {
     }
 }
 
-/// The name of this process for operators: `host:pid`.
+/// Returns `host:pid`, the default value of a contender's key. It shows operators which process has asked for a lock.
 fn process_name() -> Bytes {
     thread_local! {
-        // Reading the name for each lock would slow locks down. A `static` could be half initialized in a forked child.
+        // Cache the host name to keep locks fast. Do so per thread: a fork could leave a global half initialized.
         static HOST: String = host_name();
     }
     if cfg!(feature = "sim") {
-        // A seed has to give the same run on every machine.
+        // Use a fixed name, because a simulation with a given seed must run identically on every machine.
         return "host:1".into();
     }
     let name = |host: &String| format!("{host}:{}", std::process::id());

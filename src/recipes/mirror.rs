@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The task that updates the copy applies pending changes in batches. A batch ends once it has at least this many.
+/// The task that updates the copy applies pending changes in batches. A batch ends once it has this many edits.
 const EDITS_MAX: usize = 10_000;
 /// A batch also ends when its values have this many bytes.
 const BYTES_MAX: usize = 4 << 20;
@@ -38,7 +38,7 @@ const BYTES_MAX: usize = 4 << 20;
 const WORK_MAX: Duration = Duration::from_millis(1);
 /// The sleep after a slow batch lasts the duration of the batch multiplied by this factor.
 const REST: u32 = 4;
-/// The longest sleep. Without a limit, a pause of the process during a batch would cause a very long sleep.
+/// The longest sleep after a batch. Otherwise a process that is suspended during a batch would then sleep very long.
 const REST_MAX: Duration = Duration::from_secs(1);
 
 /// A local copy of all keys with a prefix, whose values have one type. Made by [`Client::mirror`] and [`Map::mirror`].
@@ -312,7 +312,7 @@ impl<T> Mirror<T> {
     }
 }
 
-/// Keeps a mirror current, until its watch fails for good.
+/// Applies each change of the range to the copy, until the watch fails permanently. Returns that error.
 async fn keep_current<T: DeserializeOwned>(
     mut range: RangeWatch,
     decoder: EntryDecoder,

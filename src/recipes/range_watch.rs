@@ -77,10 +77,10 @@ impl RangeWatch {
     }
 }
 
-/// Runs `updates`, which keeps a local copy current, and returns why it has ended. That is also logged, because reads of
-/// the copy still return the old data.
+/// Runs `updates`, the future that keeps a local copy current, and returns the error that has ended it. Also logs the
+/// end, which could otherwise go unnoticed: reads of the copy still return the old data.
 pub(super) async fn until_end(updates: impl Future<Output = Error>) -> Error {
-    // The codec catches panics of the decoding. The only other code of the application here is a value's destructor.
+    // A panic here must come from the destructor of an application's value: the codec catches panics in decoding.
     let error = AssertUnwindSafe(updates).catch_unwind().await.unwrap_or_else(|_| {
         let detail = "the destructor of a replaced value has panicked".to_owned();
         Reason::WrongType { detail }.into()
@@ -118,8 +118,8 @@ pub(super) async fn next_change<S, T>(
         return Err(closed(client));
     }
     if state.changed().await.is_err() && end(&state.borrow()).is_none() {
-        // The runtime has dropped the task. It drops its tasks one by one, so the client may not know the cause yet. The
-        // sleep ends as soon as it does.
+        // The runtime is shutting down and has dropped the updating task. It drops tasks one by one, so the client may
+        // not have noticed the shutdown yet. This sleep ends early as soon as the client notices.
         client.sleep(Duration::from_secs(1)).await;
         return Err(closed(client));
     }

@@ -70,7 +70,7 @@ pub struct Registration {
     entry: Arc<Entry>,
     /// The offset of the id in the key.
     id_at: usize,
-    /// Registers the instance again after a loss of its session.
+    /// The background task that registers the instance again after its session or its key is lost.
     task: Option<Task>,
 }
 
@@ -365,16 +365,16 @@ impl Entry {
             let holder = self.state().holder.clone();
             select(pin!(holder.lost()), holder.key_lost(&self.key, None)).await;
             let again = async {
-                // Revoke the lost session only after the write. Its lease may still hold the key, and consumers would
-                // miss the instance in between. The application's own session is left to the application.
+                // Revoke the old lease only after the write: the key may still be attached to it, and the instance
+                // would briefly vanish from the list. Never revoke the session that the application has opened.
                 let is_own = holder.lease_id() != self.session.lease_id();
                 let _lost = is_own.then(|| RevokeOnDrop(holder));
                 let successor = self.session.reopen().await?;
                 if !self.take_over(&successor) {
                     return Err(Reason::SessionLost.into());
                 }
-                // If the write fails, end the new session. Otherwise the next iteration would wait
-                // before it tries again.
+                // If the write fails, revoke the new session. Otherwise the next iteration would wait for the loss of
+                // that session or of the key before it tries again.
                 self.write(&successor).await.inspect_err(|_| successor.revoke_after(Duration::ZERO))
             };
             match again.await {

@@ -158,17 +158,17 @@ impl WaitQueue {
 pub(super) struct QueueEntry {
     session: Session,
     key: Bytes,
-    /// The end of the key; `None` after `release` has returned it to the session.
+    /// The unique last part of the key (lease id and number); `None` once `release` has handed it back for reuse.
     suffix: Option<KeySuffix>,
     /// The revision that created the key; `None` until it is known.
     created: Option<Revision>,
-    /// An attempt to write the key was not answered, and may still be applied.
+    /// True if an attempt to write the key was not answered, so that the group may still apply it.
     in_doubt: bool,
     /// Whether `drop` has nothing to delete: the key does not exist, or its background deletion was already requested.
     removed: AtomicBool,
-    /// The error for the holder, once another client has taken the key away.
+    /// The error to report to the holder once another client has taken the key away, for example by deleting it.
     taken: watch::Sender<Option<Error>>,
-    /// The task that sets `taken`.
+    /// The task that watches the key while the entry is at the head, and sets `taken`.
     key_watch: Option<Task>,
 }
 
@@ -195,8 +195,8 @@ impl QueueEntry {
         &self.session
     }
 
-    /// Returns the entry that has reached the head, and begins to watch its key. Fails if the session is lost by the
-    /// local clock: after the read of the queue, the process may have been paused until its lease expired.
+    /// Call this when the entry has reached the head: it starts the watch of the entry's key. Fails if the session has
+    /// expired by the local clock, because the process may have been paused since it read the queue.
     fn at_head(mut self) -> Result<Self> {
         if !self.session.is_alive() {
             return Err(loss_of(&self.session));
@@ -227,9 +227,9 @@ impl QueueEntry {
     }
 
     async fn until_taken(&self) -> Error {
-        // This cannot fail, because `self` has the sender.
+        // `wait_for` fails only if the channel's sender is dropped, and `self` owns that sender.
         let _ = self.taken.subscribe().wait_for(Option::is_some).await;
-        // The loss of the session knows its cause, and the deletion of the key is only its consequence.
+        // If the session is lost too, return the session's error: it names the cause of the key's deletion.
         self.taken().filter(|_| self.session.is_alive()).unwrap_or_else(|| loss_of(&self.session))
     }
 
@@ -244,7 +244,7 @@ impl QueueEntry {
 
     /// Replaces the value of the entry.
     pub(super) async fn set_value(&self, value: Bytes) -> Result<()> {
-        // The lease is kept, because `Client::force_out` may have attached the key to another one.
+        // Keep the key's current lease: `Client::force_out` may have moved the key to another one to evict the holder.
         let put = Op::put(&self.key, value).ignore_lease();
         let done = self.session.client().txn().when(self.held()).then(put).await?;
         if done.succeeded { Ok(()) } else { Err(Reason::SessionLost.into()) }
@@ -252,7 +252,7 @@ impl QueueEntry {
 
     /// Removes the entry from the queue. Fails if it was not there any more, or was taken away.
     pub(super) async fn remove(&self) -> Result<()> {
-        // Read this first: the watch reports the deletion below too.
+        // Read `taken` before deleting the key, because the key's watch also sets `taken` for our own deletion.
         let taken = self.taken();
         let delete = Op::delete(&self.key);
         let done = self.session.client().txn().when(self.held()).then(delete).await?;
@@ -370,14 +370,14 @@ impl Drop for QueueEntry {
     }
 }
 
-/// Why a session is lost. [`Session::run`] fails at its first poll then, and its error has the cause.
+/// Returns the error that says why `session` is lost. On a lost session, [`Session::run`] fails at once with it.
 pub(super) fn loss_of(session: &Session) -> Error {
     let ran = session.run(pending::<()>()).now_or_never();
     ran.and_then(Result::err).unwrap_or_else(|| Reason::SessionLost.into())
 }
 
-/// Extracts a contender's own key-value from the result of reading it. The key exists as long as the contender's
-/// session lives, so a missing key is reported as `SessionLost`.
+/// Extracts a contender's own key-value from the result of reading it. The key is missing if its lease has ended or
+/// another client has deleted it. Both cases are reported as `SessionLost`.
 fn existing(result: Option<&OpResult>) -> Result<&KeyValue> {
     match result {
         Some(OpResult::Get(kv)) => kv.as_ref(),

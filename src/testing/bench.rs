@@ -36,7 +36,7 @@ const MAP_BYTES: usize = 16 << 30;
 /// The maximum size of the events that a watch reads in one step (one call of `View::events`).
 const STEP_BYTES: usize = 1024 * 1024;
 
-/// The applied state of a member, in a folder.
+/// The key-value state machine of a member, with its LMDB file in a folder.
 #[derive(Debug)]
 pub struct State {
     core: Mutex<Core>,

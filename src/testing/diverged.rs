@@ -24,7 +24,7 @@ pub(crate) fn applied_in(folder: &Path) -> LogPosition {
     with(folder, |state| applied(state))
 }
 
-/// Applies an entry to the state of a stopped member, at `position`: a put, or a blank entry.
+/// Applies an entry at `position` to the state of a stopped member: the given put, or a blank entry if `put` is `None`.
 pub(crate) fn apply(
     folder: &Path,
     position: LogPosition,
@@ -46,12 +46,12 @@ pub(crate) fn next(position: LogPosition) -> LogPosition {
     LogPosition { index: position.index + 1, ..position }
 }
 
-/// Marks the state of a stopped member as untrusted, without a reason.
+/// Marks the state of a stopped member as untrusted, so that its next start repairs the state. Stores no reason.
 pub(crate) fn distrust(folder: &Path) {
     Generations::open(folder).unwrap().distrust(b"").unwrap();
 }
 
-/// Marks the state of a stopped member as untrusted, because it is damaged.
+/// Like `distrust`, but stores the reason that the state is damaged.
 pub(crate) fn distrust_as_damaged(folder: &Path) {
     Generations::open(folder).unwrap().distrust(&DistrustReason::IsDamaged.encode(None)).unwrap();
 }

@@ -14,7 +14,7 @@ use openraft::async_runtime::WatchReceiver;
 /// The id of a log entry: the term, the leader of that term, and the index.
 pub(crate) type EntryId = (u64, u64, u64);
 
-/// The state of a member.
+/// A copy of a member's Raft state and of its progress in applying the log, taken at one moment.
 #[derive(Clone, Debug)]
 pub struct Peek {
     /// The id of the member.
@@ -52,7 +52,7 @@ pub struct Peek {
     pub states_differ_at: Option<u64>,
     /// The format level of the group: which log entries, rows and messages its members may use.
     pub level: u16,
-    /// The fault, if the member has failed.
+    /// The error that has stopped the member, if it has failed.
     pub failed: Option<Error>,
 }
 

@@ -1,10 +1,10 @@
 //! Loopback ports that stay free until a test listens on them, and also while the member of the test is down.
 //!
-//! A port that the system has chosen for port 0 is not safe once its socket is closed: the system may give it to any other
-//! listener or outgoing connection. So these ports lie below the range from which the system chooses.
+//! Binding port 0 is not enough: once that socket is closed, the system may give its port to any other listener or
+//! outgoing connection. So this module uses ports below the ephemeral range from which the system chooses.
 //!
-//! Test processes on one machine share the ports out in blocks. A process owns a block while it has bound the UDP port with the
-//! block's first number. It hands out each port once, and keeps its blocks until it exits.
+//! Test processes on one machine divide the ports into blocks. A process locks a block by binding a UDP socket to the
+//! block's first port. It hands out each TCP port of the block once, and keeps its blocks until it exits.
 //!
 //! The tests of all crates, and the benchmarks, include this file with `#[path]`.
 
@@ -41,7 +41,7 @@ impl Blocks {
 
     fn lock_block(&mut self) {
         let blocks = PORTS.step_by(BLOCK_PORTS.into());
-        // Processes begin at different blocks, because members that a killed test has left behind still call their old peers.
+        // Vary the first block by process id: members left over from a killed test still connect to its ports.
         let start = std::process::id() as usize % blocks.len();
         let lock = |first| Some((first, UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?));
         let locked = blocks.clone().skip(start).chain(blocks.take(start)).find_map(lock);
@@ -51,8 +51,8 @@ impl Blocks {
     }
 }
 
-/// Whether no other program has the port. The socket does not listen: a child process that another thread starts meanwhile has a
-/// copy of it until `exec`, and a copy of a listener would keep the test from binding the port.
+/// Whether the port can be bound. The probe socket must not listen: a child process that another thread spawns now
+/// inherits the socket until `exec`, and an inherited listener would keep the test from binding the port.
 fn is_free(port: u16) -> bool {
     let socket = TcpSocket::new_v4().expect("the process may open a socket");
     socket.set_reuseaddr(true).expect("every Unix has this option");
@@ -65,7 +65,7 @@ pub(crate) fn free_port() -> u16 {
     OWNED.lock().unwrap_or_else(PoisonError::into_inner).take_port()
 }
 
-/// The address of a [`free_port`].
+/// Returns `127.0.0.1:<port>` with a new [`free_port`].
 pub(crate) fn free_address() -> String {
     format!("127.0.0.1:{}", free_port())
 }

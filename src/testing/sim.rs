@@ -39,10 +39,10 @@ use tokio::runtime::{EnterGuard, Handle, Id};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-/// An open connection.
+/// An open connection in the simulated network.
 pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin + std::fmt::Debug {}
 
-/// A bound port.
+/// A listening port in the simulated network.
 pub trait Port: Send + Sync + std::fmt::Debug {
     /// Accepts the next connection.
     fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<Box<dyn Io>>>;
@@ -220,7 +220,7 @@ impl Baton {
         self.runtime.enter()
     }
 
-    /// Returns control to the pump for good. The worker thread calls this before it exits.
+    /// Marks the worker as ended and unblocks its pump. The worker thread calls this before it exits.
     pub(crate) fn end(&self) {
         *self.state.lock().ignore_poison() = BatonState::Ended;
         self.changed.notify_all();
@@ -340,7 +340,7 @@ mod tests {
     /// When a member ends, its workers must handle all their messages. An unprocessed message would keep the member's
     /// state and its files open.
     #[test]
-    fn work_that_one_worker_sends_to_another_is_done_when_the_member_ends() {
+    fn a_message_sent_to_a_worker_after_its_pump_was_dropped_is_still_handled() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let (done, was_done) = mpsc::channel();
         let taker = worker(runtime.handle(), 2, move || done.send(()).unwrap());

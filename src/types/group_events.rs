@@ -30,7 +30,7 @@ pub enum GroupEvent {
         /// Its Raft term.
         term: u64,
     },
-    /// The leader of the last `LeaderFound` does not lead any more, as far as this member knows.
+    /// The leader named in the last `LeaderFound` event does not lead any more, as far as this member knows.
     LeaderLost {
         /// The former leader.
         leader: NodeId,

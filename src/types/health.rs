@@ -57,7 +57,7 @@ pub enum Problem {
     },
     /// The member's threads have not run for more than ten heartbeats.
     Blocked {
-        /// For how long.
+        /// For how long the threads have not run.
         lasted: Duration,
     },
     /// The member knows no leader: an election is running, or the member cannot reach a majority.
@@ -114,8 +114,8 @@ pub enum Alarm {
         /// The member with the wrong state.
         member: NodeId,
     },
-    /// This member's calls to another member have failed for more than five heartbeats. The leader calls each
-    /// member with every heartbeat, and a follower about every twenty heartbeats.
+    /// This member's calls to another member have failed for more than five heartbeats. The leader calls each member
+    /// once per heartbeat. A follower calls the other members about every twenty heartbeats.
     Unreachable {
         /// The member that does not answer.
         member: NodeId,

@@ -32,7 +32,7 @@ pub const TXN_OPERATIONS_MAX: usize = 128;
 pub const TXN_OPERATIONS_ALL_MAX: usize = 4096;
 /// The deepest nesting of transactions.
 pub const TXN_DEPTH_MAX: usize = 8;
-/// The most writes, watches or leases that one call between processes may list.
+/// The most writes, watches or leases that one batched request to another process may contain.
 pub const BATCH_MAX: usize = 4096;
 /// The most leases that one log entry expires.
 pub const EXPIRE_LEASES_MAX: usize = 1000;

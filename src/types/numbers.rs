@@ -76,7 +76,7 @@ impl Revision {
     /// The revision of an empty group.
     pub(crate) const FIRST: Self = Self(1);
 
-    /// The revision after this one. After a read at `self`, watch from here.
+    /// The revision after this one. To see all changes after a read at `self`, start a watch at the returned revision.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)

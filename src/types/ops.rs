@@ -98,7 +98,7 @@ impl RangeOp {
         }
     }
 
-    /// Whether the result is just the first `limit` current keys, so that a scan can stop after them.
+    /// Whether the scan can stop after `limit` keys: the read has a limit, and no count, sort, filter or past revision.
     #[cfg(feature = "node")]
     pub(crate) fn is_first_keys(&self) -> bool {
         let Self { limit, keys_only, .. } = *self;

@@ -1,10 +1,10 @@
-//! What a member tells people and clients about itself.
+//! The display name and client addresses that a member publishes for operators and clients.
 
 use super::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// The name of a member, and the addresses at which its process serves clients, such as etcd's. quorate only passes
-/// them on. They are set with `NodeBuilder::display_name` and `NodeBuilder::client_addresses`, and listed in
+/// A member's name, and the addresses at which its process serves clients (etcd clients, for example). quorate only
+/// reports them. They are set with `NodeBuilder::display_name` and `NodeBuilder::client_addresses`, and listed in
 /// [`Status::profiles`](crate::Status::profiles).
 ///
 /// ```
@@ -28,7 +28,7 @@ pub struct MemberProfile {
 }
 
 impl MemberProfile {
-    /// The most bytes of the name, and of each address.
+    /// The maximum length in bytes of the name, and of each address.
     pub(crate) const TEXT_BYTES_MAX: usize = 300;
     pub(crate) const ADDRESSES_MAX: usize = 16;
 
@@ -41,7 +41,7 @@ impl MemberProfile {
         self.name.is_empty() && self.client_addresses.is_empty()
     }
 
-    /// Returns the text of an error if the profile is over a limit, or would garble a terminal or a log.
+    /// Returns an error message if the profile exceeds a limit, or has control characters, which could garble a log.
     pub(crate) fn check(&self) -> Result<(), String> {
         let (bytes, addresses) = (Self::TEXT_BYTES_MAX, Self::ADDRESSES_MAX);
         let is_bad = |text: &String| text.len() > bytes || text.contains(char::is_control);

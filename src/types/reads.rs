@@ -81,7 +81,7 @@ pub struct Page {
     /// Whether there are more entries, which did not fit the limit or the size of a page
     /// ([`limits::PAGE_BYTES_MAX`](super::limits::PAGE_BYTES_MAX)).
     pub more: bool,
-    /// Whether the page lacks entries that the read has asked for, because it has reached its size before the limit.
+    /// Whether requested entries are missing, because the page reached its maximum size before the read's `limit`.
     /// `more` is then set too. [`stream`](crate::client::RangeRead::stream) reads a range of any size.
     ///
     /// serde leaves this field out, so that a page has the same serialized form as in version 0.1.0.

@@ -120,9 +120,9 @@ pub struct Status {
     /// Whether the node can serve requests, and if not, why.
     #[serde(default, deserialize_with = "form::later")]
     pub health: Option<Health>,
-    /// The names and client addresses of the members that have set any, in the order of their ids. The members tell each
-    /// other when they start, and do not store them. So a member is missing here if it has been down since all other
-    /// members were started.
+    /// The names and client addresses of the members that have set any, in the order of their ids. Members exchange
+    /// these profiles when they start, and keep them only in memory. So a member is missing here if it has been down
+    /// since before each of the other members last started.
     #[serde(default, deserialize_with = "form::later")]
     pub profiles: Vec<MemberProfile>,
 }

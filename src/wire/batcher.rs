@@ -9,13 +9,13 @@
 //!                 └─ else ──▶ queue ──▶ background task: one call with all queued requests ──▶ each caller gets its answer
 //! ```
 //!
-//! A client has one batcher for its writes. An [`RpcClient`](super::RpcClient) has one for each kind of reads, of
-//! renewals, and of the requests that a follower forwards. A batcher tries a request once. If the batch was not sent, or
-//! if the receiver has refused it as a whole, the caller sends the request alone.
+//! A client has one batcher for its writes. An [`RpcClient`](super::RpcClient) has one for each kind of read, lease
+//! renewal, and request that a follower forwards. A batcher never retries. If a batch was not sent, or the receiver has
+//! refused all of it, each caller sends its request *alone*: in a call of its own.
 //!
 //! Invariants
-//! - A request is never sent after its deadline, or after its caller has dropped the future. A call ends when all its
-//!   futures are dropped.
+//! - A request is never sent after its deadline, or after its caller has dropped the future. A call is cancelled when
+//!   all its callers have dropped their futures.
 //! - A background task sends the batches, so a caller that stops polling its future holds up no other caller.
 //! - When the runtime ends, every waiting caller gets an answer.
 
@@ -43,7 +43,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The largest sum of the sizes of the requests in one call. A larger request gets a call of its own.
 const CALL_BYTES: usize = 1 << 20;
-/// For how long the next call waits until the callers of an answered call have taken their answers.
+/// The longest time that the next call waits for the previous callers to take their answers and queue new requests.
 const TAKEN_WITHIN: Duration = Duration::from_millis(1);
 /// The longest wait of [`Batcher::drain`].
 const DRAIN_MAX: Duration = Duration::from_secs(1);
@@ -51,7 +51,7 @@ const DRAIN_MAX: Duration = Duration::from_secs(1);
 /// The result of a request in a batch. `None` if the request had no effect, and the caller has to send it alone.
 pub(crate) type BatchOutcome<T> = Option<Result<T>>;
 
-/// Makes the calls of a [`Batcher`].
+/// The transport of a [`Batcher`]: it sends each batch of requests as one call.
 pub(crate) trait BatchSender: Send + Sync + 'static {
     type Request: Send + 'static;
     type Answer: Send + 'static;
@@ -59,12 +59,12 @@ pub(crate) trait BatchSender: Send + Sync + 'static {
     /// The number of queries, proposals or leases in a request, and its size in bytes.
     fn size(request: &Self::Request) -> (usize, usize);
 
-    /// Waits until a call could leave at once. Meanwhile the callers can still withdraw their requests.
+    /// Waits until a call can be sent without delay. During this wait, callers can still withdraw their requests.
     fn ready(&self) -> BoxFuture<'_, ()> {
         ready(()).boxed()
     }
 
-    /// Sends requests in one call, and returns the outcome of each in the same order. `deadlines` reaches from the
+    /// Sends requests in one call, and returns the outcome of each in the same order. `deadlines` ranges from the
     /// earliest deadline of the requests to the latest.
     fn send(
         &self,
@@ -84,8 +84,8 @@ pub(crate) struct BatchLimits {
     pub(crate) calls: usize,
     /// A call that takes longer than this is slow: the queued requests no longer wait for it.
     pub(crate) slow: Duration,
-    /// If this many calls are in flight, the member or the connection probably hangs. The queued requests then go
-    /// alone: a caller can cancel a call of its own, but not its part of a batch.
+    /// If this many calls are in flight, the member or the connection probably hangs. Each caller then sends its queued
+    /// request alone, because a caller can cancel its own call, but not its part of a batch.
     pub(crate) slow_calls: usize,
     /// How many queries, proposals or leases fit into one call.
     pub(crate) parts: usize,
@@ -97,7 +97,7 @@ pub(crate) struct Batcher<S: BatchSender> {
     runtime: Handle,
     /// The number of requests that have begun and not ended, whether or not they are batched.
     in_flight: AtomicUsize,
-    /// Started by the first queued request.
+    /// The background task that sends the batches. It is spawned when the first request is queued.
     task: OnceLock<JoinSet<()>>,
 }
 
@@ -112,9 +112,9 @@ struct Queue<S: BatchSender> {
     /// The queue is unbounded. A bounded channel reserves free capacity for the next waiting caller, so callers that
     /// stop polling their futures could block all others.
     requests: VecDeque<Queued<S>>,
-    /// Set while the task could send a call and has no request for it.
+    /// The waker of the background task. It is set while the task may send another call but the queue is empty.
     task: Option<Waker>,
-    /// Whether new requests have to go alone, because the task has ended or the node shuts down.
+    /// Whether callers must send new requests alone, because the task has ended or the node is shutting down.
     is_closed: bool,
 }
 
@@ -136,7 +136,7 @@ struct Answer<S: BatchSender> {
 pub(crate) struct Submitted<'a, S: BatchSender> {
     sender: &'a S,
     request: CancelGuard<S::Request>,
-    /// Without tokio's cooperative budget: an executor that runs inside a tokio task never resets that budget.
+    /// Exempt from tokio's cooperative budget: another executor inside a tokio task never refills it, and would hang.
     answer: Unconstrained<oneshot::Receiver<Answer<S>>>,
 }
 
@@ -159,11 +159,11 @@ impl<S: BatchSender> Future for Submitted<'_, S> {
     }
 }
 
-/// Adds one to a count until it is dropped.
+/// A guard that increments a counter when it is created, and decrements it when it is dropped.
 pub(crate) struct Counted<'a>(&'a AtomicUsize);
 
 impl<'a> Counted<'a> {
-    /// Also returns the count before.
+    /// Increments `count`. Returns the guard, and the value of `count` before the increment.
     fn new(count: &'a AtomicUsize) -> (Self, usize) {
         (Self(count), count.fetch_add(1, Ordering::Relaxed))
     }
@@ -216,11 +216,11 @@ impl<S: BatchSender> Batcher<S> {
         Submitted { sender: &self.shared.sender, request: guard, answer: unconstrained(answered) }
     }
 
-    /// Makes new requests go alone, and waits until the calls for all queued requests have begun.
+    /// Closes the queue, so that callers send new requests alone. Waits until all queued requests are being sent.
     pub(crate) async fn drain(&self) {
         self.shared.queue().is_closed = true;
         let until = Instant::now() + DRAIN_MAX;
-        // The task leaves its waker only after it has polled its calls and found the queue empty.
+        // Wait for the task to store its waker: it does so only after polling its calls and finding the queue empty.
         while self.task.get().is_some()
             && self.shared.queue().task.is_none()
             && Instant::now() < until
@@ -230,20 +230,20 @@ impl<S: BatchSender> Batcher<S> {
     }
 }
 
-/// The task's handle of the queue. Dropping it returns all queued requests to their callers.
+/// The background task's handle to the queue. Dropping it closes the queue, and each waiting caller then sends alone.
 struct CloseOnDrop<S: BatchSender>(Arc<Shared<S>>);
 
 impl<S: BatchSender> Drop for CloseOnDrop<S> {
     fn drop(&mut self) {
         let closed = Queue { requests: VecDeque::new(), task: None, is_closed: true };
-        // Wake the callers after the lock is released.
+        // Drop the old queue only after the lock is released, because dropping its requests wakes their callers.
         let _queued = std::mem::replace(&mut *self.0.queue(), closed);
     }
 }
 
-/// The background task.
+/// The background task: takes batches from the queue, and drives the calls that send them.
 async fn send_batches<S: BatchSender>(shared: CloseOnDrop<S>) {
-    // Only the futures in `calls` change these counts, so the task needs no wake-up when they fall.
+    // Only the futures in `calls` change these counters. This task polls them, so a decrement needs no wake-up.
     let (fast_calls, untaken_calls) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let mut calls = FuturesUnordered::new();
     loop {
@@ -293,7 +293,7 @@ impl<S: BatchSender> Shared<S> {
         Poll::Ready(batch)
     }
 
-    /// Sends one batch, and passes each caller its answer. `fast` is dropped when the call ends or becomes slow.
+    /// Sends one batch, and passes each caller its answer. `fast` counts the call until it ends or becomes slow.
     async fn call(&self, batch: Vec<Queued<S>>, fast: Counted<'_>, untaken_calls: &AtomicUsize) {
         let mut exchange = pin!(self.exchange(batch).fuse());
         let early = select_biased! {
@@ -334,7 +334,7 @@ impl<S: BatchSender> Shared<S> {
     }
 }
 
-/// The output of `step`, or `None` if all callers of the batch drop their futures first.
+/// Runs `step` and returns its output, or `None` if all callers of the batch drop their futures first.
 async fn unless_all_gone<S: BatchSender, T>(
     batch: &mut [Queued<S>],
     step: BoxFuture<'_, T>,

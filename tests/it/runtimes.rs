@@ -44,7 +44,7 @@ fn a_call_fails_if_the_runtime_of_the_client_has_ended() {
 }
 
 #[test]
-fn connecting_without_timers_sockets_or_a_runtime_is_refused() {
+fn connect_fails_outside_a_tokio_runtime_or_on_one_without_timers_or_io() {
     let is_refused = |error: Error, what: &str| {
         assert!(matches!(error.reason(), Reason::BadOption { .. }), "{error}");
         assert!(error.to_string().contains(what), "{error}");

@@ -76,7 +76,7 @@ async fn assert_alive(session: &Session) {
 }
 
 #[tokio::test]
-async fn the_sessions_of_a_remote_client_end_with_its_process_also_under_a_new_leader() {
+async fn a_remote_session_ends_when_its_process_exits_even_after_a_leader_change() {
     let mut group = start().await;
     let builder = |member: usize| detecting([&group.addresses[member]]);
     let holders = join_all((0..3).map(|member| Holder::open(builder(member)))).await;
@@ -95,7 +95,7 @@ async fn the_sessions_of_a_remote_client_end_with_its_process_also_under_a_new_l
 }
 
 #[tokio::test]
-async fn a_session_ends_with_a_process_that_has_only_just_opened_it() {
+async fn a_session_ends_if_its_process_exits_right_after_opening_it() {
     let group = start().await;
     let leases = group.addresses.iter().cloned().map(|address| {
         tokio::task::spawn_blocking(move || {
@@ -113,7 +113,7 @@ async fn a_session_ends_with_a_process_that_has_only_just_opened_it() {
 }
 
 #[tokio::test]
-async fn a_session_does_not_end_with_another_client_that_has_renewed_its_lease() {
+async fn a_session_survives_the_exit_of_another_client_that_has_renewed_its_lease() {
     let group = start().await;
     let builder = || detecting(&group.addresses);
     let session = builder().connect().await.unwrap().session(TTL).await.unwrap();
@@ -148,7 +148,7 @@ async fn behind_a_load_balancer_a_session_survives_resets_and_is_lost_before_its
 
 /// Members and clients reach each other only through proxies, which accept connections also for a member that is down.
 #[tokio::test]
-async fn proxies_that_close_idle_connections_cost_no_session_during_a_rolling_restart() {
+async fn sessions_survive_a_rolling_restart_behind_proxies_that_close_idle_connections() {
     let (folder, ports) = (tempfile::tempdir().unwrap(), addresses(3));
     let proxies = join_all(ports.iter().map(|port| Proxy::to(port))).await;
     proxies.iter().for_each(|proxy| proxy.set(Line::ClosesIdle(CALM * 5)));

@@ -58,7 +58,7 @@ async fn a_leader_that_is_forced_out_stops_before_the_next_one_begins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_with_many_locks_is_forced_out() {
+async fn forcing_out_a_session_with_many_locks_removes_all_its_keys_and_its_lease() {
     let group = Nodes::start_steady(1).await;
     let (operator, session) = (group.client(0), group.client(0).session(TTL).await.unwrap());
     let locks = (0..300).map(|number| session.lock(number.to_string()));
@@ -74,7 +74,7 @@ async fn a_session_with_many_locks_is_forced_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_holders_of_a_revoked_lease_learn_it_without_a_renewal() {
+async fn a_lock_and_a_registration_notice_a_revoked_lease_before_the_next_renewal() {
     let group = Nodes::start_steady(3).await;
     let session =
         Client::connect(group.addresses.clone()).await.unwrap().session(TTL).await.unwrap();

@@ -57,7 +57,7 @@ impl Proxied {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_shut_down_or_dropped_gives_up_the_locks_that_are_still_held() {
+async fn shutting_down_or_dropping_a_node_releases_the_locks_of_its_sessions() {
     let mut group = Trio::calm().await;
     for (member, is_dropped) in [(0, false), (0, true), (1, true), (2, true)] {
         let holder = group.client(member).session(TTL).await.unwrap();
@@ -111,7 +111,7 @@ impl Drop for Work {
 }
 
 #[tokio::test]
-async fn a_remote_client_gives_up_its_leadership_after_its_work_when_main_returns_or_panics() {
+async fn when_main_returns_or_panics_a_remote_client_drops_its_work_and_then_resigns() {
     let group = Trio::calm().await;
     for (has_threads, panics) in [(true, false), (true, true), (false, false), (false, true)] {
         let mut runtime =
@@ -169,7 +169,7 @@ async fn the_sessions_of_many_tasks_end_with_the_runtime_of_their_client() {
 }
 
 #[tokio::test]
-async fn a_process_ends_although_the_group_does_not_answer_its_destructors() {
+async fn a_process_exits_even_if_the_revocation_of_its_session_gets_no_answer() {
     let group = Trio::calm().await;
     let proxy = std::sync::Arc::new(Proxy::to(&group.addresses[0]).await);
     let line = proxy.clone();
@@ -196,7 +196,7 @@ async fn a_remote_session_outlives_a_proxy_that_closes_its_connection_and_refuse
 
 /// The leader detects exits, but the member has not asked for that.
 #[tokio::test]
-async fn the_session_of_a_member_outlives_a_port_that_refuses_connections() {
+async fn a_member_without_detect_exits_keeps_its_session_when_its_port_refuses_connections() {
     let mut group = Proxied::start(|member, builder| builder.detect_exits(member != 2)).await;
     let session = group.nodes[2].client().session(TTL).await.unwrap();
     group.proxies[2] = None;
@@ -237,7 +237,7 @@ async fn a_leader_whose_port_refuses_connections_is_replaced_and_no_session_is_l
 }
 
 #[tokio::test]
-async fn leases_and_registrations_outlive_a_time_without_a_majority() {
+async fn leases_and_registrations_survive_a_loss_of_quorum_longer_than_their_ttl() {
     let (group, ttl) = (Proxied::start(|_, builder| builder).await, CALM * 20);
     let client = group.nodes[0].client();
     let session = client.session(ttl).await.unwrap();
@@ -258,7 +258,7 @@ async fn leases_and_registrations_outlive_a_time_without_a_majority() {
 }
 
 #[tokio::test]
-async fn a_session_may_be_shorter_than_a_plain_lease() {
+async fn the_minimum_ttl_is_one_second_for_a_session_and_three_for_a_plain_lease() {
     let (group, second) = (Trio::calm().await, Duration::from_secs(1));
     let remote = Client::connect(&group.addresses).await.unwrap();
     for client in [group.client(0), group.client(1), group.client(2), remote] {

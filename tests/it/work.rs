@@ -30,7 +30,7 @@ async fn borrowing(election: &Election, name: &str) -> anyhow::Result<usize> {
 }
 
 #[tokio::test]
-async fn a_leader_runs_work_as_applications_write_it() -> Result<(), Box<dyn Error>> {
+async fn run_as_leader_accepts_borrowing_moving_and_mutating_work() -> Result<(), Box<dyn Error>> {
     let (folder, _node, session) = solo().await;
     let (election, report) = (session.election("e"), folder.path().join("report"));
 
@@ -98,7 +98,7 @@ async fn work_without_an_error_type_runs_in_a_spawned_task() {
 }
 
 #[tokio::test]
-async fn sessions_locks_leaderships_and_maps_take_work_with_its_own_errors() -> anyhow::Result<()> {
+async fn try_run_and_try_update_accept_work_with_application_error_types() -> anyhow::Result<()> {
     let (_folder, _node, session) = solo().await;
     let (lock, leadership) = (session.lock("l").await?, session.election("e").campaign("a").await?);
     let mut runs = 0;

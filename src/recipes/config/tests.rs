@@ -115,7 +115,7 @@ async fn a_new_clone_does_not_report_old_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_value_stays_during_an_outage_and_after_the_end_of_the_node() {
+async fn the_last_value_stays_readable_during_an_outage_and_after_a_shutdown() {
     let fake = Fake::new();
     let mut config = fake.client().config("limits", DEFAULT).await.unwrap();
     fake.down();
@@ -186,7 +186,7 @@ async fn a_byte_order_mark_is_accepted_and_a_comment_is_an_error() {
     assert!(error.contains("it is not JSON: expected value at line 1 column 1"), "{error}");
 }
 
-/// Its decoding panics on a negative number, and its destructor on 13.
+/// A value that panics when it is decoded from a negative number, and when it is dropped while it holds 13.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(from = "i64")]
 struct Fragile(i64);
@@ -205,7 +205,7 @@ impl Drop for Fragile {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_value_whose_decoding_panics_ends_no_config_and_no_mirror() {
+async fn configs_and_mirrors_report_a_panic_in_decoding_and_keep_updating() {
     let fake = Fake::new();
     let client = fake.client();
     let mut config = client.config("k", Fragile(1)).await.unwrap();
@@ -225,7 +225,7 @@ async fn a_value_whose_decoding_panics_ends_no_config_and_no_mirror() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_destructor_that_panics_is_named_as_the_end_of_a_config() {
+async fn a_panic_in_the_destructor_of_a_value_ends_the_config_and_is_reported() {
     let fake = Fake::new();
     let config = fake.client().config("k", Fragile(1)).await.unwrap();
     for value in ["13", "2"] {

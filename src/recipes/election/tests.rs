@@ -118,7 +118,7 @@ async fn dropping_a_campaign_withdraws_the_candidate() {
 /// Each outage ends the session and the leadership. `lead` must drop the running work before it starts the work again
 /// under a new session.
 #[tokio::test(start_paused = true)]
-async fn lead_continues_with_a_new_session_and_runs_its_work_once_at_a_time() {
+async fn after_a_lost_session_lead_drops_its_work_before_it_starts_the_work_again() {
     let fake = Fake::new();
     let session = open(&fake.client()).await;
     let (running, terms) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
@@ -168,7 +168,7 @@ async fn lead_continues_with_a_new_session_and_runs_its_work_once_at_a_time() {
 /// lease, but the test keeps the `Session`, as an application may. So `lead` must revoke the lease itself, or the
 /// candidate's new key would wait behind its old key until the lease expires.
 #[tokio::test(start_paused = true)]
-async fn lead_does_not_wait_for_its_own_old_entry() {
+async fn after_a_lost_session_lead_does_not_wait_for_its_old_key_to_expire() {
     let fake = Fake::new();
     let session = open(&fake.client()).await;
     let terms = AtomicUsize::new(0);

@@ -23,7 +23,7 @@ async fn give_up_after(wait: Duration, lock: impl Future<Output = Result<LockGua
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_free_lock_takes_one_call_and_its_token_grows() {
+async fn a_free_lock_is_acquired_in_one_call_and_each_new_holder_gets_a_larger_token() {
     let fake = Fake::new();
     let session = open(&fake.client()).await;
     session.client().put("k", "v").await.unwrap();
@@ -40,7 +40,7 @@ async fn a_free_lock_takes_one_call_and_its_token_grows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_key_of_a_confirmed_release_is_used_again() {
+async fn a_lock_key_is_reused_after_a_confirmed_release_but_not_after_a_drop() {
     let fake = Fake::new();
     let session = open(&fake.client()).await;
     let first = session.lock("l").await.unwrap();
@@ -172,7 +172,7 @@ async fn a_lost_answer_does_not_create_a_second_entry() {
 /// The answer to the insertion is lost, and the retry fails with `AnswerNotKept`, as it does if an answer was too large
 /// for the group to store. That error tells the client that the insertion was applied, so the client reads its entry.
 #[tokio::test(start_paused = true)]
-async fn an_entry_whose_answer_was_not_kept_is_found() {
+async fn a_contender_reads_its_entry_if_the_retried_insertion_fails_with_answer_not_kept() {
     let fake = Fake::new();
     let session = open(&fake.client()).await;
     fake.next(Kind::Propose, Fault::LoseAnswer);
@@ -192,7 +192,7 @@ async fn an_entry_whose_answer_was_not_kept_is_found() {
 /// A group normally ignores such a late duplicate, which it recognizes by the client's id. So the test makes the group
 /// refuse to give the client an id.
 #[tokio::test(start_paused = true)]
-async fn an_entry_that_is_inserted_too_late_is_deleted() {
+async fn an_entry_that_a_delayed_insertion_recreates_after_the_release_is_deleted() {
     let fake = Fake::new();
     let session = fake.client().session(TTL * 10).await.unwrap();
     fake.next(Kind::Register, Fault::Refuse(Reason::TooManyClients { limit: 1 }));
@@ -304,7 +304,7 @@ async fn a_contender_waits_through_an_outage_and_a_compaction() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_name_that_is_too_long_is_refused_without_cleanup() {
+async fn an_overlong_lock_name_is_refused_and_the_client_sends_no_deletion() {
     let fake = Fake::new();
     let session = open(&fake.client()).await;
     let error = session.lock("n".repeat(2000)).await.unwrap_err();

@@ -100,7 +100,7 @@ async fn a_new_clone_does_not_report_old_changes() {
 
 /// The test lets the group refuse the client for an hour, as if its certificate had expired and was then renewed.
 #[tokio::test(start_paused = true)]
-async fn a_mirror_continues_after_a_refusal_that_passes() {
+async fn a_mirror_resumes_after_a_temporary_refusal_but_ends_on_a_group_mismatch() {
     let fake = Fake::new();
     let mut mirror = fake.remote_client().mirror::<u64>("n/").await.unwrap();
     fake.outage(Some(Reason::Untrusted { detail: "the certificate has expired".to_owned() }));

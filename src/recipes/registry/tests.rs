@@ -77,7 +77,7 @@ async fn lose(fake: &Fake, session: &Session) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_instance_is_registered_again_with_its_latest_description() {
+async fn after_its_lease_expires_an_instance_is_registered_again_with_its_latest_value() {
     let fake = Fake::new();
     let client = fake.client();
     let session = session(&client).await;
@@ -141,7 +141,7 @@ async fn an_instance_moves_to_the_new_lease_while_the_old_one_still_exists() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_instance_is_registered_again_after_a_long_outage_with_few_calls() {
+async fn a_registration_backs_off_during_a_long_outage_and_registers_again_afterwards() {
     let fake = Fake::new();
     let client = fake.client();
     let session = session(&client).await;
@@ -159,7 +159,7 @@ async fn an_instance_is_registered_again_after_a_long_outage_with_few_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_registration_that_ends_while_it_is_renewed_leaves_no_key() {
+async fn ending_a_registration_while_it_registers_again_leaves_no_key() {
     // Registering again takes two calls: the grant of a new lease, and the write of the key. The test answers the first
     // `answered` calls at once, and delays the next call.
     for answered in [0, 1] {
@@ -207,7 +207,7 @@ async fn closing_the_first_session_removes_an_instance_that_was_registered_again
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_final_refusal_ends_a_registration_and_is_reported() {
+async fn a_permanent_refusal_of_the_new_lease_ends_a_registration_and_is_reported() {
     let fake = Fake::new();
     let client = fake.client();
     let session = session(&client).await;

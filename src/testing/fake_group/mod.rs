@@ -59,7 +59,7 @@ pub(crate) enum Fault {
     DelayAnswer(Duration),
     /// For `Watch` calls: the group forgets all streams and answers `UnknownStream`.
     Forget,
-    /// `Watch` calls: the previous answer is repeated.
+    /// For `Watch` calls: the group sends its previous answer again, so the client sees a duplicate.
     Repeat,
     /// For `Watch` calls: the group skips one numbered answer and sends the next, so the client sees a gap.
     Skip,
@@ -88,14 +88,14 @@ pub(crate) struct World {
     pub(crate) forgotten: u64,
     pub(crate) streams: HashMap<u64, Stream>,
     faults: VecDeque<(Kind, Fault)>,
-    /// All calls fail with this reason.
+    /// While this is set, all calls fail with this reason.
     outage: Option<Reason>,
     /// The maximum number of events per cursor in one watch answer.
     pub(crate) fragment: usize,
     /// The simulated transfer time per byte. A watch answer with changes is delayed as if it had the maximum size that
     /// its request allows (`bytes_max`).
     pub(crate) byte_takes: Duration,
-    /// The size of the answer that the latest `Watch` call has requested.
+    /// The size limit for the answer (`bytes_max`) in the latest `Watch` call.
     pub(crate) asked_bytes: u32,
     /// Makes watches deliver duplicates: the group starts this many revisions before the position of each watch.
     pub(crate) stale: u64,
@@ -180,7 +180,7 @@ impl Fake {
         )
     }
 
-    /// The status of the only member.
+    /// The status that the fake reports at `revision`: it is member 1, and the leader.
     pub(crate) fn status_of(revision: u64) -> Status {
         Status {
             id: NodeId::from(1),
@@ -192,7 +192,7 @@ impl Fake {
         }
     }
 
-    /// Lets the next call of this kind fail.
+    /// Injects `fault` into the next call of this kind. Several faults for one kind apply to successive calls.
     pub(crate) fn next(&self, kind: Kind, fault: Fault) {
         self.world().faults.push_back((kind, fault));
     }

@@ -24,7 +24,7 @@ use std::time::Duration;
 /// The maximum size of the corpus. Every clone of the repository downloads it, and every test run replays it.
 const CORPUS_BYTES_MAX: u64 = 300 * 1024;
 
-/// The name of each input, and the input.
+/// The initial inputs of a fuzz target, each as its file name and its bytes.
 type Seeds = Vec<(String, Vec<u8>)>;
 type MakeSeeds = fn() -> Seeds;
 
@@ -42,7 +42,7 @@ fn folder(target: &Target) -> PathBuf {
     path("tests/corpus").join(target.name)
 }
 
-/// The committed inputs of a target.
+/// Reads the inputs of a target that are stored in the repository, by file name.
 fn corpus(target: &Target) -> BTreeMap<String, Vec<u8>> {
     let files = fs::read_dir(folder(target)).expect("each target has a folder");
     let files = files.map(|file| file.unwrap().path());
@@ -60,7 +60,7 @@ fn check(target: &Target, input: &[u8]) {
 
 #[test]
 #[expect(clippy::print_stdout, reason = "the output names the input that fails")]
-fn stored_inputs_violate_no_invariant() {
+fn every_stored_fuzz_input_passes_the_checks_of_its_target() {
     if is_package() {
         return;
     }
@@ -80,7 +80,7 @@ fn stored_inputs_violate_no_invariant() {
 }
 
 #[test]
-fn the_corpus_contains_the_current_formats() {
+fn the_stored_seed_inputs_equal_those_that_the_current_code_generates() {
     if is_package() {
         return;
     }
@@ -130,7 +130,7 @@ fn each_target_has_a_fuzzer() {
 
 #[test]
 #[should_panic(expected = "bytes of heap")]
-fn a_decoder_that_trusts_an_encoded_length_is_detected() {
+fn a_decoder_that_allocates_for_an_unchecked_length_fails_the_heap_check() {
     fn greedy(input: &[u8]) {
         let length = input.first_chunk().map_or(0, |length| u32::from_be_bytes(*length));
         let allocated: Vec<u8> = Vec::with_capacity(length as usize);

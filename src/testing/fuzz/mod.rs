@@ -120,7 +120,7 @@ impl Target {
         );
     }
 
-    /// The maximum heap for an input of this length.
+    /// The most heap memory, in bytes, that this target may use for an input of `length` bytes.
     #[must_use]
     pub fn heap_max(&self, length: usize) -> u64 {
         self.heap.constant + self.heap.for_each_byte * length as u64

@@ -139,7 +139,7 @@ pub(crate) fn founding(input: &[u8]) {
         3 => cold::<u64>(bytes, |_| {}),
         4 => cold::<Joined>(bytes, |joined| use_record(&joined.founding)),
         5 => {
-            // Put the correct checksum in front. Otherwise the decoder would refuse nearly every input at once.
+            // Prepend the correct checksum line. Otherwise the decoder would refuse nearly every input at once.
             let head = format!("crc32c {:08x}\n", crc32c::crc32c(bytes));
             drop(super::folders::log_link::LogLink::decode(&[head.as_bytes(), bytes].concat()));
         }

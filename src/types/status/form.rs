@@ -1,13 +1,13 @@
-//! Reads a [`Status`](crate::Status) of version 0.1.0 from a format without field names.
+//! Deserializes a [`Status`](crate::Status) that version 0.1.0 wrote in a format without field names, such as bincode.
 //!
-//! In such a format a status of 0.1.0 has 13 fields, a later one has 25, and nothing marks its end. So a deserializer cannot tell
-//! whether the next bytes belong to the status or to the value around it. But one version has written the whole value, with all
-//! statuses in it, so [`read_in_any_form`] tries one form after the other on all the bytes.
+//! A status has 13 fields in 0.1.0 and 25 later, with no end marker. So a deserializer cannot tell whether the next
+//! bytes belong to the status or to the enclosing value. But all statuses in one value have the same *form* (set of
+//! fields), because one version wrote them. So [`read_in_any_form`] tries each form in turn on the whole input.
 //!
 //! Invariants
-//! - A status of 0.1.0 is not mistaken for a later one: unless the form of 0.1.0 was tried and has failed, the field `version` has
-//!   to look like a version.
-//! - The 25 fields are final. A further field has to write nothing in these formats, or no later reader could find the end.
+//! - A status of 0.1.0 is not mistaken for a later one: the field `version` must look like a version number, unless
+//!   reading the input in the form of 0.1.0 has already failed.
+//! - The 25 fields are final. A new field must write no bytes in these formats, or readers could not find the end.
 
 use crate::types::Revision;
 use serde::de::{Deserialize, Deserializer, Error};
@@ -15,7 +15,7 @@ use std::cell::Cell;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
-    /// All fields, with a version that looks like one.
+    /// All fields. The field `version` must look like a version number, such as `0.1.1`.
     Checked,
     /// Only the fields of 0.1.0.
     First,
@@ -23,14 +23,14 @@ enum Form {
     Unchecked,
 }
 
-// serde passes no context to a `Deserialize`.
+// These are thread-local because serde offers no way to pass the form as an argument to a `Deserialize` impl.
 thread_local! {
     static FORM: Cell<Form> = const { Cell::new(Form::Checked) };
-    /// How often a reader has come to the end of the fields of 0.1.0.
+    /// Counts the statuses whose first 13 fields this thread has read. Shows whether a failed read has met a status.
     static STATUSES: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Calls `read`, which has to fail unless it uses up its input. If it fails and has met a status, tries the other forms.
+/// Calls `read`, which must fail if input is left over. If it fails after meeting a status, retries in the other forms.
 pub(crate) fn read_in_any_form<T, E>(read: impl Fn() -> Result<T, E>) -> Result<T, E> {
     let read_in = |form| {
         let _outer = OuterForm(FORM.replace(form));
@@ -45,7 +45,7 @@ pub(crate) fn read_in_any_form<T, E>(read: impl Fn() -> Result<T, E>) -> Result<
     }
 }
 
-/// Restores the form when it is dropped, also if a `Deserialize` of the application panics.
+/// A guard that restores the previous value of `FORM` on drop, even if a `Deserialize` impl of the application panics.
 struct OuterForm(Form);
 
 impl Drop for OuterForm {
@@ -54,7 +54,7 @@ impl Drop for OuterForm {
     }
 }
 
-/// Reads a field that 0.1.1 has added. In the form of 0.1.0 it reads no bytes.
+/// Deserializes a field that 0.1.1 has added. In the form of 0.1.0, consumes no bytes and returns `default()`.
 fn later_or<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     input: D,
     default: fn() -> T,
@@ -69,7 +69,7 @@ pub(super) fn later<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     later_or(input, T::default)
 }
 
-/// This is the first of the later fields.
+/// Deserializes `format_level`. It is the first field that 0.1.0 lacks, so this also counts the status in `STATUSES`.
 pub(super) fn format_level<'de, D: Deserializer<'de>>(input: D) -> Result<u16, D::Error> {
     STATUSES.set(STATUSES.get().wrapping_add(1));
     later_or(input, first_level)

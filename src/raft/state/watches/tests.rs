@@ -10,7 +10,7 @@ use crate::raft::state::State;
 use crate::raft::state::tests::entry_of;
 use crate::types::{Op, TxnOp};
 
-/// An empty state in a new folder, and the streams of one caller.
+/// Opens an empty state in a new folder, and the watch streams for one caller.
 fn open() -> (tempfile::TempDir, Arc<State>, WatchStreams) {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
@@ -31,14 +31,14 @@ fn cursor(range: impl Into<KeyRange>, next: u64) -> Cursor {
     Cursor { range: range.into(), next, puts: true, deletes: true, prev: false }
 }
 
-/// A call of stream 1. Calls are numbered in the order in which they are made.
+/// Builds a call for stream 1, with the next call number. `after` is the number of the last answer received.
 fn step(after: u64, added: Vec<(CursorId, Cursor)>, wait: Duration) -> WatchRequest {
     static CALLS: AtomicU64 = AtomicU64::new(1);
     let call = CALLS.fetch_add(1, Ordering::Relaxed);
     WatchRequest { stream: 1, call, after, added, removed: vec![], wait, bytes_max: 1 << 20 }
 }
 
-/// The number of an answer, the revision up to which all cursors have seen everything, and the revisions of its events.
+/// Splits an answer into its number, the revision that all cursors have read up to, and the revisions of its events.
 fn taken(followed: WatchResponse) -> (u64, u64, Vec<u64>) {
     let WatchResponse::Step { number, progress, updates } = followed else {
         panic!("{followed:?}")
@@ -103,7 +103,7 @@ async fn the_memory_for_the_ranges_of_a_caller_is_limited() {
 
 /// A watch reads the state in memory, and does not wait for a flush.
 #[tokio::test]
-async fn a_cursor_is_woken_without_a_flush() {
+async fn a_cursor_receives_events_before_the_state_is_flushed() {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
     state.flush().await.unwrap();
@@ -160,7 +160,7 @@ async fn a_lost_answer_is_repeated() {
 /// Only then does `late` run. It names answer 1 as the last one received, as if answer 2 had been lost. The member must
 /// refuse `late`. If it sent a new answer 2 with more events, the caller would never see those events.
 #[tokio::test]
-async fn an_outdated_call_does_not_undo_an_answer() {
+async fn an_outdated_call_is_refused_and_does_not_replace_a_received_answer() {
     let (_folder, state, watch_streams) = open();
     let first = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
     assert_eq!(taken(watch_streams.follow(first).await.unwrap()), (1, 1, vec![]));
@@ -175,7 +175,7 @@ async fn an_outdated_call_does_not_undo_an_answer() {
 /// A call with `after` = 0 creates the stream anew. An outdated call must not do so: it would replace the caller's
 /// current cursors with its own.
 #[tokio::test]
-async fn an_outdated_call_does_not_begin_the_stream_again() {
+async fn an_outdated_first_call_does_not_reset_the_cursors_of_the_stream() {
     let (_folder, state, watch_streams) = open();
     let late = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
     let first = step(0, vec![(CursorId(2), cursor("k", 2))], NOW);
@@ -265,7 +265,7 @@ async fn many_woken_cursors_are_read_in_parts() {
 }
 
 #[tokio::test]
-async fn an_untouched_cursor_moves_on_and_is_not_compacted() {
+async fn a_cursor_without_events_advances_and_so_survives_a_compaction() {
     let (_folder, state, watch_streams) = open();
     let added = vec![(CursorId(1), cursor("quiet", 2))];
     taken(watch_streams.follow(step(0, added, NOW)).await.unwrap());
@@ -282,7 +282,7 @@ async fn an_untouched_cursor_moves_on_and_is_not_compacted() {
 }
 
 #[tokio::test]
-async fn every_kind_of_range_is_woken_and_removed() {
+async fn cursors_on_every_kind_of_range_get_events_and_are_removed_with_their_stream() {
     let (_folder, state, watch_streams) = open();
     let ranges = [
         KeyRange::key("b"),
@@ -350,7 +350,7 @@ async fn shutdown_ends_waiting_calls() {
 /// A failed member applies no more entries, so it answers calls with an error, which sends the callers to another
 /// member. Each caller first receives the events that it has not read yet.
 #[tokio::test]
-async fn a_failed_member_ends_calls_after_their_last_event() {
+async fn a_failed_member_delivers_the_remaining_events_and_then_returns_its_error() {
     let (_folder, state, watch_streams) = open();
     commit(&state, 1..4, |_| "k".to_owned());
     let added = vec![(CursorId(1), cursor(KeyRange::key("other"), 5))];
@@ -376,7 +376,7 @@ async fn a_failed_member_ends_calls_after_their_last_event() {
 /// Many cursors can end at once, for example if a snapshot lacks the history that they need. Each end is reported in an
 /// update. These updates must be spread over several answers if they exceed the size limit of one.
 #[tokio::test]
-async fn ends_of_cursors_count_towards_the_size_of_an_answer() {
+async fn reports_of_ended_cursors_count_towards_the_size_limit_of_an_answer() {
     let (_folder, state, watch_streams) = open();
     commit(&state, 0..10, |_| "k".into());
     let compact = Command::Compact(Revision::from(8));
@@ -403,7 +403,7 @@ async fn ends_of_cursors_count_towards_the_size_of_an_answer() {
 }
 
 #[tokio::test]
-async fn a_full_answer_claims_no_progress_for_unread_cursors() {
+async fn an_answer_at_its_size_limit_reports_no_progress_past_unread_events() {
     let (_folder, state, watch_streams) = open();
     commit(&state, 0..100, |index| format!("k{}", index % 2));
     let added =

@@ -15,7 +15,7 @@ use std::path::Path;
 /// The maximum number of log entries per input. A longer log would find no further bugs.
 const ENTRIES_MAX: usize = 256;
 
-/// Applies a log and queries the state.
+/// Builds a log of commands from the input, applies it to an empty state, and verifies the resulting state.
 pub(crate) fn apply(folder: &Path, input: &[u8]) {
     let Some((how, bytes)) = input.split_first() else { return };
     let mut log = Log { store: open(&emptied(folder)), index: 0 };
@@ -34,7 +34,7 @@ struct Log {
 }
 
 impl Log {
-    /// Applies encoded proposals in small batches.
+    /// Decodes proposals from `bytes`, and applies them in batches of `at_once`.
     fn replay(&mut self, bytes: &[u8], at_once: usize) {
         let input = &mut Input::new(Bytes::copy_from_slice(bytes));
         let read = || Proposal::read(input).ok();

@@ -85,7 +85,7 @@ pub(super) fn apply_more(store: &Store) {
     view(store).verify().expect("a state that went on is whole");
 }
 
-/// Splits a stream into rows without checking them: table, key and row.
+/// Splits a snapshot stream into its rows without checking them. Each item is (table number, key, encoded row).
 pub(in crate::mvcc) fn rows(stream: &[u8]) -> Vec<(u8, Vec<u8>, Vec<u8>)> {
     let mut rows = Vec::new();
     let mut rest = stream.get(5..).unwrap_or_default();
@@ -132,7 +132,7 @@ pub(in crate::mvcc) fn repaired(stream: &[u8]) -> Vec<u8> {
     written(&rows)
 }
 
-/// What a row adds to the hash of the state and to the number of keys.
+/// Returns the amounts that a row adds to the state's hash and to the state's key count.
 fn worth(table: Table, key: &[u8], row: &[u8]) -> (u128, u64) {
     match table {
         Table::Latest => match Image::decode(key, row) {
@@ -184,7 +184,7 @@ pub(super) fn stream_of_everything() -> Vec<u8> {
     read(lab.view())
 }
 
-/// The stream of a state with one key of the given version. `edit` changes the counters of the state.
+/// The snapshot stream of a state with one key of the given version. `edit` can change the counters in its `Head` row.
 #[cfg(test)]
 fn stream_of(version: u64, edit: impl FnOnce(&mut Head)) -> Vec<u8> {
     use super::super::records::{Format, KeyChange, StoredValue};

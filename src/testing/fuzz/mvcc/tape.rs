@@ -12,7 +12,7 @@ use crate::types::{
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The term of the log entries.
+/// The Raft term of all log entries that carry the generated commands.
 pub(in crate::mvcc) const TERM: u64 = 3;
 
 pub(in crate::mvcc) struct Tape<'bytes> {

@@ -1,6 +1,6 @@
 //! Takes a lock even if a thread has panicked while it held the lock.
 //!
-//! A second panic would spread the first one to the application's threads, and abort the process in a destructor.
+//! Unwrapping a poisoned lock would spread the panic to application threads, or abort the process in a destructor.
 
 use std::sync::{LockResult, PoisonError};
 

@@ -31,7 +31,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A version of the state with a read transaction.
+/// A consistent read of the state: one version's unflushed changes, and an LMDB read transaction for the rest.
 pub(crate) struct View {
     version: Arc<StateVersion>,
     txn: OwnedReadTxn,
@@ -78,7 +78,7 @@ impl View {
         self.version.memtables().is_empty()
     }
 
-    /// The tables that the view reads.
+    /// The LMDB tables that the view reads.
     pub(crate) fn store(&self) -> Store {
         self.version.store.clone()
     }
@@ -196,7 +196,7 @@ pub(crate) fn read(
     }
 }
 
-/// The only operation of a transaction, if it reads the newest state of one key.
+/// The `Get` of a transaction that has no conditions and only reads the current value of one key.
 fn single_get(txn: &TxnOp) -> Option<&GetOp> {
     match (&txn.when[..], &txn.then[..]) {
         ([], [Op(OpKind::Get(get))]) if get.at.is_none() => Some(get),
@@ -235,7 +235,7 @@ impl StateVersion {
         self.membership.as_ref().map(|row| (row.position, row.members.clone()))
     }
 
-    /// The approximate size of the data that is not in the tables yet.
+    /// The approximate size in bytes of the changes that are not flushed to the LMDB tables yet.
     pub(crate) fn bytes_ahead(&self) -> u64 {
         self.memtables().bytes() as u64
     }
@@ -245,7 +245,7 @@ impl StateVersion {
         self.head.level
     }
 
-    /// Whether commands that need disk space are rejected.
+    /// Whether the group has run out of space, and so rejects commands that need more.
     pub(crate) fn is_short_of_room(&self) -> bool {
         self.head.is_short_of_room
     }
@@ -270,7 +270,7 @@ impl StateVersion {
         self.head.client_ticks
     }
 
-    /// Whether any client is registered.
+    /// Whether any client has registered a client id, by which the group recognizes its retried writes.
     pub(crate) fn has_clients(&self) -> bool {
         self.head.clients > 0
     }

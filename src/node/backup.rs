@@ -27,7 +27,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
-/// How much of a backup is in memory at the same time.
+/// A backup is read and written in chunks of this size, so only one or a few chunks are in memory at a time.
 const CHUNK_BYTES: usize = 512 << 10;
 /// How long the destination of a backup may take to accept one chunk. The time is limited because a backup keeps a read
 /// transaction open. Meanwhile LMDB cannot reuse old pages, so the state's file grows.
@@ -104,7 +104,7 @@ impl Node {
         Ok(info)
     }
 
-    /// Waits until the writer has taken the data, or `patience` has passed.
+    /// Waits for the write of one chunk to the backup's destination. Fails if that takes longer than `patience`.
     async fn written(
         &self,
         patience: Duration,
@@ -387,7 +387,7 @@ async fn on_a_thread<T: Send + 'static>(
     let (done, result) = oneshot::channel();
     let run = move || {
         let worked = work(&|| !done.is_closed());
-        // The caller may have dropped the future.
+        // The send fails only if the caller has dropped the future, and then the result is not needed.
         let _ = done.send(worked);
     };
     let started = std::thread::Builder::new().name("quorate-backup".to_owned()).spawn(run);

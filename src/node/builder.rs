@@ -196,7 +196,7 @@ impl NodeBuilder {
     /// on all members.
     ///
     /// If a leader falls silent without its process ending, a new leader is elected nine to ten intervals after the
-    /// last heartbeat. The shortest session lasts for five intervals, and the shortest plain lease for fifteen. With
+    /// last heartbeat. The minimum time to live is five intervals for a session, and fifteen for other leases. With
     /// slow disks choose a longer interval, because a member syncs its log before it answers a heartbeat.
     pub fn heartbeat(mut self, every: Duration) -> Self {
         self.timing.heartbeat = every;
@@ -250,7 +250,7 @@ impl NodeBuilder {
     }
 
     /// The maximum total size of keys, history and leases: 8 GiB by default. The quota is limited to three quarters of
-    /// the [`map_size`](Self::map_size), (to half, if the map is small), and should be the same on all members.
+    /// the [`map_size`](Self::map_size) (to half, if the map is small), and should be the same on all members.
     ///
     /// When the quota is used up, the group refuses writes that need space, with [`Reason::NoSpace`]. It still deletes
     /// keys, compacts history, ends leases and answers reads. When a tenth of the quota is free again, it accepts all
@@ -316,8 +316,8 @@ impl NodeBuilder {
     }
 
     /// Lets the group end the [sessions](crate::Client::session) of a process two heartbeats after its port has begun
-    /// to refuse connections, and those of remote clients that ask for it soon after their connection has closed. Set
-    /// it on all members. The default is `false`.
+    /// to refuse connections, and the sessions of a remote client that opts in soon after its connection has closed.
+    /// Set this on all members. The default is `false`.
     ///
     /// **On some networks two processes can then hold one lock.** Read [Guarantees](crate::_docs::guarantees) first.
     ///
@@ -337,8 +337,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the addresses at which this process serves clients of its own: see [`MemberProfile`]. They may change at each
-    /// start. There are at most 16, with at most 300 bytes each.
+    /// Sets the addresses at which the application serves its own clients: see [`MemberProfile`]. They may change at
+    /// each start. There are at most 16, with at most 300 bytes each.
     pub fn client_addresses<A: Into<String>>(
         mut self,
         addresses: impl IntoIterator<Item = A>,

@@ -13,8 +13,8 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
 impl Node {
-    /// Whether this member can serve requests, and why not. Use it for the probes of an orchestrator: `is_alive` for
-    /// liveness, and `is_ready` for readiness.
+    /// Whether this member can serve requests, and if not, why. Use it for the probes of an orchestrator: `is_alive`
+    /// for liveness, and `is_ready` for readiness.
     ///
     /// The call never waits. It reads what the member has recorded, so it also answers without a majority, while the
     /// disk hangs, and while the member's threads are blocked. The [page on health](crate::_docs::health) says how soon
@@ -43,7 +43,7 @@ impl Node {
     /// Subscribes to the changes of the group, as this member sees them: of the leader, the members and the alarms.
     ///
     /// The first events describe the current situation: a `LeaderFound` if a leader is known, and an `AlarmRaised` for
-    /// each alarm. It ends after the node was shut down or dropped.
+    /// each alarm. The stream ends after the node was shut down or dropped.
     ///
     /// ```
     /// # #[tokio::main]

@@ -29,7 +29,7 @@ use std::task::{Context, Poll};
 #[derive(Clone, Debug)]
 pub(super) struct NodeHandler {
     phase: Arc<RwLock<Phase>>,
-    /// Counts the connections of other members, in every phase. When the last connection of a member closes, its
+    /// Counts the open connections from other members, in every phase. When the last connection of a member closes, its
     /// process may have exited.
     pub(super) exits: ProcessExits,
     pub(super) traffic: Traffic,
@@ -168,7 +168,7 @@ struct ConnectionService {
     /// Whether the caller has authenticated as a member, which some requests need.
     is_member: bool,
     end: SilentEnd,
-    /// Made by the first call in the phase `Serving`. It holds the watches of this connection.
+    /// Carries out the requests of this connection, and holds its watches. The first call in `Serving` creates it.
     gateway: Arc<OnceLock<Gateway>>,
 }
 

@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn every_size_is_rounded_to_whole_pages_and_fits_a_pointer() {
+    fn every_map_size_is_rounded_to_whole_pages_and_fits_the_address_space() {
         for asked in [MIN, MIN + 1, (1 << 30) - 1, (1 << 32) - 1, 128 << 30, u64::MAX] {
             for bits in [32, 64] {
                 let bytes = to_reserve_with(bits, asked);

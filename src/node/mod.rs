@@ -65,8 +65,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for each step of a shutdown, such as finishing the calls that are under way, or closing the files of
 /// the state or of the log.
 const GRACE: Duration = Duration::from_millis(if cfg!(test) { 500 } else { 5000 });
-/// The blocking threads of a node's runtime last as long as the node. If the system refuses a new thread, tokio queues
-/// the work for an existing blocking thread, but panics if it has none.
+/// The keep-alive time of tokio's blocking threads: in effect, they never exit. If the system refuses a new thread,
+/// tokio queues the work for an existing blocking thread, but panics if it has none.
 const THREADS_STAY_FOR: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// A member of a group, running inside this process.
@@ -96,8 +96,8 @@ pub struct Node {
     running: Option<RunningNode>,
     /// The runtime that the clients of this node use. It ends before `runtime` does.
     client_runtime: RuntimeHandle,
-    /// The request ids and the batches of all clients of this node. The clients share one client id, because the group
-    /// remembers only a limited number of client ids.
+    /// Assigns request ids to the writes of all clients of this node, and batches those writes. The clients share one
+    /// client id, because the group remembers only a limited number of client ids.
     writes: Arc<SharedWrites>,
     runtime: PrivateRuntime,
 }
@@ -108,8 +108,8 @@ struct RunningNode {
     server: Option<Server>,
     handler: NodeHandler,
     lock: Arc<FolderLock>,
-    /// The tasks that tie sessions to the life of their process: see [`sessions`]. One more task logs a long wait for
-    /// the first leader.
+    /// The tasks that end sessions when their process exits: see [`sessions`]. One more task logs a long wait for the
+    /// first leader.
     session_tasks: JoinSet<()>,
 }
 
@@ -202,8 +202,8 @@ impl Node {
     /// # Errors
     ///
     /// - The cause, if the node fails meanwhile.
-    /// - If so many members refuse this node that it cannot take part, the error that they give. For example, its
-    ///   folder belongs to another group, or its [`heartbeat`](NodeBuilder::heartbeat) is different.
+    /// - If so many voters refuse this node that the rest are no majority, their error. For example, its folder belongs
+    ///   to another group, or its [`heartbeat`](NodeBuilder::heartbeat) is different.
     ///
     /// The call has no time limit. If the group has lost its majority, the call waits until a majority is back. A
     /// member that is not ready five seconds after its start logs what it is waiting for.
@@ -226,8 +226,8 @@ impl Node {
         let shared = Arc::clone(self.shared());
         let failed = self.running().member.failed();
         let ready = async move {
-            // Interrupt the wait at this interval to check whether a majority refuses this node. A refused node never
-            // catches up, even if it knows a leader, so the wait would never end.
+            // Interrupt the wait at this interval to check whether too many voters refuse this node. A refused node
+            // never catches up, even if it knows a leader, so the wait would never end.
             let limit = shared.timing.patience();
             loop {
                 let mut caught_up = pin!(async {
@@ -312,8 +312,8 @@ impl Node {
 
     async fn shutdown_inner(mut self) -> Result<()> {
         self.check_process()?;
-        // Ending sessions takes writes, which the node does not accept after it has transferred the leadership. Do this
-        // while `running` is set, so that the destructor finishes it if this future is dropped.
+        // End the sessions first: that needs writes, which the node refuses once it has transferred the leadership.
+        // Keep `running` set meanwhile, so that the destructor ends the sessions if this future is dropped.
         let (clients, patience) = (self.client_runtime.clone(), self.shared().timing.patience());
         let sessions_ended = async move {
             clients.end_sessions(patience).await;
@@ -325,7 +325,7 @@ impl Node {
         let _release = ReleaseState(Arc::clone(&running.member.context.state));
         let writes = Arc::clone(&self.writes);
         let shutdown = async move {
-            // Writes that wait for a batch are under way too, but the member does not know of them yet.
+            // Finish the writes that the clients have queued for a batch. The member has not received them yet.
             writes.drain().await;
             running.shutdown().await
         };
@@ -415,7 +415,7 @@ impl RunningNode {
         #[cfg(feature = "sim")]
         crate::sim::let_others_end().await;
         let closed = run_blocking(move || {
-            // Close both, even if the first one fails.
+            // Close the log even if closing the state fails.
             let closed = [state.close(GRACE), log.close(GRACE)];
             drop(lock);
             closed.into_iter().all(|closed| closed)
@@ -454,11 +454,11 @@ impl PrivateRuntime {
                 .enable_all()
                 .build()?;
             let started = Self { handle: runtime.handle().clone(), own: Some(runtime) };
-            // Start the first blocking thread.
+            // Start one blocking thread now, so that tokio has one if the system later refuses new threads.
             drop(started.handle.spawn_blocking(|| ()));
             Ok(started)
         };
-        // tokio panics if the system refuses a thread.
+        // tokio panics if the system refuses to create a thread. Turn that panic into an error.
         let started = catch_unwind(AssertUnwindSafe(start))
             .unwrap_or_else(|panic| Err(std::io::Error::other(lmdb::panic_text(&*panic))));
         started.map_err(|error| Fault::disk("cannot start the node's threads", error).into())
@@ -501,7 +501,7 @@ impl PrivateRuntime {
                     drop(hand_over);
                     let _ = ended.await;
                 }
-                // To drop the runtime here would panic, because this may be inside another runtime.
+                // No thread could be started, so do not wait. A plain drop would panic inside another runtime.
                 Err(_) => runtime.shutdown_background(),
             }
         }

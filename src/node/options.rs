@@ -73,7 +73,7 @@ pub struct NodeOptions {
     pub group_name: Option<String>,
     /// The name of this member, for people: [`NodeBuilder::display_name`].
     pub display_name: Option<String>,
-    /// The addresses at which this process serves clients of its own: [`NodeBuilder::client_addresses`].
+    /// The addresses at which this process serves the application's clients: [`NodeBuilder::client_addresses`].
     pub client_addresses: Vec<String>,
     /// Allows unencrypted connections on addresses that are not loopback: [`NodeBuilder::plaintext`].
     pub plaintext: bool,

@@ -11,8 +11,8 @@
 //! folder has ended.
 //!
 //! With `detect_exits(true)` the leader also ends the sessions of a process that only seems to have ended. To keep its
-//! sessions, a running process then connects to all members whenever the leader could suspect it: when the leader's
-//! last connection closes, when the leader changes, and when it is silent.
+//! sessions, a running process connects to all members whenever the leader could suspect an exit: when the leader's
+//! last connection to it closes, when the leader changes, and when the leader is silent.
 
 use super::Node;
 use crate::client::Client;
@@ -83,7 +83,7 @@ async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle)
         let has_leader_left = one_has_left && now.leader == Some(*left.borrow_and_update());
         // Also give a sign of life if the leader is silent. The connection may have been reset on the leader's side
         // only: the leader then suspects an exit, while this member sees no closed connection.
-        // If this member leads, the same holds for silent followers: they may have elected its successor.
+        // If this member leads, do so when no majority answers it: the followers may have elected a new leader.
         let silent_for = match now.is_me {
             true if bug(Bug::LeaderGivesNoSignOfLife) => Duration::ZERO,
             true => context.leader.unanswered_for(&context.raft),
@@ -132,8 +132,8 @@ async fn revoke_earlier_sessions(context: Arc<MemberContext>, client: Client) {
 }
 
 async fn try_to_revoke(context: &Arc<MemberContext>, client: &Client) -> Result<()> {
-    // The state on the disk has all but the newest sessions, so these need not wait until this member has caught up.
-    // A copy of the folder at another address revokes nothing: a member forwards writes only after a leader has reached it.
+    // Revoke the sessions in the local state at once, and the newest ones after catching up. A copy of this folder at
+    // another address revokes nothing, because a member forwards writes only after a leader has reached it.
     let known = revoke_known(context, client).await?;
     let confirmed = context.read_index.confirm().await?;
     context.applied(confirmed.index).await?;

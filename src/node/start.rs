@@ -86,7 +86,7 @@ impl NodeBuilder {
         })
     }
 
-    /// What a start waits for while it needs no other node.
+    /// The end of the log message "the start waits for …", for the steps in which the node works on its own files.
     fn own_files(&self) -> String {
         let log = self.log_dir.as_ref().map(|it| format!(" and {}", it.display()));
         format!(
@@ -107,7 +107,7 @@ impl NodeBuilder {
         let lock = Arc::new(lock_folder(&self.folder).await?);
         point(Point::StartLocked);
         raft::backup::running_member::check_restored(&self.folder)?;
-        // The application may change its working directory while the node runs.
+        // Make the path absolute, because the application may change its working directory while the node runs.
         self.folder = std::path::absolute(&self.folder).unwrap_or(self.folder);
         let listener = self.bind(&awaited).await?;
         awaited.set(self.own_files());
@@ -310,7 +310,7 @@ impl NodeBuilder {
     }
 }
 
-/// Locks a folder. The threads of a node that has just ended may still hold the lock for a moment.
+/// Locks a folder. Retries for `LOCK_PATIENCE`, because the threads of a node that has just ended may hold the lock.
 async fn lock_folder(folder: &Path) -> Result<FolderLock> {
     let until = Instant::now() + LOCK_PATIENCE;
     loop {

@@ -92,7 +92,7 @@ async fn a_failed_disk_is_reported_by_the_write_the_node_and_later_calls() {
     assert!(is_the_disk(&node.ready().await.unwrap_err()));
 }
 
-/// The group remembers a limited number of clients, and some programs make a client for each request.
+/// One id per client would exhaust the group's limited client ids if a program made a client for each request.
 #[tokio::test]
 async fn all_clients_of_a_node_share_one_client_id() {
     let folder = tempfile::tempdir().unwrap();
@@ -162,7 +162,7 @@ async fn ready_fails_when_the_disk_fails_instead_of_waiting() {
 /// An applied compaction is only in memory until the next flush, so the file can still contain the compacted history. A
 /// watch that starts in this history must fail anyway.
 #[tokio::test]
-async fn a_read_after_an_acknowledged_compaction_sees_it() {
+async fn a_watch_from_before_an_acknowledged_compaction_fails_as_compacted() {
     let folder = tempfile::tempdir().unwrap();
     let node = solo(folder.path()).await.unwrap();
     let client = node.client();
@@ -277,7 +277,7 @@ async fn a_shutdown_gives_up_waiting_for_a_stalled_disk() {
 
 /// openraft limits only the number of entries in the log, so it would compact a log of large entries much too late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_of_large_entries_is_compacted_by_its_size() {
+async fn a_log_of_few_large_entries_is_compacted_when_it_exceeds_its_size_limit() {
     let folder = tempfile::tempdir().unwrap();
     let mut builder = Node::builder(folder.path()).heartbeat(HEARTBEAT);
     builder.retention.bytes = 8 << 20;
@@ -337,7 +337,7 @@ async fn old_history_is_compacted_automatically() {
 /// One log entry deletes a limited number of keys, so the expiry of these leases needs several entries. The leader must
 /// propose them all, although no other event wakes it.
 #[tokio::test]
-async fn expired_leases_with_many_keys_end_in_several_entries() {
+async fn all_keys_of_expired_leases_are_deleted_even_if_that_takes_several_log_entries() {
     let folder = tempfile::tempdir().unwrap();
     let node = solo(folder.path()).await.unwrap();
     let client = node.client();
@@ -420,7 +420,7 @@ async fn requests_that_are_never_polled_again_do_not_block_others() {
 
 /// A tokio task may call synchronous code that runs requests with the `block_on` of another executor.
 #[test]
-fn requests_work_on_a_nested_executor() {
+fn requests_complete_in_another_executors_block_on_inside_a_tokio_task() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let node = runtime.block_on(solo(folder.path())).unwrap();
@@ -446,7 +446,7 @@ fn requests_work_on_a_nested_executor() {
 /// An uncommitted membership entry may be replaced by an entry that gives the same member id to another node. So the
 /// leader must not refuse a node because an uncommitted entry has its id for a different node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_is_identified_by_the_committed_membership_only() {
+async fn a_node_is_not_refused_because_an_uncommitted_membership_gives_its_id_to_another() {
     let folder = tempfile::tempdir().unwrap();
     let slow = |builder: NodeBuilder| builder.heartbeat(HEARTBEAT * 10);
     let mut nodes = three(folder.path(), slow).await;
@@ -515,7 +515,7 @@ async fn a_member_recovers_after_its_disk_stalled_for_long() {
 
 /// The state's file grows while a backup runs, so a stalled destination must not keep the backup running.
 #[tokio::test]
-async fn a_backup_is_given_up_when_its_writer_stalls() {
+async fn a_backup_fails_when_its_writer_stalls_and_the_next_backup_succeeds() {
     let folder = tempfile::tempdir().unwrap();
     let node = solo(folder.path()).await.unwrap();
     node.client().put("k", vec![7; 10_000]).await.unwrap();
@@ -531,9 +531,9 @@ async fn a_backup_is_given_up_when_its_writer_stalls() {
     node.shutdown().await.unwrap();
 }
 
-/// The defragmentation runs in the background, and the next start opens the smaller file.
+/// The member defragments the state's file in the background. After a restart the file must still be small.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mostly_free_file_becomes_smaller_automatically() {
+async fn a_state_file_with_mostly_free_pages_is_defragmented_automatically() {
     let folder = tempfile::tempdir().unwrap();
     let builder = || Node::builder(folder.path()).heartbeat(HEARTBEAT).keep_revisions(1);
     let node = builder().solo().await.unwrap();

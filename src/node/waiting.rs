@@ -5,7 +5,7 @@
 //!                 `StartReporter`, a thread            `report_until_ready`, a task
 //! ```
 //!
-//! The first part needs a thread, because a start reads its files on the node's runtime, where no timer fires meanwhile.
+//! `StartReporter` needs a thread: a start blocks the node's runtime while it reads files, so a timer might not fire.
 
 use crate::logging::{Awaited, IF_NO_MAJORITY, REMIND_EVERY};
 use crate::raft::context::MemberContext;
@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-/// How long each of the two parts may take without a record.
+/// How long `StartReporter` and `report_until_ready` each wait before their first log message.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// Logs what the start is waiting for, until it is dropped.
+/// A thread that logs what the start is waiting for. Dropping this value ends the thread.
 pub(super) struct StartReporter {
     /// Nothing is sent. The thread ends when the channel closes.
     _running: mpsc::Sender<()>,
@@ -36,14 +36,14 @@ impl StartReporter {
                 tracing::warn!(?waited, "the start waits for {}", awaited.get());
             }
         };
-        // If the process has no thread to spare, the start goes on without these records.
+        // If the thread cannot be created, the node starts anyway, without these log messages.
         let _ = std::thread::Builder::new().name("quorate-start".to_owned()).spawn(report);
         Self { _running }
     }
 }
 
 /// Logs what a started member is waiting for, until it has caught up with a leader for the first time. The member logs
-/// later outages as lasting conditions.
+/// later outages separately, with a rate limit.
 pub(super) async fn report_until_ready(context: Arc<MemberContext>) {
     let (mut pause, mut waited) = (SILENCE_MAX, Duration::ZERO);
     loop {
@@ -68,7 +68,7 @@ pub(super) async fn report_until_ready(context: Arc<MemberContext>) {
     }
 }
 
-/// The voters with their addresses. A member that has not received a membership yet knows only the founders.
+/// Lists the voters and their addresses for a log message, or the founders if no membership has arrived yet.
 fn voters(context: &MemberContext) -> String {
     let membership = context.membership();
     let with_peer = |id| Some((id, membership.get_node(&id)?.clone()));

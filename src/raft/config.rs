@@ -57,13 +57,13 @@ impl Timing {
         self.heartbeat * 10
     }
 
-    /// The minimum time to live of a plain lease, which must survive an election after the leader has fallen silent.
+    /// The minimum time to live of a lease that is not a session. It must outlast the election of a new leader.
     pub(crate) fn ttl_floor(self) -> Duration {
         self.patience() * 3 / 2
     }
 
-    /// The minimum time to live of a session. It is lower than that of a plain lease, because a session tells its
-    /// holder when it is lost. The fixed limit leaves time for a renewal beside the session's margin of 100 ms.
+    /// The minimum time to live of a session. It is lower than `ttl_floor`, because a session tells its holder when it
+    /// is lost. The holder gives it up 100 ms early, and the 300 ms minimum leaves time for a renewal.
     pub(crate) fn session_ttl_floor(self) -> Duration {
         (self.heartbeat * 5).max(Duration::from_millis(300))
     }
@@ -74,7 +74,7 @@ impl Timing {
 pub(crate) enum History {
     /// Keeps history for at least this long. If the leader does not change, keeps it at most a tenth longer.
     For(Duration),
-    /// At least this many revisions, and at most a tenth more.
+    /// Keeps at least this many revisions, and at most a tenth more.
     Revisions(u64),
     /// Keeps all history until a client compacts it.
     All,
@@ -192,8 +192,8 @@ pub(crate) fn config(timing: Timing, retention: Retention) -> Config {
         install_snapshot_timeout: 30_000,
         api_channel_size: Some(8192),
         notification_channel_size: Some(retention.notifications),
-        // Replication to a follower that returns after an outage resumes after one heartbeat at the latest. A
-        // restarted member ends the newest sessions of its earlier process only after it has caught up.
+        // Retry replication after at most one heartbeat or 200 ms, whichever is longer. A restarted follower must catch
+        // up soon, because only then can it end the newest sessions of its earlier process.
         backoff: format!("50ms 100ms ...{}ms", millis(timing.heartbeat).max(200)),
         removed_leader_step_down: StepDownPolicy::After(500),
         // A follower whose log is shorter than what it has acknowledged has lost data, and must not be trusted.
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn the_quota_alarm_ends_when_a_tenth_is_free() {
+    fn a_space_shortage_begins_at_the_quota_and_ends_below_90_percent_of_it() {
         let quota = Quota(100 << 20).within(1 << 30).unwrap();
         let mut is_short = false;
         for (used, expected) in

@@ -1,5 +1,5 @@
-//! The context of a running member: its [`Replica`], and the parts of each subject. Only code that spans all subjects
-//! gets it: the handlers of requests and messages, and the reports of status and health.
+//! The context of a running member: its [`Replica`], and the state of each subsystem. Only code that needs all
+//! subsystems gets it: the handlers of requests and messages, and the reports of status and health.
 
 use super::backup::client_backups::ClientBackups;
 use super::exits::connections::ClientExits;
@@ -45,7 +45,7 @@ impl Deref for MemberContext {
 }
 
 impl MemberContext {
-    /// The reason why a majority of the voters refuses this member, for example because it is of another group.
+    /// The error with which voters refuse this member (such as a wrong group), if the other voters are no majority.
     pub(crate) fn refused(&self) -> Option<Error> {
         self.refusals.by_too_many(&self.membership().voter_ids().collect())
     }

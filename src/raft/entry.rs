@@ -7,13 +7,13 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// openraft's entry with its fields `log_id` and `payload`. Clones share the fields, because each member copies an
-/// entry into about five lists on its way to the state.
+/// openraft's log entry behind an `Arc`. Clones must be cheap, because each member copies an entry into about five
+/// lists before it applies the entry.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SharedEntry<L: RaftCommittedLeaderId, P: RaftPayload>(Arc<Entry<L, P>>);
 
 impl<L: RaftCommittedLeaderId, P: RaftPayload> SharedEntry<L, P> {
-    /// The memory of an entry without the bytes of its command: the pointer, the two counts of `Arc`, and the fields.
+    /// The bytes that an entry uses besides its command: the pointer, the two reference counts, and the fields.
     pub(crate) const OWN_BYTES: usize = 3 * size_of::<usize>() + size_of::<Entry<L, P>>();
 
     pub(crate) fn new(log_id: LogId<L>, payload: P) -> Self {

@@ -1,7 +1,7 @@
 //! The encoding of everything that openraft gives quorate to store or send.
 //!
 //! The structs of openraft change between its versions, so they are never written as they are. Each record here begins
-//! with a version, and tests with golden bytes fail if its layout changes.
+//! with a version, and tests with fixed bytes fail if its layout changes.
 //!
 //! ```text
 //! log id      term u64 | node u64 | index u64
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_vote_and_entries_are_golden() {
+    fn votes_and_entries_encode_to_the_expected_fixed_bytes() {
         let vote = Vote { leader_id: LeaderId::new(3, 2), committed: true };
         let golden = [1, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, 1];
         assert_eq!(vote.to_bytes()[..], golden);
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_membership_are_golden() {
+    fn a_membership_encodes_to_the_expected_fixed_bytes() {
         let peer = Peer { address: "a".into(), incarnation: 9 };
         let membership =
             Membership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, peer)])).unwrap();
@@ -367,7 +367,7 @@ mod tests {
 
     /// openraft assumes that the entries of a message are consecutive, and writes them as they are.
     #[test]
-    fn entries_with_a_gap_are_malformed() {
+    fn an_append_request_with_non_consecutive_indexes_is_malformed() {
         let read = |prev: Option<u64>, indexes: &[u64]| {
             let blank = |index| Entry::new(at(1, 1, index), EntryPayload::Blank);
             let request = AppendEntriesRequest::<Types> {

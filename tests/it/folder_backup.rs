@@ -50,7 +50,7 @@ async fn with_tables_behind(data: &Path, values: u8) -> BackupInfo {
 
 /// The entries take more memory than is used at once.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_backup_has_the_entries_that_the_tables_lack() {
+async fn a_folder_backup_includes_log_entries_that_were_not_flushed_to_the_state() {
     let folder = tempfile::tempdir().unwrap();
     let expected = with_tables_behind(folder.path(), 18).await;
     let tables = fs::read(state_file(folder.path())).unwrap();
@@ -138,7 +138,7 @@ async fn a_path_without_a_member_is_refused_and_nothing_is_created() {
 }
 
 #[tokio::test]
-async fn a_founder_whose_group_never_began_is_refused() {
+async fn the_folder_backup_of_a_founder_whose_group_never_formed_is_refused() {
     let (folder, addresses) = (tempfile::tempdir().unwrap(), addresses(3));
     let alone = builder(folder.path()).listen(&addresses[0]).patience(Duration::ZERO);
     alone.form(addresses).await.unwrap_err();
@@ -146,7 +146,7 @@ async fn a_founder_whose_group_never_began_is_refused() {
 }
 
 #[tokio::test]
-async fn a_running_member_is_refused_and_goes_on() {
+async fn the_folder_backup_of_a_running_member_is_refused_and_the_member_keeps_serving() {
     let folder = tempfile::tempdir().unwrap();
     let node = builder(folder.path()).solo().await.unwrap();
     refused(back_up(folder.path()).await, ErrorKind::Storage, "is open in another node");
@@ -155,7 +155,7 @@ async fn a_running_member_is_refused_and_goes_on() {
 }
 
 #[tokio::test]
-async fn an_untrusted_or_damaged_folder_is_refused() {
+async fn the_backup_of_a_folder_that_is_damaged_or_marked_for_repair_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     with_tables_behind(&folder.path().join("whole"), 0).await;
     type Damage = fn(&Path);
@@ -174,7 +174,7 @@ async fn an_untrusted_or_damaged_folder_is_refused() {
 }
 
 #[tokio::test]
-async fn tables_that_the_log_does_not_continue_are_refused() {
+async fn a_folder_backup_is_refused_if_entries_between_the_state_and_the_log_are_missing() {
     let folder = tempfile::tempdir().unwrap();
     let start = || builder(folder.path()).snapshot_every(10).solo();
     start().await.unwrap().shutdown().await.unwrap();

@@ -77,7 +77,7 @@ async fn a_leader_whose_port_closes_late_is_replaced_before_the_election_timeout
 
 /// A small entry at the end of the order would fit into the page, unlike the large entries before it.
 #[tokio::test]
-async fn a_sorted_page_that_is_full_skips_no_entry() {
+async fn a_full_sorted_page_does_not_skip_large_entries_to_fit_a_later_small_one() {
     let group = Nodes::start(1).await;
     let client = group.client(0);
     for key in 0..9 {
@@ -94,7 +94,7 @@ async fn a_sorted_page_that_is_full_skips_no_entry() {
 
 /// Otherwise the next holder would wait for the whole time to live.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sessions_of_a_process_that_ends_end_with_it() {
+async fn the_lock_of_a_dropped_node_is_released_without_waiting_for_its_time_to_live() {
     let mut group = Nodes::start(3).await;
     let ttl = Duration::from_secs(300);
     let soon = Duration::from_secs(30);

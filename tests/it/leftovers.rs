@@ -6,7 +6,7 @@ use serde_json::json;
 use std::time::Duration;
 
 #[test]
-fn a_leftover_in_a_path_is_refused_in_a_variable_and_in_a_file() {
+fn a_path_option_with_a_comment_or_unexpanded_variable_is_refused_in_env_and_file() {
     let leftovers = [
         ("data  # on the SSD", "a comment"),
         ("data\t#SSD", "a comment"),
@@ -47,7 +47,7 @@ fn a_leftover_in_a_path_is_refused_in_a_variable_and_in_a_file() {
 }
 
 #[test]
-fn a_leftover_in_a_name_or_an_address_is_refused() {
+fn a_name_or_address_option_with_a_comment_or_unexpanded_variable_is_refused() {
     let builder = |name, value| read(&[("DATA_DIR", "data"), (name, value)])?.builder();
     for (name, value) in [
         ("GROUP_NAME", "jobs # production"),
@@ -70,7 +70,7 @@ fn a_leftover_in_a_name_or_an_address_is_refused() {
 }
 
 #[tokio::test]
-async fn a_folder_with_a_leftover_in_its_name_opens_only_if_it_holds_a_member() {
+async fn a_folder_with_a_comment_or_variable_in_its_name_opens_only_if_it_holds_a_member() {
     let folder = tempfile::tempdir().unwrap();
     let [data, log, restored] = ["data # SSD", "$LOG", "$NEW"].map(|it| folder.path().join(it));
     let mut options = read(&[("SOLO", "true"), ("GROUP_NAME", "jobs # live")]).unwrap();
@@ -100,7 +100,7 @@ async fn a_folder_with_a_leftover_in_its_name_opens_only_if_it_holds_a_member() 
 }
 
 #[test]
-fn a_word_with_two_meanings_is_refused_with_a_spelling_for_each() {
+fn an_ambiguous_off_or_never_is_refused_and_the_error_says_how_to_write_each_meaning() {
     for word in ["off", "never", "\"Never\"\r"] {
         let spellings = ["ambiguous", "QUORATE_KEEP_ALL_HISTORY", "QUORATE_KEEP_REVISIONS"];
         bad_option(read(&[("KEEP_HISTORY", word)]), &spellings);

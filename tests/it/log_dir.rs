@@ -110,7 +110,7 @@ async fn a_group_with_log_folders_keeps_its_writes_after_a_crash() {
 }
 
 #[tokio::test]
-async fn the_link_file_has_its_format() {
+async fn the_log_link_file_has_a_fixed_format_and_a_damaged_or_newer_one_is_refused() {
     let disk = Disk::with_member().await;
     assert_eq!(disk.names("data"), DATA_FOLDER);
     assert_eq!(disk.names("log"), ["LOCK", "OWNER", "raft-log"]);
@@ -138,7 +138,7 @@ async fn the_link_file_has_its_format() {
 }
 
 #[tokio::test]
-async fn a_forgotten_added_or_changed_option_is_refused() {
+async fn a_restart_with_log_dir_omitted_added_or_changed_is_refused() {
     let disk = Disk::with_member().await;
     disk.refuses("data", None, &["last at log: set log_dir"]).await;
     disk.refuses("data", Some("other"), &["other does not have the log of data", "was log at"])
@@ -171,7 +171,7 @@ async fn a_volume_that_is_not_mounted_or_was_wiped_is_refused() {
 }
 
 #[tokio::test]
-async fn the_folder_of_another_member_is_refused() {
+async fn a_log_dir_that_holds_the_log_or_data_of_another_member_is_refused() {
     let disk = Disk::with_member().await;
     disk.run("data-2", Some("log-2"), 1).await;
     disk.run("inside", None, 1).await;
@@ -235,7 +235,7 @@ async fn a_restored_data_folder_needs_an_empty_log_folder() {
 }
 
 #[tokio::test]
-async fn paths_may_change_and_an_older_copy_is_refused() {
+async fn data_and_log_folders_start_at_new_paths_but_an_older_copy_of_either_is_refused() {
     let disk = Disk::with_member().await;
     disk.copy("log", "log-2");
     disk.copy("data", "data-2");
@@ -246,7 +246,7 @@ async fn paths_may_change_and_an_older_copy_is_refused() {
 }
 
 #[tokio::test]
-async fn a_start_that_was_counted_in_one_folder_only_is_repeated() {
+async fn a_member_starts_although_its_start_count_was_not_updated_in_both_folders() {
     let disk = Disk::with_member().await;
     disk.copy("data/raft", "before");
     for run in 2..=3 {
@@ -259,7 +259,7 @@ async fn a_start_that_was_counted_in_one_folder_only_is_repeated() {
 }
 
 #[tokio::test]
-async fn the_log_moves_out_on_and_back() {
+async fn the_log_moves_to_a_log_folder_then_to_another_and_back_to_the_data_folder() {
     let disk = Disk::new();
     disk.run("data", None, 1).await;
     let mut before = None;
@@ -323,7 +323,7 @@ fn set_up(disk: &Disk, steps: usize, from: Option<&str>) {
 }
 
 #[tokio::test]
-async fn a_first_start_that_was_interrupted_at_any_step_is_repeated() {
+async fn an_interrupted_setup_of_a_log_folder_is_completed_by_the_next_start() {
     let interrupted = async |steps| {
         let disk = Disk::new();
         set_up(&disk, steps, None);
@@ -334,7 +334,7 @@ async fn a_first_start_that_was_interrupted_at_any_step_is_repeated() {
 }
 
 #[tokio::test]
-async fn a_move_out_that_was_interrupted_at_any_step_is_completed() {
+async fn an_interrupted_move_of_the_log_to_a_log_folder_is_completed_by_the_next_start() {
     let interrupted = async |steps| {
         let disk = Disk::new();
         disk.run("data", None, 1).await;
@@ -347,7 +347,7 @@ async fn a_move_out_that_was_interrupted_at_any_step_is_completed() {
 }
 
 #[tokio::test]
-async fn a_move_back_that_was_interrupted_at_any_step_is_completed() {
+async fn an_interrupted_move_of_the_log_to_the_data_folder_is_completed_by_the_next_start() {
     let interrupted = async |steps| {
         let disk = Disk::with_member().await;
         disk.rename("data/raft", "data/raft.move");

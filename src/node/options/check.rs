@@ -16,7 +16,7 @@ const EXCLUSIVE: [&[&str]; 2] =
 const OF_TLS: [&str; 5] = ["cacert", "cert", "key", "member_names", "anonymous_clients"];
 
 impl NodeOptions {
-    /// Checks the options that are set.
+    /// Checks that each value is in its range, that no two options conflict, and that TLS is available if requested.
     pub(super) fn check(&self) -> Result<()> {
         self.check_ranges()?;
         for fields in EXCLUSIVE {
@@ -61,7 +61,7 @@ impl NodeOptions {
         Ok(())
     }
 
-    /// Checks that the options say how to start, and that other members can connect to this one.
+    /// Checks that `solo`, `form` or `join` is set, and that the last two have an address that others can connect to.
     pub(super) fn check_start(&self) -> Result<()> {
         let [form, join, solo, advertise] =
             ["form", "join", "solo", "advertise"].map(|field| self.naming.of(field));
@@ -108,7 +108,7 @@ impl NodeOptions {
         bad_option(format!("{one} and {other}, but they exclude each other: unset one of them"))
     }
 
-    /// The name and the value of an option that is set.
+    /// Formats an option for an error message, as in `QUORATE_SOLO is "true"`.
     pub(super) fn describe(&self, field: &str) -> String {
         let value = fields::get(self, field).map(|value| value.quoted()).unwrap_or_default();
         format!("{} is {value}", self.naming.of(field))

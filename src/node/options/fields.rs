@@ -69,7 +69,7 @@ fields! {
     hold_format_level: switch, write_flag;
 }
 
-/// If `value` is a word that can mean both "none" and "without a limit" for this option, says how to write each.
+/// If `value` could mean both "zero" and "unlimited" for this option, returns advice on how to write each meaning.
 fn two_meanings(naming: &Naming, field: &str, value: &OptionValue) -> Option<String> {
     match (field, value.text().to_ascii_lowercase().as_str()) {
         ("keep_history", "off" | "never") => Some(format!(

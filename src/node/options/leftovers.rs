@@ -1,12 +1,12 @@
-//! Finds *leftovers* in paths and names: text that a shell would have removed or replaced, and that another loader of
-//! variables has passed on. `docker --env-file` keeps a comment behind a value, and systemd keeps `$HOME`.
+//! Finds *leftovers* in paths and names: text that a shell would have removed or replaced, but that another loader of
+//! variables keeps. `docker --env-file` keeps a comment after a value, and systemd keeps `$HOME`.
 //!
 //! A number or an address with a leftover does not parse. But any text is a valid path or name, so a member would start
 //! in a new, empty folder, or found a group under a name that can never be changed.
 //!
 //! The check runs before a start and not while the options are read, because a program may replace variables itself.
 //!
-//! Invariant: a folder that holds a member is opened whatever its name is, and also with the names that it had.
+//! Invariant: if a member's folders already exist, leftovers in their paths or in its names cause only a warning.
 
 use super::{NodeOptions, bad_option};
 use crate::error::Result;
@@ -20,7 +20,7 @@ const OF_LOG_FOLDER: &[&str] = &["OWNER"];
 const UNSET: [&str; 8] = ["none", "null", "nil", "undefined", "<no value>", "off", "no", "false"];
 
 impl NodeOptions {
-    /// Refuses an option with a leftover. If the member has already run with that value, only warns.
+    /// Refuses an option with a leftover. Only warns if the value may be in use already, as in an existing member.
     pub(super) fn check_leftovers(&self) -> Result<()> {
         let is_member = self.data_dir.as_ref().is_some_and(|it| has_any(it, OF_DATA_FOLDER));
         let has_log = self.log_dir.as_ref().is_some_and(|it| has_any(it, OF_LOG_FOLDER));
@@ -32,7 +32,7 @@ impl NodeOptions {
         for (field, file) in [("cacert", &self.cacert), ("cert", &self.cert), ("key", &self.key)] {
             self.report(field, file.as_deref().filter(|it| !it.exists()).and_then(in_path), false)?;
         }
-        // A node that joins has to repeat the name that the group has. A name for people may well be `rack #2`.
+        // Only warn where the text may be intended: a joining node's group name, or a display name like `rack #2`.
         let is_named = is_member || !self.join.is_empty();
         self.report("group_name", self.group_name.as_deref().and_then(in_text), is_named)?;
         self.report("display_name", self.display_name.as_deref().and_then(in_text), true)?;
@@ -59,7 +59,7 @@ fn has_any(folder: &Path, names: &[&str]) -> bool {
     names.iter().any(|name| folder.join(name).symlink_metadata().is_ok())
 }
 
-/// Like [`in_text`], with the cases that concern only paths.
+/// Like [`in_text`], but also finds a leading `~`, and a path that is only a word for "not set".
 fn in_path(path: &Path) -> Option<&'static str> {
     let text = path.to_string_lossy();
     if text.starts_with('~') {
@@ -71,7 +71,7 @@ fn in_path(path: &Path) -> Option<&'static str> {
     in_text(&text)
 }
 
-/// If `text` has a leftover, says what it is and what to do.
+/// If `text` has a leftover, returns the part of the error message that describes it and says how to fix it.
 fn in_text(text: &str) -> Option<&'static str> {
     let later_words = || text.split_whitespace().skip(1);
     let is_comment = |word: &str| word.starts_with(['#', ';']) || word.starts_with("//");

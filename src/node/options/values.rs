@@ -10,7 +10,7 @@ use crate::api::address;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The most characters of a value that an error quotes.
+/// An error message quotes at most this many characters of a value.
 const QUOTED_MAX: usize = 200;
 const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
 /// The word for `Duration::MAX`.
@@ -70,7 +70,7 @@ impl OptionValue {
         }
     }
 
-    /// The value for an error message.
+    /// The value in quotes for an error message, cut to `QUOTED_MAX` characters.
     pub(super) fn quoted(&self) -> String {
         let text = self.text();
         match text.char_indices().nth(QUOTED_MAX) {
@@ -253,7 +253,7 @@ fn scale(number: &str, unit: &str, units: &[(&[&str], u128)]) -> Option<u128> {
     Some(digits.checked_mul(*factor)? / 10_u128.checked_pow(fraction.len().try_into().ok()?)?)
 }
 
-/// Writes an amount in the first unit that divides it.
+/// Formats an amount in the first of `units` that divides it without a remainder, such as `90s` or `2GiB`.
 fn with_unit(amount: u128, units: &[(&[&str], u128)]) -> Option<OptionValue> {
     let divides = |factor: u128| amount.is_multiple_of(factor) && (amount > 0 || factor == 1);
     let (names, factor) = units.iter().find(|(_, factor)| divides(*factor))?;
@@ -291,7 +291,7 @@ pub(super) fn write_duration(duration: Option<Duration>) -> Option<OptionValue> 
     }
 }
 
-/// Like [`write_duration`], for an option that refuses the word `never`.
+/// Like [`write_duration`], but writes `Duration::MAX` as a number, for an option that refuses the word `never`.
 pub(super) fn write_finite_duration(duration: Option<Duration>) -> Option<OptionValue> {
     with_unit(duration?.as_nanos(), &TIME_UNITS)
 }

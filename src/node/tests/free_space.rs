@@ -32,7 +32,7 @@ async fn until_it_is(client: &Client, refused: bool) {
 }
 
 /// The group refuses writes before the disk is full, and accepts them when there is space again. Meanwhile it compacts
-/// only what helps: the log if the log lacks space, and the history if only the state's tables lack space.
+/// the log if the log lacks space, and the history if only the state's tables lack space.
 #[tokio::test]
 async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
     let folder = tempfile::tempdir().unwrap();
@@ -78,7 +78,7 @@ async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
 
 /// The state's file cannot reuse its old pages while a backup reads them, so every write makes the file grow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_is_given_up_when_the_file_grows_too_much() {
+async fn a_backup_is_cancelled_when_the_state_file_grows_too_much() {
     let folder = tempfile::tempdir().unwrap();
     let node = timeout(LONG, Node::builder(folder.path()).heartbeat(HEARTBEAT).solo()).await;
     let node = node.expect("it hangs").unwrap();
@@ -171,7 +171,7 @@ async fn the_log_is_compacted_although_a_slow_member_needs_it() {
     }
 }
 
-/// The member keeps its state and its vote, and catches up when there is space again.
+/// A member without disk space for a snapshot must keep its state and vote, and catch up once it has space again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_space_for_a_snapshot_goes_on_with_its_old_state() {
     let folder = tempfile::tempdir().unwrap();

@@ -16,7 +16,7 @@ pub(super) struct Group {
 
 impl Group {
     pub(super) async fn start(count: usize, heartbeat: Duration) -> Self {
-        // Turn off the warnings about slow requests. A busy machine would cause them, and the tests of the log expect
+        // Turn off the warnings about slow requests. A busy machine would cause them, and the tests of logging expect
         // none.
         Self::start_with(count, move |_, it| it.heartbeat(heartbeat).slow_request(Duration::MAX))
             .await

@@ -87,7 +87,7 @@ async fn a_member_with_a_different_state_stops_and_is_repaired_from_another() {
     stop.store(true, Ordering::Relaxed);
     tasks.join_next().await.expect("it was spawned").unwrap();
 
-    // All acknowledged writes are there, and the states are equal.
+    // The repaired member must have all acknowledged writes, and the same state as the healthy member.
     let node = group.node(different);
     timeout(LONG, node.ready()).await.expect("it hangs").unwrap();
     let all = written.load(Ordering::Relaxed);
@@ -104,7 +104,7 @@ async fn a_member_with_a_different_state_stops_and_is_repaired_from_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_for_one_state_all_members_go_on_and_report_it() {
+async fn two_members_with_different_states_both_keep_running_and_report_the_difference() {
     let mut group = start(2).await;
     let different = group.follower();
     group.stop(different).await;
@@ -132,7 +132,7 @@ async fn without_a_majority_for_one_state_all_members_go_on_and_report_it() {
 /// the write must return this refusal, so that the client registers again. The follower must not treat the refusal as a
 /// failure to forward, and resend the write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_forgotten_client_gets_that_answer_from_every_member() {
+async fn a_client_whose_id_has_expired_registers_again_when_writing_through_a_follower() {
     let mut group = start(3).await;
     let follower = group.follower();
     let client = group.node(follower).client();
@@ -156,7 +156,7 @@ async fn a_forgotten_client_gets_that_answer_from_every_member() {
 
 /// A failed member still answers requests with its failure, so that remote clients use another member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_remote_client_leaves_a_failed_member() {
+async fn a_remote_client_switches_to_another_member_when_its_member_fails() {
     let mut group = start(3).await;
     let failing = group.follower();
     let client = Client::connect([group.addresses[failing].clone()]).await.unwrap();
@@ -175,7 +175,7 @@ async fn a_remote_client_leaves_a_failed_member() {
 /// The file `UNTRUSTED` marks a state for repair, whatever the file contains. The file stays until the state was
 /// replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_untrusted_state_is_not_opened_while_no_member_has_another() {
+async fn a_member_marked_for_repair_starts_only_once_another_member_can_send_its_state() {
     let mut group = start(3).await;
     group.node(0).client().put("k", "v").await.unwrap();
     for index in 0..3 {
@@ -310,7 +310,7 @@ async fn a_member_with_a_damaged_state_stops_and_is_repaired_from_another() {
 /// A state that is marked as damaged must be verified completely before the member uses it again, because reads would
 /// not notice missing rows. Here the verification fails, so the start must fail too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_incomplete_state_stays_closed_although_no_member_can_repair_it() {
+async fn a_start_fails_if_the_state_is_damaged_and_no_other_member_is_up_to_repair_it() {
     let mut group = start(3).await;
     group.node(0).client().put("k", VALUE).await.unwrap();
     // Wait until this member has applied the write, and not only a majority.
@@ -402,9 +402,9 @@ async fn a_removed_member_with_a_damaged_state_is_told_that_it_was_removed() {
     group.shutdown().await;
 }
 
-/// The member keeps running, because an operator needs it to save the remaining data. Its intact keys stay readable.
+/// A group's only member must keep running and serve its intact keys, so that an operator can save that data.
 #[tokio::test]
-async fn the_last_member_of_a_group_goes_on_with_damaged_rows() {
+async fn the_only_member_of_a_group_keeps_serving_intact_keys_despite_damaged_rows() {
     let folder = tempfile::tempdir().unwrap();
     let node = solo(folder.path()).await.unwrap();
     node.client().put("k", VALUE).await.unwrap();

@@ -1,4 +1,4 @@
-//! Tests of values that fill a whole request, and of the ranges that have them.
+//! Tests of values that are as large as a request allows, and of range reads that return such values.
 
 use super::*;
 use crate::types::{OpResult, SortBy, TxnOp, limits};
@@ -8,7 +8,7 @@ fn largest(byte: u8) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_group_takes_values_that_fill_a_request_and_a_page_says_that_it_is_cut_off() {
+async fn a_new_group_accepts_the_largest_values_and_marks_oversized_pages_as_cut_off() {
     let group = Group::start(3, HEARTBEAT * 5).await;
     let follower = group.node((group.leader().await + 1) % 3).client();
     let remote = Client::connect(group.addresses.clone()).await.unwrap();
@@ -39,9 +39,9 @@ async fn a_new_group_takes_values_that_fill_a_request_and_a_page_says_that_it_is
     assert_eq!(Backup::inspect(&file).await.unwrap().keys, 4);
 }
 
-/// A member of version 0.1.0 would refuse the entry when it applies it, and its state would differ from the others'.
+/// Format level 1 allows members of version 0.1.0, which would reject the value on apply and diverge from the rest.
 #[tokio::test]
-async fn a_group_at_the_first_level_refuses_a_value_above_one_mebibyte() {
+async fn a_group_at_format_level_1_refuses_a_value_above_one_mebibyte() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::builder(folder.path()).hold_format_level().solo().await.unwrap();
     let (client, limit) = (node.client(), limits::VALUE_BYTES_MAX);

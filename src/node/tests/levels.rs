@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 const SETTLED: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_level_rises_as_soon_as_no_member_holds_it() {
+async fn the_format_level_rises_once_no_member_sets_hold_format_level_and_never_falls() {
     let held = |_, builder: NodeBuilder| builder.hold_format_level();
     let mut group = Group::start_with(3, held).await;
     group.node(0).client().put("k", "v").await.unwrap();

@@ -69,7 +69,7 @@ async fn the_leadership_moves_on_request_without_a_failed_write_or_a_lost_sessio
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leadership_does_not_move_to_a_learner_a_stranger_or_a_member_that_is_down() {
+async fn the_leadership_does_not_move_to_a_learner_a_non_member_or_a_member_that_is_down() {
     let mut group = Group::start(3, STEADY).await;
     let leader = group.leader().await;
     let (client, term) = (group.node(leader).client(), group.node(leader).status().term);
@@ -143,7 +143,7 @@ async fn without_a_majority_a_member_is_alive_and_not_ready_and_its_watches_are_
     assert!(refused.is_err(), "the client must not ask the other member: {refused:?}");
 }
 
-/// A leader without a majority alternates between ten heartbeats of silence and ten in which it sends them.
+/// A leader without a majority pauses its heartbeats for ten intervals, sends them for ten intervals, and repeats that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_still_hears_a_leader_without_a_majority_is_not_ready() {
     let mut group = Group::start(4, HEARTBEAT * 2).await;
@@ -188,7 +188,7 @@ async fn a_leader_whose_disk_hangs_hands_over_and_is_not_ready_until_the_disk_wo
 /// One of three members is down, so a new leader would need the vote of the old one, which cannot write a vote to its
 /// stalled disk. After a hand-over the group would have no leader, and even reads would stop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_hangs_stays_if_the_others_are_no_majority() {
+async fn a_leader_whose_disk_hangs_keeps_leading_if_the_other_members_are_no_majority() {
     let mut group = Group::start(3, HEARTBEAT * 2).await;
     let leader = group.leader().await;
     group.stop((leader + 1) % 3).await;
@@ -265,7 +265,7 @@ async fn alarms_are_raised_at_80_and_90_percent_of_the_quota_before_writes_are_r
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_remote_backup_is_whole_and_an_abandoned_one_is_released() {
+async fn a_remote_backup_has_all_keys_and_the_member_drops_abandoned_backups() {
     let folder = tempfile::tempdir().unwrap();
     let builder = Node::builder(folder.path().join("data")).heartbeat(HEARTBEAT);
     let node = builder.listen("127.0.0.1:0").solo().await.unwrap();

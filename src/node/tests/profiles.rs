@@ -10,7 +10,7 @@ fn names(node: &Node) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn profiles_reach_all_members_and_follow_restarts_and_removals() {
+async fn member_profiles_reach_all_members_and_are_updated_after_restarts_and_removals() {
     let (folder, addresses) = (tempfile::tempdir().unwrap(), free_addresses(4));
     let start = |index: usize, name: &str| {
         let builder = Node::builder(folder.path().join(index.to_string())).heartbeat(HEARTBEAT * 3);
@@ -27,7 +27,7 @@ async fn profiles_reach_all_members_and_follow_restarts_and_removals() {
     let first = profiles.iter().find(|it| it.id == nodes[0].id()).unwrap();
     assert_eq!((&*first.name, &*first.client_addresses), ("a", &["http://a:2379".to_owned()][..]));
 
-    // The restarted member learns the profile of the stopped one from the others.
+    // Stop two members, and restart one under a new name. It must learn the stopped member's profile from the others.
     let stopped = nodes[0].id();
     for node in nodes.drain(..2) {
         node.shutdown().await.unwrap();

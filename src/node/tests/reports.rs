@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 const ALONE: &str = "QUORATE_TEST_ALONE";
 
 impl Group {
-    /// The leader that a member names in its status.
+    /// The leader that the member with this index reports in its status.
     fn named(&self, index: usize) -> Option<NodeId> {
         self.node(index).status().leader
     }
@@ -176,7 +176,7 @@ fn a_member_that_is_down_is_logged_once_and_once_when_it_is_back() {
 }
 
 #[tokio::test]
-async fn a_slow_disk_is_logged_with_its_folder_and_once_more_when_it_is_fast() {
+async fn a_slow_disk_is_logged_with_its_folder_and_so_is_its_recovery() {
     let folder = tempfile::tempdir().unwrap();
     let name = folder.path().file_name().unwrap().to_str().unwrap().to_owned();
     let logged = |text: &str| warnings().containing(&[text, &name]).len();

@@ -73,7 +73,7 @@ fn a_trace_goes_through_client_gateway_log_and_apply() {
             format!("gateway: node={} kind=\"delete\" write={write}", group.node(leader).id());
         until("the leader has a span", || spans(&at_leader).len() == 1).await;
 
-        // Traced writes share calls like all others. The field `write` connects each with its span at the gateway.
+        // Traced writes are batched like all others. The field `write` links each request's span to its gateway spans.
         let puts = (0..50).map(|_| client.put("k", "v").into_future());
         try_join_all(puts).instrument(tracing::info_span!("many")).await.unwrap();
         until("the root has ended", || !spans("many:").is_empty()).await;
@@ -116,7 +116,7 @@ fn a_slow_request_is_logged_with_its_phases_and_a_flood_of_them_is_not() {
         let read = slow(&["kind=\"get\"", " quorum=", " read="]).pop().unwrap();
         assert!(seconds(&read, " apply=") > Some(0.5), "{read}");
 
-        // Puts that return a value are not batched, so each of them is a slow request.
+        // Cause 100 slow requests (puts with `prev` are not batched). Only five may be logged per minute.
         let puts = (0..100).map(|_| client.put("k", "slow").prev().timeout(LONG).into_future());
         try_join_all(puts).await.unwrap();
         assert_eq!(slow(&[]).len(), 5);

@@ -18,7 +18,7 @@ pub(crate) struct Reading {
     reader: Mutex<Option<BackupReader>>,
     /// The size of the state's file at which the backup is cancelled.
     file_max: u64,
-    /// Whether this member was shut down.
+    /// Set when this member shuts down. A read that is under way then releases `reader` when it completes.
     pub(crate) is_over: AtomicBool,
 }
 

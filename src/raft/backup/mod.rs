@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`running_member`] | makes a backup of a running member, and restores a backup into the folder of a new member |
 //! | [`stopped_member`] | makes a backup from the folder of a stopped member |
-//! | [`in_progress`] | lists the backups that are being read, and cancels those that take too long |
+//! | [`in_progress`] | lists the backups that are being read, and cancels them if the state's file grows too much |
 //! | [`requests`] | answers a client that fetches a backup in chunks |
 //! | [`client_backups`] | keeps that backup between two requests |
 

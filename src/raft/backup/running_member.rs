@@ -36,7 +36,7 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 const PADDING_MARK: [u8; 8] = *b"QRTEPADS";
 
 impl Replica {
-    /// Begins a backup of all entries that are applied now.
+    /// Begins a backup of the state, which includes every log entry that has been applied so far.
     ///
     /// # Cancel safety
     /// If the future is dropped, no backup was begun.
@@ -142,7 +142,7 @@ fn unreadable(path: &Path, error: io::Error) -> Fault {
     Fault::disk(format!("cannot read {}", path.display()), error)
 }
 
-/// Opens a backup file. The result ends before the file's padding, if it has any.
+/// Opens a backup file. The returned reader stops before any padding (see `bytes_before_padding`).
 fn open(path: &Path) -> Result<Take<File>, Fault> {
     let opened = File::open(path).and_then(|mut file| {
         let bytes = bytes_before_padding(&mut file)?;
@@ -151,8 +151,8 @@ fn open(path: &Path) -> Result<Take<File>, Fault> {
     opened.map_err(|error| unreadable(path, error))
 }
 
-/// The length of the backup in a file that ends with *padding*. `etcdctl snapshot save` accepts only whole blocks of 512 bytes
-/// that are followed by their SHA-256, so `quorate-etcd` sends it this:
+/// The length of the backup if the file ends with *padding*, otherwise `None`. `etcdctl snapshot save` accepts only
+/// whole blocks of 512 bytes followed by their SHA-256, so `quorate-etcd` pads the backup like this:
 ///
 /// ```text
 /// backup │ less than a block of zeros │ PADDING_MARK │ length of the backup, 8 bytes │ SHA-256, 32 bytes

@@ -46,13 +46,13 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 const LOCK_TRIES: u32 = 200;
 const LOCK_PAUSE: Duration = Duration::from_millis(5);
 
-/// The open log and tables of a member that does not run.
+/// The log and the state's LMDB tables of a stopped member, opened for a backup.
 #[derive(Debug)]
 pub(crate) struct StoppedMember {
     folder: PathBuf,
     generations: Generations,
     store: Store,
-    /// Holds the locks of the folders until it is closed.
+    /// The log holds the locks of the data folder and the log folder until it is closed.
     log: LogStore,
     map_bytes: usize,
 }
@@ -142,7 +142,7 @@ impl StoppedMember {
         Ok(BackupOrigin { group: founding.group, name: founding.name.clone() })
     }
 
-    /// The log indexes of the entries that the tables lack.
+    /// The indexes of the log entries that are not applied to the tables yet.
     fn missing_entries(&self) -> Result<Range<u64>, Fault> {
         let applied = self.store.view()?.applied().map(log_id);
         let (purged, last) = self.log.ends();

@@ -9,8 +9,8 @@
 //! ([`id_after`]). Adding the member commits a new membership entry with a higher index, so no id is ever used twice,
 //! and no counter has to be kept in the state or in snapshots.
 //!
-//! An id thus also tells when its member joined. That explains why a membership lacks an id ([`is_removed`]): if the
-//! membership is from after that time, the member was removed; otherwise the member had not joined yet.
+//! So an id shows when its member joined, and [`is_removed`] can tell why a membership lacks the id: if the membership
+//! is newer than the join, the member was removed; otherwise the member had not joined yet.
 
 use crate::api::address;
 use crate::codec;
@@ -166,14 +166,14 @@ impl BootstrapRecord {
 #[derive(Clone, Debug)]
 pub(crate) struct Records {
     pub(crate) incarnation: u64,
-    /// Present on members that have founded or joined a group.
+    /// The group's founding record. `None` until this member has founded or joined a group.
     pub(crate) founding: Option<BootstrapRecord>,
-    /// The id and address, on a member that joined later.
+    /// This member's id and address if it joined after the group was founded. `None` on a founder.
     pub(crate) joined: Option<(u64, String)>,
 }
 
 impl Records {
-    /// Reads the records. A new folder gets its incarnation here.
+    /// Reads the records. If the folder is new, first draws a random incarnation and stores it.
     pub(crate) async fn open(log: &LogStore) -> Result<Self, Fault> {
         let incarnation = match read::<u64>(log, Meta::Identity)? {
             Some(incarnation) => incarnation,
@@ -228,7 +228,7 @@ impl Records {
         Err(Fault::corrupt(format!("this member began with {was}, but the data folder has {is}")))
     }
 
-    /// Writes the founding record, before it is shown to any other founder.
+    /// Stores the founding record on disk. Call this before sending the record to any other founder.
     pub(crate) async fn found(
         &mut self,
         log: &LogStore,
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn exchanged_folders_are_reported_as_such() {
+    fn a_founder_started_on_another_founders_folder_fails_with_node_mismatch() {
         let founding = BootstrapRecord::new("", vec![founder("a:1", 10), founder("b:1", 20)], None);
         let error = founding.identity("a:1", 20).unwrap_err();
         let (actual, expected) = (NodeId::from(2), NodeId::from(1));
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn other_founders_or_another_name_are_refused() {
+    fn a_founder_list_or_group_name_that_differs_from_the_founding_record_is_refused() {
         let founding =
             BootstrapRecord::new("x", vec![founder("a:1", 10), founder("b:1", 20)], None);
         let list =
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_member_is_distinguished_from_one_not_known_yet() {
+    fn an_id_missing_from_a_membership_counts_as_removed_only_if_it_joined_before_it() {
         let peer = || Peer { address: "a:1".into(), incarnation: 1 };
         let members = |ids: &[u64]| {
             let nodes: std::collections::BTreeMap<u64, Peer> =
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_state_other_than_the_founding_one_is_refused() {
+    async fn a_state_other_than_the_backup_that_the_group_was_founded_from_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let log = LogStore::open(folder.path(), 16 << 20).unwrap();
         let mut records = Records::open(&log).await.unwrap();

@@ -104,7 +104,7 @@ fn is_unreached(error: &Error) -> bool {
     matches!(error.reason(), Reason::BadAddress { .. })
 }
 
-/// Checks that the answer is a valid answer of a leader to this request.
+/// Decodes the leader's answer. Fails if it assigns a founder's id, has no group id, or names another group.
 fn read(answer: Response, join: &Join) -> Result<Joined, Error> {
     let malformed = || Error::from(Reason::Malformed { what: "answer to a joining node".into() });
     let Response::Join { node, bootstrap: founding } = answer else { return Err(malformed()) };

@@ -59,7 +59,7 @@ pub(super) struct BootstrapRequest {
     pub(super) base: Option<Base>,
 }
 
-/// The answer to a request.
+/// A founder's answer to a `BootstrapRequest`: `Founded` if it holds the founding record, otherwise `Empty`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum BootstrapAnswer {
     Empty { name: String, addresses: Vec<String>, incarnation: u64, base: Option<Base> },
@@ -108,7 +108,7 @@ impl Founders {
         Ok(Self { name: name.to_owned(), addresses, own, base: None })
     }
 
-    /// The only founder of a group of one. It has no address.
+    /// The list for a group of one that was started with `solo`. Its only founder has an empty address.
     pub(crate) fn alone(name: &str) -> Self {
         let addresses = vec![String::new()];
         Self { name: name.to_owned(), addresses, own: String::new(), base: None }
@@ -180,7 +180,7 @@ impl Founders {
         Err(Reason::FoundersDiffer { detail }.into())
     }
 
-    /// Fails if another founder begins with another state.
+    /// Fails if `sender` has restored a different backup than this founder, or if only one of the two has restored one.
     fn check_base(&self, sender: &str, base: Option<Base>) -> Result<(), Error> {
         if base == self.base {
             return Ok(());
@@ -498,7 +498,7 @@ impl BootstrapState {
         })
     }
 
-    /// Names the founders that did not answer, and why.
+    /// Explains why the group is not founded yet: some founders do not answer this one, or cannot reach each other.
     fn why_not_founded(&self, answers: &[(&str, Result<BootstrapAnswer, Error>)]) -> String {
         let why = |address: &str, error: &Error| match error.reason() {
             Reason::Unreachable { detail } => detail.clone(),

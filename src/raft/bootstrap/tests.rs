@@ -13,7 +13,7 @@ fn founders(list: &[&str], own: &str) -> Founders {
 /// An older version of quorate compares and sorts addresses by their bytes. So this version must send ordinary
 /// addresses with the same spelling and in the same order.
 #[test]
-fn normal_addresses_are_sent_as_by_an_older_version() {
+fn ordinary_founder_addresses_keep_the_spelling_and_order_of_older_versions() {
     for list in [
         &["127.0.0.1:7403", "127.0.0.1:7401", "127.0.0.1:10000", "10.0.0.2:7401", "9.0.0.1:1"][..],
         &["b.example.com:7401", "a.example.com:7401", "a:7401", "node-10:7401", "node-2:7401"],
@@ -30,7 +30,7 @@ fn normal_addresses_are_sent_as_by_an_older_version() {
 /// The test writes the founding record as an older version of quorate would: with the addresses sorted by bytes, so
 /// upper case comes first. This version sorts them differently, but must take the ids from the order in the record.
 #[tokio::test]
-async fn ids_follow_the_order_in_the_founding_record() {
+async fn founder_ids_follow_the_stored_order_even_if_this_version_sorts_differently() {
     let list = ["B:1", "[0:0:0:0:0:0:0:1]:1", "a:1"];
     let incarnations = [7, 8, 9];
     for (place, own) in list.iter().enumerate() {

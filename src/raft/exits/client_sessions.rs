@@ -31,7 +31,7 @@ const MARGIN: Duration = Duration::from_millis(150);
 /// several closed connections into one request.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Tells the leader which connections have closed.
+/// Runs for ever. After each closed client connection's grace period, asks the leader to end its sessions.
 pub(crate) async fn end_client_sessions(context: Arc<MemberContext>) {
     let grace = PING_EVERY + RENEW_WITHIN + MARGIN;
     let grace = if bug(Bug::ClientWithoutGrace) { Duration::ZERO } else { grace };
@@ -48,7 +48,7 @@ pub(crate) async fn end_client_sessions(context: Arc<MemberContext>) {
 }
 
 impl Gateway {
-    /// On the leader: ends the sessions that are bound to these connections.
+    /// On the leader: ends the sessions that were last renewed over one of these connections.
     pub(crate) fn end_sessions(&self, connections: &[u64]) -> Result<Response, Error> {
         let connections = connections.iter().copied().collect();
         let ended = self.context.state.lessor.end_bound_to(&connections).ok_or(Reason::NoLeader)?;

@@ -70,7 +70,7 @@ impl ClientExits {
         !self.0.is_off.load(Ordering::SeqCst)
     }
 
-    /// Ignores the ends of all connections from now on, for example because this member is about to close them itself.
+    /// Stops reporting closed connections, for example because this member is about to close them all itself.
     pub(crate) fn turn_off(&self) {
         self.0.is_off.store(true, Ordering::SeqCst);
         self.closed().clear();

@@ -10,12 +10,12 @@
 //!
 //! Sessions of a running process must not end early, so the leader first waits two heartbeats for a sign of life. Even
 //! if a firewall or a proxy refuses connections to its port, a running process gives such a sign: it connects to all
-//! members when the leader is silent or changes, and as the leader when no majority answers it.
+//! members when the leader is silent or changes, or when it is the leader itself and no majority answers it.
 //!
 //! Invariants
 //! - A new leader waits the full two heartbeats after its election, even if it noticed the exit earlier.
-//! - A leader that reaches no majority drops its suspicions. The fault is then probably on its own side: if its sidecar
-//!   proxy is down, for example, all other members seem to refuse connections.
+//! - A leader that reaches no majority forgets all refused connections. The fault is then probably on its own side: if
+//!   its sidecar proxy is down, for example, all other members seem to refuse connections.
 
 use super::processes::ProcessExits;
 use crate::api::member_leases::MemberLeases;
@@ -146,7 +146,7 @@ async fn end_sessions_of(
     member: u64,
     since: Instant,
 ) -> bool {
-    // Confirm before the probe. A refusal from before the majority's answer may have come from a fault that is over.
+    // Confirm the leadership first, then probe: an earlier refusal may be due to a network fault that has since ended.
     let confirmed =
         timeout(replica.timing.heartbeat * GRACE_HEARTBEATS, replica.read_index.confirm());
     if !matches!(confirmed.await, Ok(Ok(_))) {
@@ -174,7 +174,7 @@ async fn end_sessions_of(
 struct LedSince(Option<(u64, Instant)>);
 
 impl LedSince {
-    /// Returns whether a leadership of this member has begun or ended.
+    /// Records the current leadership. Returns `true` if this member has been elected or has stopped leading.
     fn update(&mut self, leader: &LeadershipTerm) -> bool {
         let term = leader.is_me.then_some(leader.term);
         let has_changed = term != self.0.map(|(term, _)| term);
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_grace_counts_from_the_election_and_not_from_the_candidacy() {
+    async fn the_grace_period_starts_when_the_member_is_elected_not_when_it_is_a_candidate() {
         let candidate = LeadershipTerm { term: 7, ..LeadershipTerm::default() };
         let leader = LeadershipTerm { is_me: true, ..candidate.clone() };
         let mut led = LedSince::default();

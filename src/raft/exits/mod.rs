@@ -1,9 +1,9 @@
 //! Exit detection: ends the *sessions* of a process that has exited, without waiting for their time to live. A session
 //! is a lease that a process keeps renewing, and under which it holds locks.
 //!
-//! When a process exits, the operating system closes its connections, and its port refuses new ones. A network can
-//! imitate both. So sessions end early only with `detect_exits(true)`, and only after a grace period in which a running
-//! process would have given a sign of life.
+//! When a process exits, the operating system closes its connections, and its port refuses new ones. A firewall or
+//! proxy can do the same. So sessions end early only with `detect_exits(true)`, and only after a grace period in which
+//! a running process would have given a sign of life.
 //!
 //! | the process is | what is noticed | what follows |
 //! |---|---|---|
@@ -11,7 +11,7 @@
 //! | a remote client | [`connections`]: its connection has closed | [`client_sessions`]: the leader ends the sessions that were last renewed over it |
 //!
 //! The listener (`node/handler`) and the [network](super::replication) report connections and signs of life. To end a
-//! session, the [lessor](super::leases::lessor) makes its lease due. A running member gives its signs of life in
+//! session, the [lessor](super::leases::lessor) expires its lease. A running member gives its signs of life in
 //! `node/sessions`, and a running remote client in `wire/rpc/renewals`.
 
 pub(crate) mod client_sessions;

@@ -1,7 +1,7 @@
-//! Which processes of other members have ended, as far as this member can know.
+//! Tracks which other members' processes seem to have ended.
 //!
 //! When the process of a member ends, the operating system closes its connections, and its port refuses new ones. A
-//! network can imitate both. So ports are probed only with `detect_exits(true)`; connections are always counted.
+//! firewall or proxy can do the same, so only `detect_exits(true)` probes ports. Connections are always counted.
 //!
 //! ```text
 //! its last connection closes, or a call fails ─▶ suspected ─▶ does its port refuse connections? ─ yes ─▶ ended since now
@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// What this member knows of the others' processes. Clones share it.
+/// The open connections, suspected exits and refusing ports of the other members. Clones share this data.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProcessExits(Arc<Inner>);
 
@@ -45,13 +45,13 @@ impl ProcessExits {
         self.0.links.lock().ignore_poison()
     }
 
-    /// A member has connected to this one.
+    /// Counts a new connection from `member`, which is also a sign of life.
     pub(crate) fn connected(&self, member: u64) {
         *self.links().open.entry(member).or_default() += 1;
         self.lives(member);
     }
 
-    /// A connection from a member has ended.
+    /// Counts a closed connection from `member`. If it was the last one, suspects that the member's process has ended.
     pub(crate) fn disconnected(&self, member: u64) {
         let is_last = match self.links().open.get_mut(&member) {
             Some(open) => {
@@ -75,7 +75,7 @@ impl ProcessExits {
         }
     }
 
-    /// Records the result of a call to a member.
+    /// Records the result of a call to `member`: success is a sign of life, and a connection error makes it a suspect.
     pub(crate) fn called<T>(&self, member: u64, answer: &Result<T, Error>) {
         match answer.as_ref().map_err(Error::reason) {
             Ok(_) => self.lives(member),
@@ -91,7 +91,7 @@ impl ProcessExits {
         }
     }
 
-    /// The process of a member has given a sign of life.
+    /// Records a sign of life from `member`, so that its process no longer counts as ended.
     pub(crate) fn lives(&self, member: u64) {
         if self.0.ended.borrow().contains_key(&member) && !bug(Bug::ExitWithoutProof) {
             self.0.ended.send_modify(|ended| {
@@ -130,7 +130,7 @@ impl ProcessExits {
         });
     }
 
-    /// Forgets all refusals. A member counts as ended again only after a new failed call and a new refusal.
+    /// Forgets all refused connections. A member counts as ended again only after a new failed call and a new refusal.
     pub(crate) fn forget_ended(&self) {
         self.0.ended.send_modify(BTreeMap::clear);
     }
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sign_of_life_ends_the_suspicion() {
+    fn a_member_no_longer_counts_as_ended_after_it_answers_a_call_or_renews_a_session() {
         let exits = ProcessExits::default();
         exits.connected(2);
         assert!(exits.suspects().now_or_never().is_none());
@@ -193,7 +193,7 @@ mod tests {
 
     /// A firewall or a proxy can refuse new connections to a process that is still running.
     #[tokio::test(start_paused = true)]
-    async fn a_member_with_an_open_connection_has_not_ended() {
+    async fn a_member_whose_port_refuses_does_not_count_as_ended_while_a_connection_is_open() {
         let exits = ProcessExits::default();
         exits.connected(2);
         exits.connected(2);

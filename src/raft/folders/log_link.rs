@@ -27,7 +27,7 @@ pub(crate) struct LogLink {
     pub(super) token: u128,
     /// How often the member has started with both folders. An older copy of a folder has a lower number.
     pub(super) starts: u64,
-    /// The data folder at the last start, in quotes.
+    /// The path of the data folder at the last start, in quotes. It is used only in messages.
     pub(super) data: String,
     /// The log folder at the last start.
     pub(super) log_dir: PathBuf,

@@ -3,8 +3,8 @@
 //! The log checks its newest file after each sync, so it acknowledges nothing that went into a lost file. This task
 //! checks all files that a start needs, also while the group writes nothing.
 //!
-//! Invariant: the member takes a file off its list before it removes the file. So a file that is gone, and is still on
-//! the list afterwards, was not removed by the member.
+//! Invariant: before the member deletes a file, it removes the file from its `known_files`. So if a file is missing and
+//! is still in `known_files` afterwards, something else has deleted it.
 
 use super::known_files;
 use crate::error::Fault;
@@ -19,9 +19,9 @@ use tokio::time::sleep;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// `log_dir` is the folder of the log, if it is not in the data folder.
+/// Checks the files every second, and fails the member if one is lost. `log_dir` is the separate log folder, if any.
 pub(crate) async fn watch_files(state: Arc<State>, log: LogStore, log_dir: Option<PathBuf>) {
-    // A simulation has a disk of its own.
+    // A simulation uses a simulated disk, so skip the checks.
     #[cfg(feature = "sim")]
     if crate::sim::world().is_some() {
         return;

@@ -26,9 +26,9 @@
 //! are still in their places.
 //!
 //! Invariants
-//! - A log is opened only after `raft` leads to it and `raft.move` is gone. So a start that is interrupted during these
-//!   steps has appended nothing, and the next start can repeat them. It recognizes the half-prepared log folder by the
-//!   token in `raft.new`.
+//! - A log is opened only after `raft` refers to it and `raft.move` is gone. So a start that is interrupted during
+//!   these steps has appended nothing, and the next start can repeat them. It recognizes the half-prepared log folder
+//!   by the token in `raft.new`.
 //! - An old log is removed only after a comparison with its copy.
 //! - Each start increments the count in `OWNER` first, and then in `raft`. So the count in `OWNER` equals that in
 //!   `raft`, or is one higher. Any other difference means that one folder is an older copy.
@@ -64,11 +64,11 @@ const IF_LOST: &str = "If it is lost and the other members are a majority, empty
 #[derive(Debug)]
 pub(crate) struct MemberFolders {
     data: PathBuf,
-    /// Absolute, because a link file stores it.
+    /// The path is absolute, because the link files store it.
     log_dir: Option<PathBuf>,
 }
 
-/// What `raft` or `raft.move` says about the place of a log.
+/// Where a log is: `Inside` the data folder if `raft` (or `raft.move`) is a folder, `Outside` if it is a link file.
 #[derive(Debug)]
 enum LogPlace {
     Inside,
@@ -79,7 +79,7 @@ impl LogPlace {
     fn find(path: &Path) -> Result<Option<Self>, Fault> {
         match fs::symlink_metadata(path) {
             Ok(_) if path.is_file() => Ok(LogLink::read(path)?.map(Self::Outside)),
-            // This includes a symbolic link to a disk that is not mounted. Opening the log fails then.
+            // A symbolic link to an unmounted disk also counts as `Inside`. Opening the log then fails.
             Ok(_) => Ok(Some(Self::Inside)),
             Err(error) if is_absent(&error) => Ok(None),
             Err(error) => Err(lmdb::cannot("read", path)(error)),
@@ -149,7 +149,7 @@ impl MemberFolders {
         }
     }
 
-    /// Checks that the options lead to the log that the data folder has.
+    /// Checks that the option `log_dir` agrees with `place`, where the data folder says that its log is.
     fn check_place(&self, place: &LogPlace) -> Result<(), Fault> {
         let data = self.data.display();
         let to_move = format!("To move the log, rename {RAFT} to {MOVE} in the data folder first");
@@ -222,7 +222,7 @@ impl MemberFolders {
         )))
     }
 
-    /// The token that an interrupted start has drawn for the log folder.
+    /// The token in `raft.new`, if an earlier start was interrupted while it set up the log folder.
     fn pending_token(&self) -> Result<Option<u128>, Fault> {
         Ok(LogLink::read(&self.data.join(NEW))?.map(|link| link.token))
     }

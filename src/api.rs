@@ -43,7 +43,7 @@ use bytes::Bytes;
 use level::Level;
 use std::time::Duration;
 
-/// The most reads in one [`Request::Queries`].
+/// The maximum number of reads in one [`Request::Queries`].
 pub(crate) const QUERIES_MAX: usize = 128;
 /// The node's limit for the total size of the key ranges in one watch stream (all watches of one client). Above the
 /// limit the node refuses the stream, and the client has to send all its watches again. So a client uses only half of
@@ -104,7 +104,7 @@ pub(crate) enum Request {
     /// Read one chunk of a backup of the asked node, from byte `offset` on. A request with `offset` 0 starts a new
     /// backup. All requests for one backup carry the same random number in `transfer`.
     Backup { transfer: u64, offset: u64 },
-    /// A member tells another one its profile. The answer is `Profiles`.
+    /// A member sends its profile (id, name and client addresses) to another member. The answer is `Profiles`.
     Introduce(Box<MemberProfile>),
     /// The name of the group. Members before version 0.1.2 refuse this request as unknown.
     GroupName,
@@ -248,7 +248,7 @@ pub(crate) enum CursorUpdate {
 }
 
 impl Response {
-    /// Removes the fields that a caller with this format level (protocol version) cannot decode.
+    /// Converts the response to a form that a caller with this format level (protocol version) can decode.
     pub(crate) fn at_level(self, level: Level) -> Self {
         match self {
             _ if level > Level::FIRST => self,
@@ -373,7 +373,7 @@ impl TxnOp {
         })
     }
 
-    /// The bytes of the largest value that the transaction can put.
+    /// The size in bytes of the largest value that the transaction can put.
     pub(crate) fn largest_value(&self) -> usize {
         let each = self.operations().map(|op| match &op.0 {
             OpKind::Put(put) => put.value.len(),
@@ -420,7 +420,7 @@ mod tests {
     use crate::types::{LeaseId, Op, Revision};
 
     #[test]
-    fn requests_with_large_answers_are_not_small() {
+    fn only_forwarded_writes_with_small_answers_can_be_batched() {
         let propose = |command: Command, forwarded| {
             Request::Propose { proposals: vec![command.into(); 3], forwarded }.is_small()
         };

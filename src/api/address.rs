@@ -27,7 +27,7 @@ const SCHEMES: &[&str] = &["http", "https", "tcp", "tls"];
 const NAME_BYTES_MAX: usize = 253;
 /// The longest part of a host name between two dots.
 const LABEL_BYTES_MAX: usize = 63;
-/// The most characters of an address that an error quotes.
+/// The maximum number of characters of an address that an error quotes.
 const QUOTED_MAX: usize = 100;
 /// The advice that an error gives if it cannot suggest a corrected form of the typed address.
 const EXAMPLE: &str = "write host:port, like 127.0.0.1:7401";

@@ -9,8 +9,8 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Applied {
     Txn(TxnOutcome),
-    /// Stands for a `Txn` that has succeeded with one put and returns no previous value, and has the same encoding. It
-    /// needs no allocation. [`Applied::expanded`] converts it.
+    /// A short form, without an allocation, of a successful `Txn` that has one put and returns no previous value. Both
+    /// forms have the same encoding. [`Applied::expanded`] converts this one to the `Txn`.
     Put {
         revision: Revision,
     },
@@ -64,9 +64,9 @@ impl Applied {
     }
 }
 
-/// The encoding of a `Put` before its revision: a transaction that has succeeded.
+/// The bytes of an encoded `Put` before its revision: the variant number of `Txn`, and `succeeded` = true.
 const BEFORE_PUT: [u8; 2] = [1, 1];
-/// The encoding of a `Put` after its revision: one result, that of a put, without a previous value.
+/// The bytes of an encoded `Put` after its revision: a list with one result, a put without a previous value.
 const AFTER_PUT: [u8; 6] = [0, 0, 0, 1, 1, 0];
 const PUT_BYTES: usize = BEFORE_PUT.len() + 8 + AFTER_PUT.len();
 
@@ -131,9 +131,9 @@ impl Layout for Applied {
 mod tests {
     use super::*;
 
-    /// Members of all versions store and hash these bytes.
+    /// The encoding must not change, because members of all versions store and hash these bytes.
     #[test]
-    fn the_bytes_of_results_are_golden() {
+    fn command_results_keep_their_byte_encoding() {
         let (revision, id) = (Revision::from(9), LeaseId::from(4));
         let [nine, four] = [9, 4].map(u64::to_be_bytes);
         let ttl = Duration::from_millis(4);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_that_has_failed_is_not_read_as_a_put() {
+    fn a_failed_transaction_with_one_put_is_not_decoded_as_a_successful_put() {
         let results = vec![OpResult::Put { prev: None }];
         let failed = Applied::Txn(TxnOutcome { succeeded: false, revision: 9.into(), results });
         assert_eq!(Applied::from_bytes(failed.to_bytes()), Ok(failed));

@@ -1,4 +1,4 @@
-//! The commands in the log, and the ids of the writes that they come from.
+//! The commands in the log, and the ids that identify the writes of clients.
 
 use super::level::Level;
 use crate::types::{LeaseId, OpKind, Revision, TxnOp};
@@ -105,7 +105,7 @@ impl Command {
         }
         match self {
             Self::Txn(txn) => of_txn(txn, visit),
-            // If an expired lease is granted again with the same id, its old expiry must not end the new lease.
+            // Visit this id too: if an expired lease is granted again, its pending expiry must not end the new lease.
             Self::Grant { id: Some(id), .. } => visit(*id),
             _ => {}
         }

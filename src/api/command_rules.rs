@@ -48,8 +48,8 @@ pub(crate) fn check_txn(txn: &TxnOp) -> Result<(), Reason> {
         .try_for_each(|ops| changed_keys(ops).map(drop))
 }
 
-/// Whether `ops` could change a key twice. If not, as with the frequent single put, `check_txn` skips the check for
-/// that.
+/// A quick test of whether `ops` could change a key twice. If they cannot, as with the frequent single put, `check_txn`
+/// skips the full check in `changed_keys`.
 fn may_overlap(ops: &[Op]) -> bool {
     let writes = ops.iter().filter(|op| matches!(op.0, OpKind::Put(_) | OpKind::Delete(_)));
     writes.count() > 1 || ops.iter().any(|op| matches!(op.0, OpKind::Txn(_)))
@@ -58,8 +58,8 @@ fn may_overlap(ops: &[Op]) -> bool {
 /// Checks a transaction and those nested in it, and returns their size in bytes. Adds the number of their comparisons
 /// and operations to `all`.
 ///
-/// `budget` is the most items that each list of `txn` (`when`, `then`, `otherwise`) may have. `depth` is how many more
-/// levels of nesting are allowed.
+/// `budget` is the maximum length of each list of `txn` (`when`, `then`, `otherwise`). `depth` is how many more levels
+/// of nesting are allowed.
 fn check_level(txn: &TxnOp, budget: usize, depth: usize, all: &mut usize) -> Result<usize, Reason> {
     *all += txn.when.len() + txn.then.len() + txn.otherwise.len();
     let used = txn.when.len().max(txn.then.len()).max(txn.otherwise.len());

@@ -5,9 +5,9 @@
 //!                                     └ each process keeps a slice of the message that has brought the bytes
 //! ```
 //!
-//! The parts in between only pass the bytes on. A process that receives them decodes the command briefly, to validate
-//! it and to fill its [`Summary`]. The most frequent command, a *plain put*, is recognized and read in place, without
-//! an allocation: a transaction that consists of one valid put without a lease and without options.
+//! Client, leader and followers only pass the bytes on. A receiving process decodes the command only to validate it and
+//! to fill its [`Summary`]. The most frequent command is a *plain put*: a transaction that consists of one valid put
+//! without a lease and without options. It is recognized and read in place, without an allocation.
 
 use super::command::{Command, PROPOSAL_VERSION, Proposal, RequestOrigin};
 use super::command_rules::check_command;
@@ -19,9 +19,9 @@ use crate::types::{LeaseId, OpKind, PutOp, Shows, TxnOp, limits};
 use bytes::Bytes;
 use std::ops::Range;
 
-/// The size of a proposal up to which a client batches it with other writes. Batching saves little for a larger one.
+/// A client batches a proposal with other writes only up to this size. Batching saves little for a larger proposal.
 const SMALL_BYTES: usize = 16 << 10;
-/// A command is batched only if the keys in its answer cannot have more bytes than this.
+/// A command is batched only if the keys in its answer are certain to total at most this many bytes.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// The encoding of a plain put before its key: a transaction without comparisons, with one operation, a put.
@@ -30,7 +30,7 @@ const BEFORE_PUT: [u8; 10] = [1, 0, 0, 0, 0, 0, 0, 0, 1, 1];
 const AFTER_PUT: [u8; 8] = [0; 8];
 /// The size of an encoded [`RequestOrigin`].
 const ORIGIN_BYTES: usize = 3 * 8 + 1;
-/// The origin that reserves the space for the real one, which [`EncodedProposal::with_origin`] writes later.
+/// A dummy origin (write id). It reserves the bytes that [`EncodedProposal::with_origin`] fills in later.
 const PLACEHOLDER: RequestOrigin =
     RequestOrigin { client: 0, sequence: 1, lowest_outstanding: 1, again: false };
 
@@ -45,16 +45,16 @@ pub(crate) struct EncodedProposal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) kind: CommandKind,
-    /// Whether this process has found the command within the rules.
+    /// Whether the command has passed `check_command` in this process.
     pub(crate) is_valid: bool,
     /// Whether the command is refused while the group has no space left.
     pub(crate) needs_space: bool,
-    /// Whether [`EncodedProposal::named_leases`] returns any.
+    /// Whether [`EncodedProposal::named_leases`] returns at least one lease.
     pub(crate) names_leases: bool,
     /// Whether the command can change many more keys than its size suggests: it deletes a range or the keys of leases.
     pub(crate) is_wide: bool,
-    /// An upper bound for the keys in the answer, in kilobytes. `None` if the command must not share a call with
-    /// the commands of other callers: its answer can be large, or it is a compaction or a command of the leader.
+    /// An upper bound for the size of the keys in the answer, in KiB. `None` if the command must not be batched with
+    /// the commands of other callers: its answer can be large, or it is a compaction or a leader-only command.
     answer_kib: Option<u8>,
 }
 
@@ -118,7 +118,7 @@ impl EncodedProposal {
         Proposal { origin: Some(PLACEHOLDER), command }.into()
     }
 
-    /// Like [`Self::of_client`] for a transaction with this put. `None` if that would not be a plain put.
+    /// Like [`Self::of_client`], for a transaction that consists of `put`. Returns `None` if it is not a plain put.
     pub(crate) fn of_plain_put(put: &PutOp) -> Option<Self> {
         let PutOp {
             key,
@@ -172,7 +172,7 @@ impl EncodedProposal {
         Some(RequestOrigin { client, sequence, lowest_outstanding, again: *again != 0 })
     }
 
-    /// The operation of a plain put. Its key and value are slices of this proposal.
+    /// The put operation if this is a plain put, otherwise `None`. Its key and value share this proposal's bytes.
     pub(crate) fn plain_put(&self) -> Option<PutOp> {
         let is_plain = self.summary.kind == CommandKind::PlainPut;
         let (key, value) = is_plain.then(|| find_put(&self.bytes))??;
@@ -192,7 +192,7 @@ impl EncodedProposal {
         Proposal::from_bytes(self.bytes.clone()).map(|proposal| proposal.command)
     }
 
-    /// The level to which the command raises the formats of the group, if it does.
+    /// The group's new format level if this is a `RaiseLevel` command, otherwise `None`.
     pub(crate) fn raised_level(&self) -> Option<Level> {
         match (self.summary.kind == CommandKind::OfLeader).then(|| self.command())? {
             Ok(Command::RaiseLevel { level }) => Some(level),
@@ -228,7 +228,7 @@ impl EncodedProposal {
         self.has_small_answer() && self.bytes.len() <= SMALL_BYTES
     }
 
-    /// What the proposal and the keys in its small answer add to the size of a call.
+    /// The bytes that count towards the size limit of a batch: the proposal, plus the most that its answer's keys take.
     pub(crate) fn call_bytes(&self) -> usize {
         self.bytes.len() + 1024 * usize::from(self.summary.answer_kib.unwrap_or(0))
     }
@@ -251,7 +251,7 @@ impl From<Command> for EncodedProposal {
     }
 }
 
-/// The same bytes as for a [`Proposal`]. Reading refuses what `Proposal` refuses.
+/// The encoding is that of a [`Proposal`], and `read` rejects the same malformed input as `Proposal::read`.
 impl Layout for EncodedProposal {
     fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.bytes);
@@ -297,7 +297,7 @@ fn command_start(bytes: &[u8]) -> usize {
 /// The positions of key and value, if `bytes` begins with a proposal that has the form of a plain put.
 fn find_put(bytes: &[u8]) -> Option<(Range<usize>, Range<usize>)> {
     let start = command_start(bytes);
-    // The byte before the command is a flag: `again`, or that there is no origin.
+    // The byte before the command must be 0 or 1: it is the origin's flag `again`, or the 0 that means "no origin".
     let has_head = bytes.first() == Some(&PROPOSAL_VERSION) && *bytes.get(start - 1)? <= 1;
     if !has_head || *bytes.get(start..)?.first_chunk()? != BEFORE_PUT {
         return None;
@@ -318,7 +318,7 @@ fn plain_put_length(bytes: &[u8]) -> Option<usize> {
     is_valid_put(&bytes[key], &bytes[value]).then_some(length)
 }
 
-/// Whether a put of this key and value is within the limits at every format level.
+/// Whether a put of this key and value is within the size limits of every version of quorate (every format level).
 fn is_valid_put(key: &[u8], value: &[u8]) -> bool {
     value.len() <= limits::VALUE_BYTES_MAX && check_key(key).is_ok()
 }

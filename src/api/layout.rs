@@ -454,7 +454,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn the_bytes_of_a_put_are_golden() {
+    fn a_put_proposal_keeps_its_byte_encoding() {
         let txn = TxnOp::single(Op::put("k", "v").lease(LeaseId::from(3)).0);
         let proposal = Proposal::from(Command::Txn(txn));
         let golden: &[u8] = &[
@@ -464,14 +464,14 @@ mod tests {
             0, 0, 0, 1, b'k', 0, 0, 0, 1, b'v', // key, value
             1, 0, 0, 0, 0, 0, 0, 0, 3, // lease
             0, 0, 0, // ignore value, ignore lease, prev
-            0, 0, 0, 0, // nothing otherwise
+            0, 0, 0, 0, // no operation in `otherwise`
         ];
         assert_eq!(proposal.to_bytes(), golden);
         assert_eq!(Proposal::from_bytes(Bytes::from_static(golden)).unwrap(), proposal);
     }
 
     #[test]
-    fn the_bytes_of_lease_commands_are_golden() {
+    fn commands_other_than_transactions_keep_their_byte_encoding() {
         let origin =
             Some(RequestOrigin { client: 1, sequence: 2, lowest_outstanding: 2, again: true });
         let expire = Command::Expire { deciding_term: 5, leases: vec![LeaseId::from(9)] };
@@ -505,7 +505,7 @@ mod tests {
     /// These encodings must not change, not even by an appended field: other versions of quorate refuse a request with
     /// trailing bytes.
     #[test]
-    fn the_bytes_of_requests_about_sessions_are_golden() {
+    fn session_requests_keep_their_byte_encoding() {
         let number = u64::to_be_bytes;
         let one: &[u8] = &[0, 0, 0, 1];
         let renewal = SessionRenewal {
@@ -538,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_for_a_caller_at_the_first_level_ends_before_the_level() {
+    fn a_status_for_a_caller_at_format_level_1_omits_the_format_level_field() {
         let status = |format_level| {
             let status = Status {
                 id: NodeId::from(1),
@@ -567,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_changes_of_the_members_are_golden() {
+    fn membership_requests_keep_their_byte_encoding() {
         let join = Join {
             address: "d:1".into(),
             incarnation: 7,
@@ -623,7 +623,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_longer_than_a_batch_is_refused_before_it_is_read() {
+    fn a_request_with_more_proposals_than_the_batch_limit_fails_to_decode() {
         let revoke = Proposal::from(Command::Revoke(LeaseId::from(1)));
         let body = |count: usize| {
             let mut body = Vec::new();
@@ -636,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_travel_with_reason_and_outcome() {
+    fn a_decoded_error_keeps_its_reason_and_its_may_have_applied_flag() {
         let error = Error::from(Reason::Compacted { at: Revision::from(7) }).unknown_outcome();
         let back = Error::from_bytes(error.to_bytes()).unwrap();
         assert_eq!(back.reason(), error.reason());
@@ -644,7 +644,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_reason_keeps_its_text() {
+    fn a_reason_with_an_unknown_number_decodes_as_unrecognized_with_its_text() {
         let mut bytes = Vec::new();
         "the moon is full".to_owned().write(&mut bytes);
         Bytes::from_static(&[200, 1, 2]).write(&mut bytes);

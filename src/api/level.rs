@@ -49,7 +49,7 @@ impl Level {
         self.0
     }
 
-    /// The largest value that a group at this level accepts.
+    /// The size limit of one value, in bytes, in a group at this level.
     pub(crate) const fn value_bytes_max(self) -> usize {
         if self.0 > Self::FIRST.0 { limits::REQUEST_BYTES_MAX } else { limits::VALUE_BYTES_MAX }
     }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusing_side_names_the_level_that_the_other_one_needs() {
+    fn without_a_common_level_a_side_reports_its_level_nearest_to_the_other_side() {
         assert_eq!(levels(2, 3).nearest_to(levels(1, 1)), Level(2), "the other side is too old");
         assert_eq!(levels(1, 1).nearest_to(levels(2, 3)), Level(1), "this side is too old");
     }

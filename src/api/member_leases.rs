@@ -8,9 +8,9 @@
 //! 0 1 | 31 bits: hash of group id and member id | 31 bits: a counter, which each process starts at a random value
 //! ```
 //!
-//! Each member has two such ranges. A process uses the *watched* range only if it has set `detect_exits(true)`, and a
-//! leader ends only the leases of that range when it suspects an exit. So a leader with that option, or of version
-//! 0.1.1, cannot end the sessions of a process that has not asked for it.
+//! Each member has two such ranges, *watched* and *unwatched*. A process uses the watched one only if it has set
+//! `detect_exits(true)`. A leader that suspects that the process has exited ends only the leases of that range. So a
+//! leader with that option, or of version 0.1.1, cannot end the sessions of a process that has not set it.
 //!
 //! A remote client runs in no member's process. Its session leases encode the member id 0, which no member has. So a
 //! newly elected leader can tell from the id alone that a lease is the session of a remote client.
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_belongs_to_its_member_and_its_process_only() {
+    fn a_session_lease_id_matches_only_the_member_and_process_that_allocated_it() {
         let (one, other) = (MemberLeases::new(7, 1), MemberLeases::new(7, 2));
         let (earlier, now) =
             (ProcessLeases::new(one, false, 5), ProcessLeases::new(one, false, u64::MAX - 9));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_with_another_setting_finds_the_earlier_leases() {
+    fn a_member_recognizes_its_earlier_leases_after_a_restart_that_toggles_detect_exits() {
         let member = MemberLeases::new(7, 1);
         let [watched, unwatched] = [true, false].map(|it| ProcessLeases::new(member, it, 5));
         let (of_watched, of_unwatched) = (watched.next(), unwatched.next());

@@ -70,7 +70,7 @@ fn check_proposal(proposal: &EncodedProposal) -> Result<(), Reason> {
     }
 }
 
-/// Validates a request to join the group. Invalid data must not get in, because every member would store it.
+/// Validates a request to join the group. Every member would store an invalid address if it were accepted.
 fn check_join(join: &Join) -> Result<(), Reason> {
     let bad = |detail: &str| Err(Reason::BadMembers { detail: detail.to_owned() });
     if join.address.len() > ADDRESS_BYTES_MAX || join.name.len() > ADDRESS_BYTES_MAX {
@@ -93,7 +93,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn queries_in_one_call_read_one_key_each() {
+    fn a_batch_of_queries_is_refused_if_too_long_or_unless_each_reads_one_valid_key() {
         let query = |op: Op| Query {
             txn: TxnOp::single(op.0),
             consistency: Consistency::Serializable,

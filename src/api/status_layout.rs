@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_status_are_golden_and_a_caller_at_the_first_level_gets_its_first_part() {
+    fn a_status_keeps_its_byte_encoding_and_omits_newer_fields_at_format_level_1() {
         let problems = vec![Problem::NoLeader];
         let health =
             Health { is_alive: true, is_ready: false, has_leader: false, behind: None, problems };
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_the_requests_of_an_operator_are_golden() {
+    fn operator_requests_and_their_answers_keep_their_byte_encoding() {
         let body = |request: Request| {
             let mut body = Vec::new();
             request.write_body(&mut body);

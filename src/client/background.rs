@@ -1,7 +1,7 @@
-//! What background work needs from a client: tasks, timers, and whether the client still works.
+//! Lets background work spawn tasks and sleep on the client's runtime, and check whether the client still works.
 //!
 //! The application may await requests on any executor, may end the client's runtime, and may fork. `tokio::spawn` and
-//! tokio's timers would then panic or hang, so recipes use these methods instead.
+//! tokio's timers would then panic or hang, so recipes (locks, elections and the like) use these methods instead.
 
 use super::Client;
 use super::runtime::ForkSafe;
@@ -60,8 +60,8 @@ impl Client {
         self.sender().sleep(duration).await;
     }
 
-    /// The error of all requests once the client's node was shut down, its runtime has ended, or this process is a
-    /// [forked child](Self::is_forked). `None` until then, also during an outage.
+    /// Returns the error that all requests get once the client's node was shut down, its runtime has ended, or this
+    /// process is a [forked child](Self::is_forked). Returns `None` until then, even while the group is unavailable.
     ///
     /// ```
     /// # fn f(client: quorate::Client) {
@@ -90,7 +90,7 @@ impl Client {
         self.sender().is_forked()
     }
 
-    /// Whether background work that retries without a deadline has to give up after this error of a read or a watch.
+    /// Whether this error of a read or a watch is permanent, so that a background retry loop should stop.
     ///
     /// With a remote client, even most errors that are not [retryable](Error::is_retryable) can go away: a certificate
     /// may be renewed, or a failed member replaced. A member in this process does not recover from a failure.
@@ -112,8 +112,8 @@ impl Client {
         }
     }
 
-    /// Whether the open watches of this client are [stale](super::Watch::is_stale). Use it if a task owns the watch. The
-    /// result has no meaning for a client without watches.
+    /// Whether the open watches of this client are [stale](super::Watch::is_stale): they may be missing changes. Use
+    /// this if another task owns the `Watch`. The result has no meaning for a client without watches.
     ///
     /// ```
     /// # fn f(client: quorate::Client) {

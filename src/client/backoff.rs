@@ -7,7 +7,7 @@ use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
 use std::time::Duration;
 
-/// Returns growing pauses.
+/// Exponential backoff with jitter: produces the pauses between the attempts of one operation.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     floor: Duration,
@@ -42,7 +42,7 @@ impl Backoff {
         wait
     }
 
-    /// Begins with short pauses again, after a success.
+    /// Makes the pauses short again. Call it after a success.
     pub(crate) fn reset(&mut self) {
         self.span = self.floor;
     }

@@ -112,7 +112,7 @@ pub struct Client {
     shared: Arc<ForkSafe<Shared>>,
 }
 
-/// What all clones of a client share. Each watch and session holds a clone, and so keeps this alive.
+/// The state that all clones of a client share. Each watch and session holds a clone, and so keeps this state alive.
 struct Shared {
     sender: RequestSender,
     tasks: Arc<Tasks>,
@@ -235,8 +235,8 @@ impl Client {
     /// has dropped.
     ///
     /// Destructors leave their requests to a background task. Call this before [`std::process::exit`], which ends that
-    /// task at once. Other clients would then have to wait for a dropped lock until its session expires. A return from
-    /// `main` needs no such call.
+    /// task at once. Without the call, other clients would have to wait for a dropped lock until its session expires. A
+    /// return from `main` needs no such call.
     ///
     /// # Errors
     ///

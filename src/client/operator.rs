@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 impl Client {
-    /// The name that the founders have given the group with `NodeBuilder::group_name`. It is empty if they have given
-    /// none. This needs no majority.
+    /// Returns the name that the group's first members have set with `NodeBuilder::group_name`, or an empty string if
+    /// they have set none. This works even if no majority of the members is available.
     ///
     /// # Errors
     ///
@@ -33,8 +33,8 @@ impl Client {
         }
     }
 
-    /// Lists the latest 256 events of the member that answers, the oldest first. This needs no majority. A member keeps
-    /// its events in memory, so the list has no events from before its last start.
+    /// Lists the latest 256 events of the member that answers, the oldest first. This works without a quorum. A member
+    /// keeps its events in memory, so the list has no events from before its last start.
     ///
     /// ```
     /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
@@ -48,7 +48,7 @@ impl Client {
     }
 
     /// Makes a voter the leader of the Raft group, and waits until it leads. Writes wait for the few milliseconds of
-    /// the election. Sessions, locks and watches go on.
+    /// the election. Sessions, locks and watches are not interrupted.
     ///
     /// # Errors
     ///
@@ -75,7 +75,7 @@ impl Client {
     /// Writes a backup of the state of the member that answers: all keys, leases and history of one revision, whatever
     /// the namespace of this client is. The backup is the same as that of `Node::backup`.
     ///
-    /// This needs no majority. Make a linearizable read first if the backup has to contain every write that was
+    /// This works without a quorum. Make a linearizable read first if the backup has to contain every write that was
     /// acknowledged until now. The member's option `snapshot_rate` limits the speed of the transfer. The writer is
     /// flushed at the end, but not synced.
     ///

@@ -7,10 +7,10 @@ use crate::error::{Error, Reason};
 use crate::types::{Alarm, NodeId, Status};
 use std::sync::Arc;
 
-/// Returns why the group is unavailable, if the client knows that. It must not wait.
+/// A callback that returns why the group is unavailable, if the client knows that. It must not block.
 pub(crate) type Diagnosis = Arc<dyn Fn() -> Option<Error> + Send + Sync>;
 
-/// Adds the `cause` of an outage to the `error` of a request.
+/// If `cause` explains an outage: attaches it to a timeout, or returns its `NoLeader` in place of a routing error.
 pub(super) fn explained(error: Error, cause: impl FnOnce() -> Option<Error>) -> Error {
     let is_timeout = match error.reason() {
         Reason::DeadlinePassed { .. } => true,
@@ -26,7 +26,7 @@ pub(super) fn explained(error: Error, cause: impl FnOnce() -> Option<Error>) -> 
     }
 }
 
-/// The members that the member with this status does not reach.
+/// The ids and addresses of the members that `status` reports as unreachable.
 pub(crate) fn unreached(status: &Status) -> Vec<(NodeId, String)> {
     let is_unreached = |member| status.alarms.contains(&Alarm::Unreachable { member });
     status.members.iter().filter(|(id, _)| is_unreached(*id)).cloned().collect()

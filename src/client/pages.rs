@@ -26,7 +26,7 @@ use tokio::time::Instant;
 /// The maximum number of entries that the client requests for one page.
 const PAGE_ENTRIES_MAX: u32 = 1000;
 
-/// The most times that a read of a range starts over because its revision was compacted between two pages.
+/// How many times `read_all` may start over because its revision was compacted between two pages.
 const BEGUN_ANEW_MAX: usize = 4;
 
 /// The part of a range that has not been read yet.
@@ -211,7 +211,7 @@ mod tests {
     use crate::types::KeyRange;
 
     #[test]
-    fn no_key_lies_between_a_key_and_the_first_after_it() {
+    fn the_next_page_starts_at_the_smallest_key_after_the_last_one_read() {
         let rest = KeyRange::from(first_after(b"k")..);
         assert!(!rest.contains(b"k") && rest.contains(b"k\0"));
     }

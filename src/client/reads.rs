@@ -286,7 +286,7 @@ impl RangeRead<'_> {
     ///
     /// # Errors
     ///
-    /// Those of a read. If the history is compacted between two pages, the read starts over a few times before it fails.
+    /// As for a single read. If the history is compacted between two pages, the read fails only after a few restarts.
     ///
     /// # Cancel safety
     ///

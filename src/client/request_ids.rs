@@ -153,7 +153,7 @@ pub(super) struct RequestId {
 enum Unavailable {
     /// The next number would be too far above that of a slow write, which is still outstanding.
     Blocked { since: Instant, deadline: Instant },
-    /// The client id that was passed to `take` is older than the one for which numbers are now given out.
+    /// The client id that was passed to `take` is older than the current one, to which the sequence numbers belong.
     Outdated,
 }
 
@@ -164,7 +164,7 @@ impl RequestIds {
     /// `register` sends a registration to the group. It is called only if there is no client id yet.
     ///
     /// # Errors
-    /// If the registration fails for good, or the runtime has ended. The write was not sent.
+    /// If the registration fails with an error that is not retryable, or the runtime has ended. The write was not sent.
     ///
     /// # Cancel safety
     /// Dropping the future uses no sequence number.
@@ -238,7 +238,7 @@ impl RequestIds {
         }
     }
 
-    /// Returns an id if that needs no waiting, and no other write waits for one.
+    /// Like `next`, but returns `None` if this write would have to wait, or if other writes are waiting for an id.
     pub(super) fn try_next(&self, deadline: Instant) -> Option<RequestId> {
         let ClientId::Known(client) = *self.client_id.borrow() else { return None };
         let is_first = self.waiters.count.load(Ordering::Relaxed) == 0;

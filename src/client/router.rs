@@ -142,8 +142,8 @@ impl Router {
         Arc::new(move || router.0.endpoints().outage(&router.0.configured))
     }
 
-    /// Sends `Propose` requests to all endpoints that the client may use, without the client's runtime. See
-    /// [`propose_blocking`].
+    /// Sends `Propose` requests to all endpoints that the client may use. Blocks the thread, and so works after the
+    /// client's runtime has ended. See [`propose_blocking`].
     pub(super) fn propose_blocking(&self, requests: Vec<Request>, limit: Duration) {
         let addresses = match &*self.0.endpoints() {
             Endpoints { is_behind_proxy: true, .. } => self.0.configured.clone(),
@@ -209,8 +209,8 @@ impl Router {
         }
     }
 
-    /// Sends a lease renewal. If the answer is late, leaves the endpoint, so that the next renewal goes to another
-    /// member, and goes on waiting.
+    /// Sends a lease renewal. If half of its timeout passes without an answer, marks the endpoint as failed, so that
+    /// the next renewal goes to another member. Then keeps waiting for the answer.
     async fn renew(&self, address: &str, stub: &RpcClient, call: Call) -> Result<Response, Error> {
         let waited = renewal_patience(call.timeout);
         let mut answer = pin!(stub.call(call));
@@ -218,8 +218,8 @@ impl Router {
             return answer;
         }
         self.0.mark_failed(address, &Reason::DeadlinePassed { waited }.into());
-        // Behind a load balancer, only a new connection leads away from a member that hangs. That costs the watches
-        // their registrations, so do it only if the client has no other endpoint.
+        // Behind a load balancer, the watches can leave a member that hangs only through a new connection. They must
+        // all be registered again then, so close their connection only if the client has no other endpoint.
         if self.0.current().0 == address && !self.0.is_advertised(address) {
             stub.close_follows();
         }
@@ -247,7 +247,7 @@ impl Router {
     }
 }
 
-/// For how long the router stays with an endpoint that does not answer a renewal with this timeout.
+/// How long the router waits for the answer to a lease renewal with this `timeout` before it switches endpoints.
 pub(super) fn renewal_patience(timeout: Duration) -> Duration {
     timeout / 2
 }
@@ -509,8 +509,8 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
 }
 
 /// Detects whether the client can reach the group only through a proxy. Tries the advertised addresses of the members
-/// until one answers, and then clears `is_behind_proxy`. Without that flag, the router would switch to
-/// these unreachable addresses after a failure, and the client's sessions could expire in the meantime.
+/// until one answers, and then clears `is_behind_proxy`. While that flag is set, the router does not switch to these
+/// addresses after a failure: they may be unreachable, and the client's sessions could expire in the meantime.
 async fn notice_proxy(router: Weak<Inner>) {
     while let Some(inner) = router.upgrade() {
         let members = inner.endpoints().members.clone();

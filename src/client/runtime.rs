@@ -13,8 +13,8 @@
 //! any other end: the runtime drops its tasks ── `EndSignal` is dropped ──▶ the runtime fires its timers, which wakes all requests
 //! ```
 //!
-//! A *session* is a lease that a client renews in the background. The handle also has what the sessions of all clients
-//! of a node share: the ids of their leases, and the counts that the node waits for before it ends.
+//! A *session* is a lease that a client renews in the background. All clients of a node share, through the handle, the
+//! generator of session lease ids, and the counts of live sessions and pending cleanups, which a shutdown waits for.
 //!
 //! After a fork the child process has a copy of the client, but none of the threads that serve it.
 //!
@@ -72,12 +72,12 @@ pub(crate) struct RuntimeHandle {
     _end_task: Arc<ForkSafe<JoinSet<()>>>,
 }
 
-/// What the sessions of all clients on a runtime share.
+/// The state that the sessions of all clients with the same `RuntimeHandle` share.
 #[derive(Debug, Default)]
 struct SharedSessions {
     /// Generates the lease ids by which the group recognizes sessions. `None` only in tests without a group.
     leases: Option<ProcessLeases>,
-    /// The connections that carry lease renewals. Set only for a remote client with `detect_exits` on.
+    /// The connections that carry lease renewals. Set only for a remote client with the option `detect_exits` on.
     renewals: Option<RenewalConnections>,
     /// How many sessions are alive.
     alive: watch::Sender<usize>,
@@ -171,8 +171,8 @@ impl RuntimeHandle {
         Self::with_leases(tokio, None, None)
     }
 
-    /// Creates the handle for the clients of a member. Their sessions take lease ids from `leases`, so that the next
-    /// process of the member can find them. With `detects_exits`, the leader may end them if it suspects an exit.
+    /// Creates the handle for the clients of a member. Their sessions take ids from `leases`, so that the member finds
+    /// them after a restart. With `detects_exits`, the leader may end them if it suspects that the process has exited.
     pub(crate) fn of_member(tokio: Handle, leases: MemberLeases, detects_exits: bool) -> Self {
         Self::with_leases(tokio, Some(ProcessLeases::new(leases, detects_exits, random())), None)
     }
@@ -228,7 +228,7 @@ impl RuntimeHandle {
         self.sessions.leases.as_ref().is_some_and(|leases| leases.is_of_earlier_process(lease))
     }
 
-    /// Whether a session is alive that the leader ends early if it suspects that this process has exited.
+    /// Whether this process has a live session that the leader would end early if it suspected the process had exited.
     pub(crate) fn has_watched_sessions(&self) -> bool {
         let is_watched = self.sessions.leases.as_ref().is_some_and(ProcessLeases::is_watched);
         is_watched && *self.sessions.alive.borrow() > 0
@@ -256,8 +256,8 @@ impl RuntimeHandle {
         self.sessions.are_over.subscribe()
     }
 
-    /// Has all sessions marked as lost and then revoked, because the node ends. Completes when the group has confirmed
-    /// that and all other cleanups, or when it has confirmed none for `patience`.
+    /// For a node's shutdown: tells the background tasks to mark all sessions as lost and to revoke their leases.
+    /// Completes when the group has confirmed all cleanups, including these, or after `patience` without progress.
     pub(crate) async fn end_sessions(&self, patience: Duration) {
         self.was_shut_down.store(true, Ordering::SeqCst);
         self.sessions.are_over.send_replace(true);
@@ -370,8 +370,8 @@ pub(super) async fn yield_now() {
 pub(crate) struct ProcessId(u32);
 
 impl ProcessId {
-    /// Every request calls this to detect a fork. A system call for that takes as long as a whole read from a member in
-    /// this process. Avoiding it needs a dependency that only the feature `node` has.
+    /// Every request calls this to detect a fork. A system call would take as long as a whole read from a member in
+    /// this process, so `lmdb::process_id` caches the id. That needs a dependency that only the feature `node` has.
     pub(crate) fn current() -> Self {
         #[cfg(all(feature = "node", unix))]
         return Self(crate::lmdb::process_id());
@@ -481,7 +481,7 @@ mod tests {
 
     /// The sleeping future must neither panic nor hang, whether the node or the application ends the runtime.
     #[test]
-    fn a_wait_completes_when_its_runtime_ends() {
+    fn a_sleeping_future_completes_when_its_runtime_ends() {
         let build = || tokio::runtime::Builder::new_multi_thread().enable_time().build().unwrap();
         for is_shut_down in [false, true] {
             let (one, other) = (build(), build());

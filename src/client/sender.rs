@@ -72,9 +72,9 @@ const BUDGET_PART: f32 = 0.2;
 /// If the retry budget is used up, the client waits about this long before a retry.
 const OVER_BUDGET_PAUSE: Duration = Duration::from_secs(1);
 
-/// A write is batched only if it has this much time left, because its deadline ends the call for all writes in it.
+/// A write is batched only if it has this much time left, because a batch times out at its earliest deadline.
 const BATCH_TIME_MIN: Duration = Duration::from_secs(1);
-/// Two calls with batches overlap, so that the leader's disk is not idle between them.
+/// Two batches may be in flight at once, so that the leader's disk is not idle between one batch and the next.
 const BATCH_LIMITS: BatchLimits = BatchLimits {
     calls: 2,
     slow: Duration::from_millis(20),
@@ -102,7 +102,7 @@ pub(crate) struct RequestSender {
     diagnosis: Option<Diagnosis>,
 }
 
-/// What the writes of a remote client share, or those of all clients of a node.
+/// The request ids and the batcher of writes. A remote client has its own, and all clients of a node share one.
 #[derive(Default)]
 pub(crate) struct SharedWrites {
     request_ids: RequestIds,
@@ -110,7 +110,7 @@ pub(crate) struct SharedWrites {
 }
 
 impl SharedWrites {
-    /// Small writes are sent to `service` in batches.
+    /// Creates the shared state with a batcher, which sends small writes to `service` in batches.
     pub(crate) fn batching(
         service: Service,
         runtime: &RuntimeHandle,
@@ -134,7 +134,7 @@ impl SharedWrites {
 struct PendingWrite {
     proposal: EncodedProposal,
     id: Option<RequestId>,
-    /// The timeout of the write, and when it ends.
+    /// The whole timeout of the write. It ends at `deadline`.
     total: Duration,
     deadline: Instant,
 }
@@ -183,7 +183,7 @@ impl RequestSender {
         Self { diagnosis, ..self }
     }
 
-    /// The error of a request that is not tried again. It names the caller's timeout `total`, and the cause of an outage.
+    /// Prepares the last attempt's error for the caller: a timeout reports `total`, and an outage gets its cause.
     pub(super) fn final_error(&self, error: Error, total: Duration) -> Error {
         explained(with_total_wait(error, total), || self.diagnosis.as_ref()?())
     }
@@ -233,7 +233,7 @@ impl RequestSender {
         self.runtime.closed()
     }
 
-    /// The error after [`Self::sleep`] has ended a wait: a timeout, unless the runtime has ended.
+    /// The error for a wait that [`Self::sleep`] has cut off: `DeadlinePassed`, or `Closed` if the runtime has ended.
     pub(super) fn late(&self, waited: Duration) -> Error {
         if self.has_ended() { self.closed() } else { Reason::DeadlinePassed { waited }.into() }
     }
@@ -301,8 +301,8 @@ impl RequestSender {
         self.propose_encoded(encode(command), timeout)
     }
 
-    /// This future is allocated for each write, so every large future in it that a batched write does not need is
-    /// boxed.
+    /// Implements `propose`. Each write allocates this future, so it must stay small: the large inner futures that a
+    /// batched write does not need are boxed.
     async fn propose_encoded(
         &self,
         proposal: Result<EncodedProposal>,
@@ -325,7 +325,7 @@ impl RequestSender {
         };
         let origin = write.id.as_ref().map(|id| id.origin(false));
         write.proposal = write.proposal.with_origin(origin);
-        // A batch can fail for the sake of another write, so only a write that can be retried is batched.
+        // One write can make its whole batch fail. So batch only writes with a request id, which are safe to retry.
         let batcher = self.writes.batcher.as_ref();
         let batcher = batcher.filter(|_| origin.is_some() && write.proposal.is_small());
         let in_flight = batcher.map(Batcher::begin);
@@ -355,7 +355,7 @@ impl RequestSender {
         Box::pin(self.propose_alone(write, failed)).await
     }
 
-    /// Sends a write in calls of its own until it is answered. `failed` is the error of its attempt in a batch.
+    /// Sends a write unbatched, and retries until it is answered. `failed` is the error of an earlier batched attempt.
     async fn propose_alone(
         &self,
         write: PendingWrite,
@@ -404,8 +404,8 @@ impl RequestSender {
             if !may_be_sent_again || !is_transient(&error) {
                 return failure(error);
             }
-            // A member in this process returns a batch instead of waiting for a leader. The write can wait there alone,
-            // so it needs no pause.
+            // A member in this process rejects a batch at once if it has no leader, but lets a single write wait for
+            // one. So a write from a rejected batch is resent without a pause.
             let is_returned = was_batched && !self.is_remote && !is_unknown;
             let pause = match is_returned {
                 true => backoff.next(),
@@ -548,7 +548,7 @@ impl RequestSender {
             let timer = async { tokio::time::sleep(timeout).await };
             select_biased! {
                 answer = answer.fuse() => answer,
-                // What has become of the request is unknown here, so a write may have been applied.
+                // The member may already have proposed the request, so a write may have been applied.
                 () = timer.fuse() => {
                     let late = Error::new(Reason::DeadlinePassed { waited: timeout });
                     Err(if is_write { late.unknown_outcome() } else { late })
@@ -566,7 +566,7 @@ impl RequestSender {
                     false => self.closed(),
                 }
             }
-            // A member reports the time that it has waited itself. It also marks some reads as possibly applied.
+            // Report this call's timeout instead of the member's own wait, and never mark a read as possibly applied.
             Some(Err(error)) => {
                 let is_unknown = has_effect && error.may_have_applied();
                 with_total_wait(error, timeout).unknown_outcome_if(is_unknown)

@@ -53,8 +53,8 @@ use tokio::time::Instant;
 /// The client generates the id so that the group can tell that the lease is a session, and of which process. After this
 /// many tries it lets the group choose the id, and the group then treats the session as a plain lease.
 const LEASE_IDS_TRIED: usize = 8;
-/// An attempt to grant the lease of a session may take half of the time to live, or this long if that is more. The
-/// session counts from the start of the attempt, so a later answer would leave no time for the first renewal.
+/// The timeout of one attempt to grant a session's lease is half the time to live, but at least this. The session's
+/// deadline counts from the start of the attempt, so a later answer would leave no time for the first renewal.
 const GRANT_ATTEMPT_MIN: Duration = Duration::from_millis(500);
 /// How long a remote client with `detect_exits` waits for the leader to learn which connection a new session belongs to.
 const BIND_WITHIN: Duration = Duration::from_secs(1);
@@ -64,8 +64,8 @@ const BIND_WITHIN: Duration = Duration::from_secs(1);
 /// A session counts as lost shortly before the group can let the lease expire. This margin is a tenth of the time to
 /// live, and at least 100 ms.
 ///
-/// A process needs no call to end its sessions. When `main` returns or a panic unwinds, the destructors tell the group,
-/// and wait up to half a second for its answer: see [Guarantees](crate::_docs::guarantees).
+/// A process need not close its sessions before it exits. When `main` returns or a panic unwinds, the destructors
+/// revoke the leases, and wait up to half a second for the answer: see [Guarantees](crate::_docs::guarantees).
 ///
 /// All clones see the loss at the same time. So if several tasks share a session, they lose their locks together.
 ///
@@ -106,11 +106,11 @@ struct Inner {
     successors: Mutex<Vec<Weak<ForkSafe<Inner>>>>,
 }
 
-/// The numbers in the key suffixes of one session.
+/// Allocates the numbers that make the keys of one session unique: such a key ends in `<lease id>-<number>`.
 #[derive(Debug, Default)]
 struct KeyNumbers {
     next: AtomicU64,
-    /// A number that can be given out again.
+    /// A number that is no longer in use, and can be given out again.
     free: Mutex<Option<u64>>,
 }
 
@@ -159,9 +159,9 @@ impl Client {
     /// deletes the keys of the session after that time. If the process ends in an orderly way, it has them deleted at
     /// once.
     ///
-    /// The shortest `ttl` is five heartbeats, which is 1 s by default. Such a session survives a crash, a shutdown or a
-    /// move of Raft's leader. It is lost if the leader falls silent, or if this process is paused for over 0.55 s.
-    /// [Guarantees](crate::_docs::guarantees) has a table for choosing `ttl`.
+    /// The shortest `ttl` is five heartbeats, 1 s by default. A session with that `ttl` survives a crash, shutdown or
+    /// transfer of the Raft leader. It is lost if the leader hangs or is cut off, or if this process is paused for over
+    /// 0.55 s. [Guarantees](crate::_docs::guarantees) has a table for choosing `ttl`.
     ///
     /// # Errors
     ///
@@ -215,7 +215,7 @@ impl Client {
         if session.is_alive() { Ok(session) } else { Err(session.loss()) }
     }
 
-    /// Grants a lease, and also returns when the request was sent.
+    /// Grants the lease of a new session. Also returns when the successful attempt was sent.
     async fn grant_for_session(&self, ttl: Duration, until: Instant) -> Result<(Applied, Instant)> {
         let mut ids = (0..LEASE_IDS_TRIED).map_while(|_| self.sender().runtime().next_lease());
         loop {
@@ -470,8 +470,8 @@ impl Session {
         self.inner.revoke_after(delay.min(self.ttl()));
     }
 
-    /// Completes when [`close`](Self::close) is called on any clone, even if the session is lost already. Work that
-    /// [reopens](Self::reopen) its session uses this to learn that the application wants it to end.
+    /// Completes when [`close`](Self::close) is called on any clone, even if the session is lost already. A task that
+    /// [reopens](Self::reopen) lost sessions uses this to learn that the application wants the task to stop.
     ///
     /// # Cancel safety
     ///

@@ -313,7 +313,7 @@ fn check_difference_is_reported(started: Vec<Result<Node>>, texts: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn founders_with_different_restored_states_found_no_group() {
+async fn founders_with_different_restored_states_do_not_form_a_group() {
     let folder = tempfile::tempdir().unwrap();
     let paths = ["one", "two"].map(|name| folder.path().join(name));
     let old = builder(&folder.path().join("old")).solo().await.unwrap();
@@ -372,7 +372,7 @@ async fn a_restore_into_a_data_folder_in_use_is_refused() {
 
 /// A refused backup leaves the folder empty. A node refuses to start in a folder whose restore was interrupted.
 #[tokio::test]
-async fn an_incomplete_restore_cannot_be_started() {
+async fn a_truncated_backup_is_refused_and_no_node_starts_from_an_interrupted_restore() {
     let folder = tempfile::tempdir().unwrap();
     let (path, data) = (folder.path().join("backup"), folder.path().join("data"));
     let node = builder(&folder.path().join("old")).solo().await.unwrap();

@@ -106,7 +106,7 @@ const REFUSED: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn every_spelling_with_one_meaning_is_accepted() {
+fn every_unambiguous_spelling_of_an_address_is_accepted() {
     for (typed, expected, meant) in TAKEN {
         let found = parse_list(&[typed]).unwrap_or_else(|error| panic!("{typed:?}: {error}"));
         assert_eq!(found, *expected, "{typed:?}");
@@ -123,7 +123,7 @@ fn every_spelling_with_one_meaning_is_accepted() {
 }
 
 #[test]
-fn an_ambiguous_spelling_is_refused_with_the_reason_and_the_next_step() {
+fn an_invalid_address_is_refused_with_the_reason_and_what_to_write_instead() {
     for (typed, expected) in REFUSED {
         let Err(Reason::BadAddress { detail }) = parse_list(&[typed]) else { panic!("{typed:?}") };
         assert!(detail.starts_with(expected), "{detail}");
@@ -141,7 +141,7 @@ fn an_ambiguous_spelling_is_refused_with_the_reason_and_the_next_step() {
 }
 
 #[test]
-fn empty_texts_are_ignored_if_another_has_an_address() {
+fn empty_strings_in_a_list_are_ignored_if_another_string_has_an_address() {
     assert_eq!(parse_list(&["a:1", "", " b:2"]).unwrap(), ["a:1", "b:2"]);
     assert!(parse_list(&["", ""]).is_err());
 }

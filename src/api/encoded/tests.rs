@@ -1,4 +1,4 @@
-//! Tests that the short cuts for a plain put agree with the general encoding.
+//! Tests that the fast paths for a plain put (one put without lease or options) agree with the general encoding.
 
 use super::*;
 use crate::types::{Compare, Op};
@@ -24,7 +24,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_plain_put_has_the_bytes_of_its_transaction(
+    fn the_fast_path_encodes_a_plain_put_like_the_general_path(
         key in vec(0u8..3, 0..4), value in vec(any::<u8>(), 0..40), first in origins(), origin in origins(),
     ) {
         let op = Op::put(&key, value);
@@ -37,9 +37,9 @@ proptest! {
         prop_assert_eq!(short, is_valid.then_some(general));
     }
 
-    /// A member must accept and refuse the same bytes, whether or not it takes the short cut.
+    /// `EncodedProposal`, with its fast path for plain puts, must accept and refuse the same bytes as `Proposal`.
     #[test]
-    fn changed_bytes_of_a_put_are_read_as_a_proposal_reads_them(
+    fn the_fast_path_decodes_a_corrupted_put_like_the_general_path(
         origin in origins(), changes in vec((any::<prop::sample::Index>(), 0u8..4), 0..3), is_cut: bool,
     ) {
         let mut bytes = Proposal { origin, command: single(Op::put("k", "v")) }.to_bytes().to_vec();
@@ -71,7 +71,7 @@ fn a_plain_put_is_read_without_an_allocation() {
 }
 
 #[test]
-fn a_new_origin_does_not_change_a_clone_that_was_sent() {
+fn replacing_the_origin_of_a_proposal_leaves_its_clones_unchanged() {
     let origin = |again| Some(RequestOrigin { again, ..PLACEHOLDER });
     let sent = EncodedProposal::of_client(Command::Register).with_origin(origin(false));
     let retry = sent.clone().with_origin(origin(true));
@@ -79,7 +79,7 @@ fn a_new_origin_does_not_change_a_clone_that_was_sent() {
 }
 
 #[test]
-fn only_a_small_command_with_a_bounded_answer_is_small() {
+fn only_a_small_command_with_a_bounded_answer_can_be_batched() {
     let is_small = |op: Op| EncodedProposal::from(single(op)).is_small();
     let keys = |limit| Op::range("a".."b").keys_only().limit(limit);
     assert!(is_small(Op::put("k", "v")) && is_small(Op::put("k", "v").lease(7.into())));
@@ -94,9 +94,9 @@ fn only_a_small_command_with_a_bounded_answer_is_small() {
     assert!(EncodedProposal::from(single(keys(32))).call_bytes() > 32 * limits::KEY_BYTES_MAX);
 }
 
-/// A valid command of a client in the leader's process is first decoded when it is applied, and must not fail then.
+/// If the client is in the leader's process, its command is not decoded until it is applied. That must not fail.
 #[test]
-fn only_a_command_within_the_rules_is_valid_and_it_can_be_decoded() {
+fn only_commands_that_pass_validation_are_marked_valid_and_all_of_them_decode() {
     let nested = |depth| (0..depth).fold(Op::put("k", "v"), |op, _| Op::txn([], [op], []));
     let puts = |keys: &[String]| {
         let then = keys.iter().map(|key| Op::put(key, "v")).collect();

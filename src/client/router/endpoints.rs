@@ -1,4 +1,4 @@
-//! The endpoints of a remote client with their recent failures, from which it makes the error of a request.
+//! The endpoints of a remote client and their recent failures. The error of a failed request is built from them.
 
 use super::failures::{describe_failures, is_permanent};
 use crate::client::outage;
@@ -11,11 +11,11 @@ use tokio::time::Instant;
 
 /// For how long the failure of an endpoint is reported in errors.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
-/// For how long errors repeat a member's answer that there is no leader. During an outage the background task asks again
-/// sooner than that.
+/// For how long request errors report "no leader" after a member has said so. During an outage the router's background
+/// task asks the member again within this time.
 const LEADERLESS_FOR: Duration = Duration::from_secs(15);
-/// The group counts as replaced if for this long only another group has answered at its endpoints. A single such answer
-/// proves nothing, because the address of a member that restarts can pass to a member of another group.
+/// The client's group counts as replaced if only another group has answered at its endpoints for this long. One such
+/// answer proves nothing: while a member restarts, its address can be reassigned to a member of another group.
 const REPLACED_AFTER: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -24,12 +24,12 @@ pub(super) struct Endpoints {
     pub(super) current: usize,
     /// The members with the addresses that they advertise. An endpoint that is not among them may be a proxy.
     pub(super) members: Vec<(NodeId, String)>,
-    /// Set if the latest answer about the leader was that there is none.
+    /// Set if the latest member to report on the leader has said that there is none.
     pub(super) leaderless: Option<Leaderless>,
-    /// When another group first answered at an endpoint, unless this client's group has sent its status since.
+    /// When another group first answered at an endpoint. Cleared whenever this client's own group sends its status.
     pub(super) another_group_since: Option<Instant>,
-    /// Whether no configured endpoint is an advertised address, and the client has not reached one of those yet. If
-    /// so, the router chooses only among the configured endpoints when the current one fails.
+    /// True if the configured endpoints are not addresses that members advertise, and no advertised address has
+    /// answered yet. The router then chooses only among the configured endpoints when the current one fails.
     pub(super) is_behind_proxy: bool,
 }
 
@@ -53,7 +53,7 @@ impl fmt::Debug for KnownEndpoint {
 #[derive(Debug)]
 pub(super) struct Leaderless {
     pub(super) at: Instant,
-    /// The members that this member does not reach, if it has named them.
+    /// The members that the answering member has reported as unreachable, if any.
     pub(super) unreached: Vec<(NodeId, String)>,
 }
 
@@ -85,11 +85,11 @@ impl Endpoints {
         self.all.iter().filter(|it| !self.is_behind_proxy || configured.contains(&it.address))
     }
 
-    /// The final error if another group has replaced the client's, as after a restore from a backup.
+    /// A non-retryable error if another group has replaced the client's group, as after a restore from a backup.
     fn replacement(&self, configured: &[String]) -> Option<Error> {
         let mut usable = self.usable(configured);
         let other = usable.clone().find(|it| it.is_of_another_group())?;
-        // A stale entry among the configured endpoints says nothing about the group, if others are those of its members.
+        // If a member's address is configured, ignore other groups at non-member addresses: those may just be outdated.
         let is_member = |address: &String| self.members.iter().any(|member| member.1 == *address);
         let is_evidence = |it: &KnownEndpoint| {
             it.is_of_another_group()
@@ -129,7 +129,7 @@ impl Endpoints {
             failures.push((address, &error));
             return unreachable(failures).unknown_outcome_if(error.may_have_applied());
         }
-        // This endpoint has answered, or may still answer. Add only what its own error does not say.
+        // This endpoint has answered or may still answer, so return its error, with unreachable endpoints as the cause.
         failures.retain(|(_, other)| matches!(other.reason(), Reason::Unreachable { .. }));
         if failures.is_empty() { error } else { error.because(unreachable(failures)) }
     }

@@ -59,7 +59,7 @@ pub(crate) fn describe_failures(mut failures: Vec<(&str, &Error)>) -> String {
     failures.sort_by_key(|(address, _)| *address);
     let mut groups: Vec<(Vec<&str>, String)> = Vec::new();
     for (address, error) in failures {
-        // The error may be that of another request, whose timeout and outcome do not concern the caller.
+        // The error may come from another request, so leave out its timeout and whether it may have been applied.
         let text = match error.reason() {
             Reason::DeadlinePassed { .. } => "no answer".to_owned(),
             Reason::Unreachable { detail } => detail.clone(),

@@ -13,7 +13,7 @@ fn router_of(configured: &[String]) -> Router {
 
 /// The error comes from a removed member, whose address the router has already dropped from its endpoints.
 #[tokio::test]
-async fn the_removal_of_one_member_is_a_retryable_error() {
+async fn an_error_from_a_removed_member_is_retryable_if_other_endpoints_remain() {
     let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
     let router = router_of(&configured);
     let removed = Error::new(Reason::MemberRemoved { node: 9.into() });
@@ -23,7 +23,7 @@ async fn the_removal_of_one_member_is_a_retryable_error() {
 
 /// A member stops at a log entry that only a newer version can read, and other members may have that version.
 #[test]
-fn a_member_that_cannot_read_a_format_is_left() {
+fn an_unreadable_format_error_counts_as_a_failure_of_the_endpoint() {
     assert!(is_endpoint_failure(&Reason::UnreadableFormat { detail: String::new() }.into()));
 }
 
@@ -62,7 +62,7 @@ async fn the_error_is_final_when_all_endpoints_belong_to_another_group() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_endpoint_of_another_group_is_final_only_after_half_a_minute_without_the_own_group() {
+async fn a_group_mismatch_at_one_endpoint_is_final_only_after_30_s_without_the_own_group() {
     let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
     let router = router_of(&configured);
     router.0.task.lock().unwrap().abort_all();
@@ -90,7 +90,7 @@ async fn one_endpoint_of_another_group_is_final_only_after_half_a_minute_without
 
 /// If clients always took the next endpoint, a rolling restart would leave all of them at the same member.
 #[tokio::test]
-async fn clients_switch_to_a_random_other_endpoint() {
+async fn a_client_whose_endpoint_fails_switches_to_a_random_other_endpoint() {
     let configured: Vec<String> = (1..=4).map(|port| format!("127.0.0.1:{port}")).collect();
     let mut current = std::collections::BTreeMap::<String, usize>::new();
     for _ in 0..100 {

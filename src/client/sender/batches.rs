@@ -1,4 +1,4 @@
-//! Concurrent small writes share a call for their first attempt.
+//! Sends concurrent small writes together in one call (a batch). Only the first attempt of a write is batched.
 //!
 //! A batched write has no timer of its own. Its call ends at the earliest deadline of the batch, so no write waits
 //! beyond its deadline. If the call fails, each caller retries its write in calls of its own.
@@ -32,7 +32,7 @@ impl BatchSender for RequestSender {
                 Err(error) if error.may_have_applied() || is_transient(&error) => {
                     vec![Some(Err(error)); count]
                 }
-                // One invalid write can make the member refuse the whole call. Each write gets its own answer alone.
+                // One invalid write can make the member refuse the whole call. `None` makes each caller resend alone.
                 Err(_) => vec![None; count],
             }
         })
@@ -53,7 +53,7 @@ mod tests {
     use tokio::runtime::Handle;
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_ends_at_its_earliest_deadline_and_only_a_refusal_sends_its_writes_alone() {
+    async fn a_batch_uses_its_earliest_deadline_and_is_split_only_after_a_permanent_refusal() {
         for (error, is_passed_on) in [
             (Error::new(Reason::TtlTooLarge), false),
             (Error::new(Reason::NoLeader), true),

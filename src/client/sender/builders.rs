@@ -1,4 +1,4 @@
-//! What all builders of requests have in common.
+//! The macro that gives every request builder its `timeout` method and its `IntoFuture` implementation.
 
 /// Gives a request type the method `timeout`, and sends the request when it is awaited.
 macro_rules! request {

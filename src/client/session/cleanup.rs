@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The most cleanups in one call.
+/// The maximum number of cleanups in one call.
 pub(super) const CLEANUPS_PER_CALL: usize = 256;
 /// For how long the task repeats the deletion of a key whose write was not answered. This is longer than any call can
 /// take, so the write cannot create the key afterwards.
@@ -93,7 +93,7 @@ impl Cleanup {
     ) -> Self {
         session.lose();
         // Retry until the lease would have expired anyway, but for at least `SEARCH_TIME`. A short lease can outlive
-        // its time to live, because the time of an outage does not count.
+        // its time to live, because leases do not expire while the group is unavailable.
         let until = from + session.ttl().min(limits::TTL_MAX).max(SEARCH_TIME);
         Self::new(Action::Revoke { until }, session, None, CountedCleanup::new(counters).0)
     }

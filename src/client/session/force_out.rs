@@ -1,16 +1,16 @@
-//! Takes the locks and leaderships of a session away, and lets the next contenders begin only after the holder has
-//! stopped.
+//! Takes the locks and leaderships away from a session (the *holder*). The clients that wait for them get them only
+//! after the holder has stopped its work.
 //!
-//! A plain revocation deletes the holder's keys at once, so the next contender begins before the holder knows. Instead
-//! the keys are first attached to a *temporary lease*. They keep their create revisions, and so their places in the
-//! queues.
+//! A plain revocation deletes the holder's keys at once, so the next client would get a lock while the holder still
+//! works. So the keys are first attached to a *temporary lease*. They keep their create revisions, and with them their
+//! places in the queues of the locks and elections.
 //!
 //! ```text
 //! attach the keys to a temporary lease ─▶ revoke the holder's lease ─┬─ the holder stops, and deletes its keys ─▶ done
 //!                                                                    └─ its time to live has passed ─▶ revoke the temporary lease
 //! ```
 //!
-//! The second way needs nothing of the holder, which may be cut off, or run an older version: it cannot renew a revoked
+//! The lower branch works even if the holder is cut off or runs an older version: the holder cannot renew a revoked
 //! lease, so it counts its session as lost within the time to live.
 
 use crate::client::Client;
@@ -24,25 +24,25 @@ use tokio::time::Instant;
 
 /// The temporary lease lives this much longer than the holder's, which leaves time for the steps before the revocation.
 const EXTRA_TTL: Duration = Duration::from_secs(10);
-/// How often the keys of the lease are read and moved.
+/// The maximum number of rounds in which `force_out` reads the holder's keys and moves them to the temporary lease.
 const ROUNDS_MAX: usize = 8;
-/// How many keys are moved at a time.
+/// The maximum number of keys that are moved to the temporary lease concurrently.
 const MOVES_MAX: usize = 1024;
 /// The shortest and the longest pause between two reads of the temporary lease.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 impl Client {
-    /// Ends the session with this lease, and waits until its holder has stopped. Only then do its locks and leaderships
-    /// pass on. With [`lease_revoke`](Self::lease_revoke) they pass on before the holder knows it.
+    /// Ends the session with this lease, and waits until its holder has stopped. Only then do other clients get its
+    /// locks and leaderships. With [`lease_revoke`](Self::lease_revoke) they get them before the holder notices.
     ///
     /// A holder has stopped when it has dropped its guards, which usually takes a moment. If it is paused, is cut off,
     /// keeps a guard, or runs a version before 0.1.2, this takes the time to live of its session. The holder may open a
     /// new session and queue up again, as [`run_as_leader`](crate::recipes::Election::run_as_leader) does.
     ///
-    /// The wait concerns the keys of recipes, and others whose last part is the id of the lease in hexadecimal digits, as
-    /// those of etcd's locks. Further keys of the lease are deleted at once. So is a lock that the session takes during
-    /// the last round trip before the revocation: its holder stops within half a second.
+    /// Only two kinds of keys stay until the holder has stopped: those of recipes, and those whose last segment is the
+    /// lease id in hexadecimal, as in etcd's locks. The lease's other keys are deleted at once. So is a lock that the
+    /// session takes during the last round trip before the revocation: its holder stops within half a second.
     ///
     /// # Errors
     ///
@@ -51,8 +51,8 @@ impl Client {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped or fails, the locks may still pass on, at the latest 10 s after the time to live. If the
-    /// holder's lease still exists then, revoke it: a holder before version 0.1.2 does not notice that its key has gone.
+    /// If the future is dropped or fails, the locks may still be released, at most 10 s after the time to live. If the
+    /// holder's lease still exists then, revoke it: a holder before version 0.1.2 does not notice that its key is gone.
     ///
     /// ```
     /// # #[tokio::main]
@@ -89,7 +89,7 @@ impl Client {
         }
         client.revoke_if_present(lease).await?;
         let stopped_by = Instant::now() + ttl;
-        // From here on the temporary lease outlives the holder's session, however long the steps above have taken.
+        // Renew the temporary lease, so that it outlives the holder's session however long the steps above took.
         let _ = client.lease_keep_alive(temporary).await;
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         while Instant::now() < stopped_by {
@@ -102,15 +102,15 @@ impl Client {
         client.revoke_if_present(temporary).await
     }
 
-    /// The time to live of a lease, and those of its keys that other contenders may wait for.
+    /// The time to live of a lease, and those of its keys that may be locks or leaderships. `None` if it has ended.
     async fn held_keys(&self, lease: LeaseId) -> Result<Option<(Duration, Vec<Bytes>)>> {
         let Some(mut status) = self.lease_time_to_live(lease).await? else { return Ok(None) };
         status.keys.retain(|key| is_of_holder(key, lease));
         Ok(Some((status.ttl, status.keys)))
     }
 
-    /// Returns `false` if a key has gone to a third lease, as that of another call of `force_out`. Then an empty lease
-    /// `to` does not prove that the holder has stopped.
+    /// Moves the keys from the lease `from` to `to`. Returns `false` if a key is attached to a third lease, for example
+    /// by another `force_out`. If `to` then has no keys left, that does not prove that the holder has stopped.
     async fn move_keys(&self, keys: &[Bytes], from: LeaseId, to: LeaseId) -> Result<bool> {
         let mut has_all = true;
         for keys in keys.chunks(MOVES_MAX) {
@@ -145,10 +145,10 @@ impl Client {
     }
 }
 
-/// Whether the last part of the key has the form that recipes use, or is the id of the lease as in etcd's locks.
+/// Whether the key's last segment is `<any lease id>-<number>` (recipes), or the id of `lease` (etcd's locks).
 ///
-/// A recipe's key may name another lease: during `force_out`, tools show the temporary lease as that of the holder, and
-/// an operator may force that one out too.
+/// The id in a recipe's key need not be `lease`. During `force_out`, tools show the temporary lease as the holder's
+/// lease, and an operator may call `force_out` on it, while its keys still contain the id of the original lease.
 fn is_of_holder(key: &[u8], lease: LeaseId) -> bool {
     let last = key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
     let hexadecimal = |digits: &str| u64::from_str_radix(digits, 16).ok();

@@ -13,9 +13,9 @@
 //! - Each lease is renewed after about a third of its time to live, in one call with all leases that are due at about
 //!   that time.
 //! - A failed renewal is retried quickly, and does not delay other leases.
-//! - A renewal may take until just before the session's deadline. After half of that time the task sends another one,
-//!   which a remote client's router gives to another member. The first answer counts. So neither a slow network nor a
-//!   member that hangs costs the session.
+//! - A renewal times out just before the session's deadline. After half of that time the task sends a second one, which
+//!   a remote client sends to another member. The task uses whichever answer comes first. So neither a slow network nor
+//!   a member that hangs makes the client lose the session.
 //! - With `detect_exits(true)`, the leader *binds* a remote client's session to the connection of its latest renewal.
 //!   When the member at the other end reports that this connection has closed, the leader ends the session soon after.
 //! - So after a connection has closed, this task renews all leases at once, over another connection. If that does not
@@ -60,7 +60,7 @@ const RENEW_PART: u32 = 3;
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 /// The timeout of a renewal just after a connection has closed. Half of it leaves time to try one more endpoint.
 const URGENT_ATTEMPT: Duration = Duration::from_millis(600);
-/// The task repeats an unanswered renewal this long after the router has left the endpoint.
+/// The task repeats an unanswered renewal this long after the router has switched away from the silent endpoint.
 const AFTER_SWITCH: Duration = Duration::from_millis(5);
 /// The longest pause before a failed renewal is retried, just after a connection has closed.
 const URGENT_PAUSE: Duration = Duration::from_millis(20);
@@ -101,13 +101,13 @@ pub(crate) struct KeepAliveTask {
     messages: mpsc::UnboundedSender<Message>,
     counters: CleanupCounters,
     runtime: RuntimeHandle,
-    /// Set for a remote client.
+    /// Sends the remaining cleanups after the runtime has ended. Set only for a remote client.
     last: Option<Arc<LastCleanups>>,
     task: JoinSet<()>,
 }
 
 impl KeepAliveTask {
-    /// `router` is set for a remote client.
+    /// Spawns the task on the runtime of `sender`. `router` is `Some` only for a remote client.
     pub(crate) fn start(sender: RequestSender, router: Option<Router>) -> Self {
         let (messages, received) = mpsc::unbounded_channel();
         let mut task = JoinSet::new();
@@ -249,7 +249,7 @@ enum CallResult {
         answer: Result<Response>,
     },
     Cleanups(Result<Vec<Result<Applied>>>),
-    /// Whether the member at the other end of a closed connection has ended.
+    /// The result of probing the member at the other end of a closed connection: whether its process has exited.
     Checked {
         was_open: Instant,
         noticed: Instant,
@@ -320,7 +320,7 @@ impl KeepAliveLoop {
                 Event::Over => self.revoke_all(),
                 Event::SomethingIsDue => {}
             }
-            // Takes all messages that are there, so that one call can serve them together.
+            // Handle all queued messages first, so that their renewals and cleanups can share a call.
             while let Ok(message) = self.messages.try_recv() {
                 self.handle(message);
             }
@@ -513,7 +513,7 @@ impl KeepAliveLoop {
         let deadlines = leases.iter().filter_map(|it| self.leases.get(it)?.session.deadline());
         let left = deadlines.min().map_or(Duration::ZERO, |it| it.saturating_duration_since(sent));
         let longest = if self.is_urgent() { URGENT_ATTEMPT } else { self.sender.timeout() };
-        // End before the deadline, so that the loss of the session can name the error as its cause.
+        // Time out before the session's deadline, so that a lost session can report this renewal's error as the cause.
         let timeout = (left - left / 16).min(longest).max(ATTEMPT_MIN);
         for lease in &leases {
             self.leases.entry(*lease).and_modify(|kept| kept.unanswered = Some(sent));
@@ -596,7 +596,7 @@ impl KeepAliveLoop {
         let Some(kept) = self.leases.get_mut(&lease).filter(is_open) else { return };
         kept.session.set_last_error(Some(error));
         kept.binding = None;
-        // If a later renewal is in flight, that one decides about the next.
+        // If a later renewal is in flight, its result schedules the next one.
         if kept.unanswered == Some(sent) {
             let at = Instant::now() + kept.backoff.next().min(longest);
             self.renew_at(lease, at);
@@ -609,7 +609,7 @@ impl KeepAliveLoop {
     }
 
     fn schedule(&mut self, at: Instant, cleanup: Cleanup) {
-        // A node that ends waits for all cleanups, so it must not wait for a long pause.
+        // A node's shutdown waits for all cleanups, so limit their delay once the shutdown has begun.
         let at = if *self.are_over.borrow() { at.min(Instant::now() + MARGIN_MIN) } else { at };
         self.cleanup_ids += 1;
         self.cleanups.insert((at, self.cleanup_ids), cleanup);

@@ -1,4 +1,4 @@
-//! Tells the holder of a lock, a leadership or a registration that another client has taken its key away.
+//! Tells the holder of a lock, leadership or service registration that another client has taken its key away.
 //!
 //! Renewals alone would report a revoked lease only after a third of its time to live, and a deleted key never. So the
 //! holder watches its own key.
@@ -19,7 +19,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The watch begins after this time, so that a lock that is held briefly costs the group no watch.
+/// The watch starts only after this delay, so that a briefly held lock puts no watch on the group.
 const WATCH_AFTER: Duration = Duration::from_millis(100);
 
 /// How a key was taken away.
@@ -38,15 +38,15 @@ struct OwnKey {
 }
 
 impl Session {
-    /// Completes with the error for the holder when another client has taken away `key`, which is attached to this
-    /// session. A holder that reaches the group learns that within half a second. The first 100 ms cost no request.
+    /// Completes when another client has taken away `key`, which is attached to this session, and returns an error that
+    /// says how. If the group is reachable, that takes at most half a second. No request is sent in the first 100 ms.
     ///
     /// The key is lost if it is deleted, has no lease, or has another create revision than `created`. If it is attached to
     /// another lease, as by [`Client::force_out`], the whole session is lost. So pass `None` for `created` only if no
     /// other session writes this key.
     ///
-    /// The future waits during an outage and after the client has ended, so also wait for [`lost`](Self::lost). It does
-    /// not keep the session alive. If the key is invalid, the error says that.
+    /// The future stays pending during an outage and after the client has ended, so also wait for [`lost`](Self::lost).
+    /// It does not keep the session alive. If the key is invalid, the error says that.
     ///
     /// # Cancel safety
     ///
@@ -67,8 +67,8 @@ impl Session {
     ) -> BoxFuture<'static, Error> {
         let key = Bytes::copy_from_slice(key.as_ref());
         let own = OwnKey { key, lease: self.lease_id(), created };
-        // With a strong reference the application could drop its last clone, and the lease would not be revoked until a
-        // background task has dropped this future.
+        // Hold the session weakly. Otherwise, after the application has dropped its last clone, the lease would not be
+        // revoked until a background task has dropped this future.
         let (client, session) = (self.client().clone(), Arc::downgrade(&self.inner));
         Box::pin(async move {
             let taken = match own.until_taken(&client).await {
@@ -93,7 +93,7 @@ impl Session {
 }
 
 impl OwnKey {
-    /// Fails only if the key is invalid.
+    /// Waits until the key is taken away, and retries after errors. Fails only if the key is invalid.
     async fn until_taken(&self, client: &Client) -> Result<Taken> {
         client.sleep(WATCH_AFTER).await;
         let mut backoff = Backoff::outage();
@@ -103,7 +103,7 @@ impl OwnKey {
                 Ok(taken) => return Ok(taken),
                 Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(error),
                 Err(error) if client.is_final(&error) => pending().await,
-                // The group answers, so read the key again soon.
+                // `Compacted` shows that the group is reachable, so read the key again after a short pause.
                 Err(error) if error.kind() == ErrorKind::Compacted => backoff.reset(),
                 Err(_) => {}
             }

@@ -53,7 +53,7 @@ async fn a_client_connects_to_an_address_in_any_spelling() {
 }
 
 #[tokio::test]
-async fn an_invalid_address_is_refused_at_once_and_named() {
+async fn an_invalid_address_is_refused_at_once_with_an_error_that_quotes_it() {
     let folder = tempfile::tempdir().unwrap();
     let (data, own) = (folder.path().join("data"), "127.0.0.1:7401");
     let node = || builder(&data).listen(own);

@@ -67,7 +67,7 @@ async fn read_all(client: &Client) -> quorate::Result<()> {
 /// If a row of the state has changed, the node refuses to start and names the table. If the byte is restored, the node
 /// starts and no data is lost.
 #[tokio::test]
-async fn a_damaged_value_is_refused_at_the_start() {
+async fn a_node_refuses_to_start_if_a_stored_value_is_damaged() {
     let folder = Folder::filled().await;
     let small = value_of(b"k/11");
     let large = value_of(b"k/17");
@@ -88,7 +88,7 @@ async fn a_damaged_value_is_refused_at_the_start() {
 
 /// If the bytes of a key have changed, the node refuses to start: otherwise it would report the key as missing.
 #[tokio::test]
-async fn a_damaged_key_is_refused_at_the_start() {
+async fn a_node_refuses_to_start_if_a_stored_key_is_damaged() {
     let folder = Folder::filled().await;
     for key in ["k/00", "k/21", "k/39"] {
         assert!(flip(&folder.state(), key.as_bytes(), 2) > 0);
@@ -105,7 +105,7 @@ async fn a_damaged_key_is_refused_at_the_start() {
 
 /// The table names are bytes on the disk too. If one has changed, the node must not create an empty table in its place.
 #[tokio::test]
-async fn a_damaged_table_name_is_refused_at_the_start() {
+async fn a_node_refuses_to_start_if_a_table_name_is_damaged() {
     let folder = Folder::filled().await;
     let tables = ["latest", "val", "ev", "kidx", "lease", "lease_keys", "dedup", "meta"];
     let before = folder.0.path().join("before");
@@ -184,7 +184,7 @@ async fn a_running_node_fails_when_it_reads_damaged_bytes() {
 
 /// If a write finds a damaged row, its error names the damage and does not claim a bug of quorate.
 #[tokio::test]
-async fn the_error_of_a_write_names_a_damaged_row() {
+async fn a_write_that_finds_a_damaged_row_fails_with_an_error_that_names_the_key() {
     let folder = Folder::filled().await;
     let node = folder.start().await.unwrap();
     assert!(flip(&folder.state(), &value_of(b"k/23"), 3) > 0);
@@ -266,7 +266,7 @@ async fn a_state_or_log_of_another_format_is_refused() {
 
 /// Damages `CURRENT`, the small file that names the folder of the state.
 #[tokio::test]
-async fn a_damaged_or_missing_current_file_is_refused() {
+async fn a_node_refuses_to_start_if_the_file_named_current_is_damaged_or_missing() {
     let folder = Folder::filled().await;
     let current = folder.path().join("CURRENT");
     let name = fs::read(&current).unwrap();

@@ -171,7 +171,7 @@ async fn a_folder_of_another_member_is_refused() {
 
 /// The folder of a solo node cannot start with `form()`, and the folder of a group member cannot start with `solo()`.
 #[tokio::test]
-async fn a_solo_folder_cannot_form_and_a_member_folder_cannot_start_solo() {
+async fn a_solo_folder_cannot_start_as_a_founder_and_a_member_folder_cannot_start_solo() {
     let folder = tempfile::tempdir().unwrap();
     let node = builder(folder.path()).solo().await.unwrap();
     let kept = Kept::write(&node.client(), "k").await;

@@ -108,7 +108,7 @@ async fn founders_with_different_lists_are_refused() {
 
 /// The error names the founders that are unreachable, and the data folder can be used again.
 #[tokio::test]
-async fn the_error_names_unreachable_founders() {
+async fn a_founder_that_cannot_reach_other_founders_names_them_in_its_error() {
     let folders: Vec<TempDir> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
     let mut found = addresses(3);
     found.sort();
@@ -138,7 +138,7 @@ async fn the_error_names_unreachable_founders() {
 
 /// If an address of the list leads to a member of another group, the founder refuses to start.
 #[tokio::test]
-async fn a_founder_refuses_an_address_of_another_group() {
+async fn a_founder_refuses_to_start_if_its_list_has_the_address_of_another_group() {
     let folder = tempfile::tempdir().unwrap();
     let other = tempfile::tempdir().unwrap();
     let found = addresses(2);
@@ -154,7 +154,7 @@ async fn a_founder_refuses_an_address_of_another_group() {
 /// Heartbeat and election timeout are settings of the group: with other ones, leases would expire while their holders
 /// still rely on them.
 #[tokio::test]
-async fn a_member_with_another_heartbeat_is_refused() {
+async fn a_member_with_a_different_heartbeat_interval_is_refused() {
     let mut trio = Trio::calm().await;
     let kept = Kept::write(&trio.client(0), "k").await;
     trio.stop(2).await;
@@ -242,7 +242,7 @@ async fn wiped(member: usize) {
 }
 
 #[tokio::test]
-async fn a_wiped_founder_is_refused() {
+async fn a_founder_that_restarts_with_a_wiped_data_folder_is_refused() {
     wiped(2).await;
 }
 
@@ -254,7 +254,7 @@ async fn the_first_founder_is_refused_after_a_wipe_and_founds_no_second_group() 
 
 /// Two wiped founders of three are a majority, but must not found a group while the third still has its data.
 #[tokio::test]
-async fn a_wiped_majority_founds_no_second_group() {
+async fn a_majority_of_founders_with_wiped_data_folders_forms_no_second_group() {
     let mut trio = Trio::start().await;
     let group = trio.group();
     let kept = Kept::write(&trio.client(0), "k").await;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 const TTL: Duration = Duration::from_secs(30);
 const PROMISED: Duration = Duration::from_millis(500);
-/// Before and after the holder has opened its watch.
+/// How long a lock is held before a test takes it away: once before the holder watches its key, and once after.
 const AGES: [Duration; 2] = [Duration::ZERO, Duration::from_secs(2)];
 
 async fn open(fake: &Fake) -> Session {
@@ -32,7 +32,7 @@ async fn a_revoked_lease_ends_the_work_and_the_session_within_half_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deleted_key_ends_its_lock_or_leadership_and_nothing_else() {
+async fn a_deleted_key_ends_its_lock_or_leadership_but_not_other_locks_of_the_session() {
     for age in AGES {
         let fake = Fake::new();
         let session = open(&fake).await;
@@ -54,7 +54,7 @@ async fn a_deleted_key_ends_its_lock_or_leadership_and_nothing_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deletion_is_noticed_after_an_outage_and_a_compaction() {
+async fn a_holder_notices_that_its_key_was_deleted_and_compacted_during_an_outage() {
     for age in AGES {
         let fake = Fake::new();
         let session = open(&fake).await;
@@ -140,9 +140,9 @@ async fn force_out_waits_until_the_holder_drops_its_guard_or_its_time_to_live_ha
     }
 }
 
-/// The holder keeps its guard. One call runs beside the first, and one is given the temporary lease of the first.
+/// The holder keeps its guard. Two calls force out its lease concurrently, and a third one the temporary lease.
 #[tokio::test(start_paused = true)]
-async fn further_calls_of_force_out_do_not_pass_the_lock_on_early() {
+async fn concurrent_calls_of_force_out_do_not_release_a_held_lock_before_its_ttl() {
     let fake = Fake::new();
     let (holder, waiter, operator) = (open(&fake).await, open(&fake).await, fake.client());
     let _lock = holder.lock("l").await.unwrap();
@@ -162,7 +162,7 @@ async fn further_calls_of_force_out_do_not_pass_the_lock_on_early() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn force_out_waits_for_a_lock_that_is_taken_meanwhile() {
+async fn force_out_also_waits_for_a_lock_that_the_holder_takes_during_the_call() {
     let fake = Fake::new();
     let (holder, operator) = (open(&fake).await, fake.client());
     let first = holder.lock("first").await.unwrap();

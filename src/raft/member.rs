@@ -80,7 +80,7 @@ pub(crate) struct RaftMember {
     tasks: JoinSet<()>,
 }
 
-/// The parts of a new member.
+/// The storage and the settings from which `RaftMember::start` builds a running member.
 #[derive(Debug)]
 pub(crate) struct MemberParts {
     pub(crate) identity: Identity,
@@ -95,7 +95,7 @@ pub(crate) struct MemberParts {
     pub(crate) bootstrap: BootstrapState,
     pub(crate) security: Security,
     pub(crate) level: LevelOption,
-    /// Whether to end sessions when their process seems to have ended.
+    /// Whether to end a client's session (a lease that it keeps renewing) early if its process seems to have exited.
     pub(crate) detects_exits: bool,
     pub(crate) exits: ProcessExits,
     pub(crate) traffic: Traffic,
@@ -103,7 +103,7 @@ pub(crate) struct MemberParts {
     pub(crate) log_dir: Option<PathBuf>,
     /// A request that takes at least this long is logged as slow.
     pub(crate) slow_request: Duration,
-    /// The name and the client addresses of this member. The id in it is ignored.
+    /// The display name and the client addresses of this member. `profile.id` is ignored.
     pub(crate) profile: MemberProfile,
 }
 
@@ -244,7 +244,7 @@ impl RaftMember {
         }
     }
 
-    /// Waits until this member leads. For a member that is the only one of its group.
+    /// Waits until this member leads. Use this only in a group of one member, where no other member can be elected.
     pub(crate) async fn leads(&self) -> Result<(), Error> {
         let (mut leadership, mut failed) = (self.context.leader.changes(), self.failed());
         let leads = select_biased! {

@@ -19,18 +19,18 @@
 //! | [`state`] | the applied state, the two threads that change it, and watches |
 //! | [`leadership`] | which member leads, early elections, and the hand-over |
 //! | [`leases`] | deadlines, renewals and expiry |
-//! | [`exits`] | ends the sessions of processes that have exited |
+//! | [`exits`] | ends the leases of client processes that have exited |
 //! | [`bootstrap`] | how a node gets its identity: it founds a group, or joins one |
 //! | [`membership`] | changes of the members |
-//! | [`levels`] | the format level of the group |
+//! | [`levels`] | the group's format level: which versions of the log and message formats its members may use |
 //! | [`space`] | the quota, and the limits of the history and of the log |
 //! | [`integrity`] | finds a state that differs from the group's or is damaged, and replaces it |
 //! | [`backup`] | makes and restores backups |
 //! | [`folders`] | the data folder and the log folder |
 //! | [`observation`] | status, health, events, metrics and traces |
 //!
-//! [`member`] builds the parts of these subjects from the [`mod@config`], and starts and ends their tasks. A task gets
-//! the [`replica`], and the parts of its own subject. The handlers of requests get all parts, as the [`context`].
+//! [`member`] builds all components from the [`mod@config`], and starts and ends their tasks. A task gets the shared
+//! [`replica`] (Raft and the state) and its own components. Request handlers get all components, as the [`context`].
 //!
 //! openraft is hidden inside this module. Its types are converted to our own versioned ones ([`mod@format`]) before
 //! they reach a disk or a socket, and never appear in the public API. So a new version of openraft is not a breaking
@@ -120,7 +120,7 @@ pub(crate) struct Peer {
     pub(crate) incarnation: u64,
 }
 
-/// The cause of an error, as openraft carries it.
+/// The underlying cause inside openraft's error types. Unlike a string, it keeps our own `Fault` or `Error` intact.
 #[derive(Clone, Debug)]
 pub(crate) enum Cause {
     /// Our own storage failed.

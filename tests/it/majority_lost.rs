@@ -14,7 +14,7 @@ use tokio::time::timeout;
 /// member. For each writer only the latest writes may be missing, without gaps, and no write that all members had
 /// applied.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_group_is_founded_from_the_last_member() {
+async fn a_new_group_restored_from_the_last_survivor_lacks_only_the_latest_writes() {
     let mut group = Group::new(3);
     group.order = "write 4";
     group.start();

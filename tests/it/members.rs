@@ -186,7 +186,7 @@ async fn a_member_whose_data_was_lost_is_replaced_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn repeated_joins_of_a_folder_add_one_member() {
+async fn joining_twice_with_the_same_data_folder_adds_only_one_member() {
     let trio = Trio::start().await;
     let newcomer = Newcomer::new();
     // The first join is cancelled before its reply, in most cases.

@@ -53,7 +53,7 @@ fn every_option() -> [Value; 3] {
 }
 
 #[test]
-fn every_option_means_the_same_as_a_variable_and_as_a_field_and_is_written_back() {
+fn every_option_parses_the_same_from_a_variable_and_from_json_and_serializes_back() {
     for file in every_option() {
         let options = parse(file.clone()).unwrap();
         assert_eq!(serde_json::to_value(&options).unwrap(), file);
@@ -67,7 +67,7 @@ fn every_option_means_the_same_as_a_variable_and_as_a_field_and_is_written_back(
 }
 
 #[test]
-fn every_option_reaches_the_builder() {
+fn every_option_configures_the_node_builder_like_its_builder_method() {
     let tls = Tls::new("ca.pem").identity("a.pem", "a.key").member_names(["a", "b"]);
     let expected = [
         Node::builder("data")
@@ -99,7 +99,7 @@ fn every_option_reaches_the_builder() {
 
 /// The page has a row for each option, and the defaults in it are those of the builder.
 #[test]
-fn the_page_has_every_option_with_its_default() {
+fn the_options_documentation_lists_every_option_with_the_builders_default() {
     let page = include_str!("../../docs/options.md");
     let all = parse(json!({ "?": 1 })).unwrap_err();
     let names: Vec<&str> = all.split('`').skip(3).step_by(2).collect();
@@ -122,7 +122,7 @@ fn the_page_has_every_option_with_its_default() {
 }
 
 #[test]
-fn values_as_people_write_them_mean_the_same_as_clean_ones() {
+fn values_with_other_quotes_spaces_case_or_units_parse_like_the_canonical_form() {
     let same: &[(&str, &str, &[&str])] = &[
         ("DATA_DIR", "My Data", &[" My Data\r", "\"My Data\"", "\u{feff}'My Data' ", "“My Data”"]),
         ("PLAINTEXT", "true", &["TRUE", "Yes\r\n", "\"on\"", "1"]),
@@ -153,7 +153,7 @@ fn values_as_people_write_them_mean_the_same_as_clean_ones() {
 }
 
 #[test]
-fn an_empty_value_is_unset_and_a_later_value_counts() {
+fn an_empty_value_means_unset_and_the_last_of_repeated_variables_wins() {
     for empty in ["", " ", "\r", "\"\"", "' '", "\u{feff}"] {
         let names = ["DATA_DIR", "FORM", "JOIN", "CERT", "HEARTBEAT", "QUOTA", "SOLO", "LISTEN"];
         assert_eq!(read(&names.map(|name| (name, empty))).unwrap(), NodeOptions::default());
@@ -226,7 +226,7 @@ fn a_file_with_an_unknown_field_or_a_wrong_type_is_refused() {
 }
 
 #[test]
-fn an_error_shows_neither_a_key_nor_a_password() {
+fn an_option_error_reveals_neither_a_private_key_nor_a_password() {
     let key = "-----BEGIN PRIVATE KEY-----\nsecret\n-----END PRIVATE KEY-----";
     let said = bad_option(read(&[("KEY", key)]), &["QUORATE_KEY", "write the path"]);
     assert!(!said.contains("secret"), "{said}");
@@ -254,7 +254,7 @@ fn options_that_exclude_each_other_are_refused() {
 }
 
 #[tokio::test]
-async fn a_start_names_the_missing_option_and_creates_nothing() {
+async fn a_start_without_a_required_option_names_it_and_creates_no_data_folder() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     bad_option(one("SOLO", "true").start().await, &["QUORATE_DATA_DIR is not set"]);

@@ -77,7 +77,7 @@ async fn without_a_majority_errors_name_the_missing_leader_and_members() {
 
 /// The new group has one of the three addresses, and the other two refuse connections.
 #[tokio::test(flavor = "multi_thread")]
-async fn recipes_end_when_another_group_has_replaced_theirs_at_one_address() {
+async fn elections_configs_mirrors_and_registrations_fail_if_their_group_is_replaced() {
     let mut group = Nodes::start(3).await;
     let client = Client::connect(group.addresses.clone()).await.unwrap();
     let session = client.session(Duration::from_secs(5)).await.unwrap();

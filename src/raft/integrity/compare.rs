@@ -1,5 +1,5 @@
 //! Compares the states of the members. Every few seconds each member asks all others for their hash checkpoints (the
-//! hashes of their states at certain log indexes), and judges its own state. A member that differs from a majority
+//! hashes of their states at certain log indexes), and checks its own state. A member that differs from a majority
 //! marks its data folder as untrusted.
 //!
 //! ```text
@@ -46,7 +46,7 @@ use tokio::time::{Instant, timeout};
 /// How often members compare, in heartbeats: every 4 s with the default.
 const EVERY_HEARTBEATS: u32 = 20;
 
-/// The latest results of comparing this member with the others.
+/// The latest results of comparing this member's state and storage quota with those of the other members.
 #[derive(Debug)]
 pub(crate) struct Comparison {
     replica: Arc<Replica>,
@@ -74,7 +74,7 @@ impl Comparison {
         report
     }
 
-    /// The log index at which the members have different states and no majority has the same one.
+    /// The log index at which the members' states differ with no majority for any of them, if that is the last verdict.
     pub(crate) fn states_differ_at(&self) -> Option<u64> {
         match *self.verdict.borrow() {
             Verdict::Undecided { index } => Some(index),
@@ -123,8 +123,8 @@ pub(crate) async fn compare(comparison: Arc<Comparison>, refusals: Refusals, log
     }
 }
 
-/// Updates `different`, the members whose quota is not `own`. Returns true if the map has changed and is not empty. A
-/// member that does not answer keeps its entry.
+/// Updates `different`, which holds the storage quota of each member whose quota is not `own`. Returns true if the map
+/// has changed and is not empty. A member that does not answer keeps its entry.
 fn note_quotas(
     own: u64,
     reports: &BTreeMap<u64, HashReport>,
@@ -179,8 +179,8 @@ async fn mark(replica: &Replica, why: DistrustReason, membership: &Membership) -
     }
 }
 
-/// Logs a new verdict about other members. A verdict that repeats the previous one, even at another index, is not
-/// logged again.
+/// Stores the result of a comparison, and logs it if states differ. A result that repeats the previous one, even at
+/// another log index, is not logged again.
 fn tell(comparison: &Comparison, verdict: Verdict) {
     if verdict == Verdict::Unknown {
         return;

@@ -19,9 +19,9 @@ use crate::raft::state::State;
 use std::collections::BTreeSet;
 
 impl State {
-    /// Handles a fault that was found while all rows were read: stops this member, with one exception. If the fault is
-    /// damage to rows, and the group would have no majority without the members in `without`, it is only logged.
-    /// `without` lists this member, and any other member that is known to be unable to vote.
+    /// Stops this member because of a fault that was found while all rows were read. Exception: damaged rows are only
+    /// logged if the group would have no majority without the members in `without`. `without` lists this member, and
+    /// any other member that is known to be unable to vote.
     ///
     /// The voters are taken from the current membership, not from the rows that were read: those rows can be from a
     /// time when the group had more voters.
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn members_can_be_spared_if_the_others_are_a_majority() {
+    fn members_may_stop_only_if_the_remaining_voters_are_a_majority() {
         let spared = |without: &[u64]| {
             [1, 2, 3, 4, 5].map(|voters| can_be_spared(&members(&[voters]), without))
         };

@@ -9,7 +9,7 @@
 //!
 //! If a page changes on the disk, rows can become unreachable. A read of such a row reports a missing key, and no
 //! checksum fails. Only a scan of all rows finds this damage ([`FullScan`]). Small states are scanned at each start.
-//! This task is for large ones, and for members that run for long.
+//! This task is for large ones, and for members that are rarely restarted.
 //!
 //! Invariants
 //! - Damaged rows stop the member only if the scanned file is still in use, and the other voters are a majority without
@@ -42,8 +42,8 @@ const PIECE_BYTES: usize = 256 << 10;
 /// The rate of a scan. At this rate a state of 8 GiB, the largest default quota, takes four minutes. Large values are
 /// read twice, so a state that consists of them takes eight minutes.
 const BYTES_PER_SECOND: NonZeroU64 = NonZeroU64::new(32 << 20).expect("it is more than nothing");
-/// How many bytes the file may grow during a scan before the scan is cancelled. A large file may grow by a quarter of
-/// its size instead, if that is more. Neither limit may exceed a quarter of the free space.
+/// A scan is cancelled if the LMDB file grows by more than this many bytes during it. A large file may grow by a
+/// quarter of its size instead, if that is more. Neither limit may exceed a quarter of the free space.
 const GROWTH: u64 = 1 << 30;
 
 /// The timing and the limits of scans.
@@ -65,7 +65,7 @@ impl ScanLimits {
         growth: GROWTH,
     };
 
-    /// Short times, because a simulation covers only minutes.
+    /// The limits in simulation tests. The pauses are short, because a simulation covers only minutes.
     #[cfg(feature = "sim")]
     const SIMULATED: Self = Self {
         every: Duration::from_secs(4),
@@ -110,7 +110,7 @@ pub(crate) async fn scan_periodically(state: Arc<State>, node: u64) {
                 );
                 false
             }
-            // Too many read transactions are open.
+            // The scan could not run, because too many LMDB read transactions are open. That is not damage.
             Err(fault) if fault.reason() == &Reason::TooManyRequests => false,
             Err(fault) => {
                 state.report_damage(fault, &[node]);
@@ -162,14 +162,14 @@ impl State {
         self.scan_requested.notify_one();
     }
 
-    /// A view of all flushed rows, and the size of their file.
+    /// A read transaction on the rows that have been written to the LMDB file, and the size of that file in bytes.
     async fn rows(self: &Arc<Self>) -> Result<(View, u64), Fault> {
         let view = self.flushed_view().await?;
         let bytes = view.store().bytes()?;
         Ok((view, bytes))
     }
 
-    /// Scans all rows.
+    /// Checks all rows of `view` in rate-limited steps. `before` is the size of the LMDB file when the scan begins.
     async fn scan_rows(
         self: &Arc<Self>,
         (view, before): (View, u64),
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn several_requests_for_a_scan_are_remembered_as_one() {
+    async fn several_pending_scan_requests_wake_the_scan_task_only_once() {
         let folder = tempfile::tempdir().unwrap();
         let state = State::open_unsynced(folder.path());
         state.request_scan();

@@ -70,7 +70,7 @@ pub(crate) struct HashReport {
     pub(crate) format: u8,
     /// The checkpoints, in no particular order. A log index can occur more than once.
     pub(crate) checkpoints: Vec<HashCheckpoint>,
-    /// The storage quota that the reporting member would set if it were the leader, in bytes. This field must be
+    /// The reporting member's configured storage quota, which applies while it leads, in bytes. This field must be
     /// encoded last, because older versions of quorate send reports without it.
     pub(crate) quota: Option<u64>,
 }
@@ -98,9 +98,9 @@ pub(crate) enum Verdict {
     Equal,
     /// Members differ, and no hash has a majority.
     Undecided { index: u64 },
-    /// This member has the hash of the majority, and `nodes` have other ones.
+    /// This member has the same hash as a majority, and the members in `nodes` have different hashes.
     Others { index: u64, nodes: BTreeSet<u64> },
-    /// A majority has another hash than this member: this member has diverged.
+    /// This member's hash differs from that of a majority: this member has diverged.
     OwnFault { index: u64, own: u128, others: u128 },
 }
 
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_with_another_hash_than_the_majority_has_diverged() {
+    fn a_member_whose_hash_differs_from_the_majority_has_diverged() {
         let fault = Verdict::OwnFault { index: 16, own: 1, others: 2 };
         assert_eq!(compared(3, &[(16, 1)], &[(2, &[(16, 2)]), (3, &[(16, 2)])]), fault);
         let five = [(2, &[(16, 2)][..]), (3, &[(16, 2)]), (4, &[(16, 2)]), (5, &[(16, 1)])];
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_counts_voters_that_do_not_answer() {
+    fn a_hash_needs_a_majority_of_all_voters_including_those_that_do_not_answer() {
         let undecided = Verdict::Undecided { index: 16 };
         assert_eq!(compared(2, &[(16, 1)], &[(2, &[(16, 2)])]), undecided);
         assert_eq!(
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_index_decides_if_a_newer_one_cannot() {
+    fn an_older_checkpoint_gives_the_verdict_if_no_newer_one_has_a_majority() {
         let own = [(16, 1), (32, 5), (48, 6)];
         let found = compared(3, &own, &[(2, &[(16, 2), (32, 7)]), (3, &[(16, 2)])]);
         assert_eq!(found, Verdict::OwnFault { index: 16, own: 1, others: 2 });
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn checkpoints_cover_lagging_members_of_a_busy_group() {
+    fn a_report_has_the_last_64_fine_and_coarse_checkpoints_and_the_current_hash() {
         let mut checkpoints = HashCheckpoints::default();
         let mark = |index: u64| HashCheckpoint { index, hash: u128::from(index) };
         let all: Vec<_> =
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_report_are_golden() {
+    fn a_report_encodes_to_the_expected_bytes_with_and_without_a_quota() {
         let golden: &[u8] = &[
             4, 0, 0, 0, 1, // format, one checkpoint
             0, 0, 0, 0, 0, 0, 0, 16, // index

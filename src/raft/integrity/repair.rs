@@ -116,7 +116,7 @@ impl DistrustReason {
     }
 }
 
-/// The next step if no member hands out its state.
+/// The advice to the operator, in messages, for the case that no other member sends its state.
 const IF_NO_SOURCE: &str = "If no other member runs, start one. If none has its data any more, make a new group from a backup";
 
 /// The time limit for closing the tables of a damaged state.
@@ -215,7 +215,7 @@ pub(crate) fn with_repair_advice(error: &Error) -> Error {
     Reason::Corrupt { detail }.into()
 }
 
-/// A data folder whose state has to be repaired before the node starts.
+/// The pending repair of a data folder whose state is marked as untrusted. It must run before the node starts.
 #[derive(Debug)]
 pub(crate) struct StateRepair {
     generations: Generations,
@@ -230,7 +230,7 @@ pub(crate) struct RepairClient {
     pub(crate) identity: Identity,
     pub(crate) timing: Timing,
     pub(crate) security: Security,
-    /// Addresses of members, as passed to the start of this node.
+    /// The addresses of members that the application passed when it started this node.
     pub(crate) seeds: Vec<String>,
     pub(crate) awaited: Awaited,
 }
@@ -338,7 +338,7 @@ impl StateRepair {
         }
     }
 
-    /// Whether all rows of the state have correct checksums and add up to its hash.
+    /// Whether all rows of the state have correct checksums, and the hash computed from them equals the stored hash.
     async fn is_whole(&self) -> Result<bool, Error> {
         let (path, map_bytes) = (self.generations.current(), self.map_bytes);
         let looked = run_blocking(move || {
@@ -392,7 +392,7 @@ impl StateRepair {
         // Before the transfer, check that the log can continue from `at`. A useless transfer would be costly: it can be
         // gigabytes, and slows the other member down.
         cut_for(log, at)?;
-        // The draft receives the new state. Creating it opens an LMDB environment, which a failed check would waste.
+        // The draft is the new LMDB file that receives the state. Create it only now: a failed check would waste it.
         let draft = Draft::beside(&self.generations, self.map_bytes)?;
         let loaded = pull(&mut client, transfer, draft).await?;
         if loaded.view()?.applied().map(log_id) != Some(at) {
@@ -443,7 +443,7 @@ impl RepairClient {
     }
 }
 
-/// Pulls the state of a member that has begun a transfer, and verifies it.
+/// Fetches the other member's state chunk by chunk into `draft`, and verifies it. `transfer` must have been begun.
 async fn pull(client: &mut PeerClient, transfer: u64, mut draft: Draft) -> Result<Loaded, Refused> {
     let mut offset = 0u64;
     loop {
@@ -462,7 +462,7 @@ async fn call(client: &mut PeerClient, method: u16, body: Bytes) -> Result<Bytes
     client.call(method, body, CHUNK_TIMEOUT).await.map_err(Refused::Now)
 }
 
-/// Truncates the entries that contradict a state at `at`. Fails if the log cannot continue from that state.
+/// Truncates the entries that conflict with a state whose last entry is `at`. Fails if the log cannot continue from it.
 async fn fit(log: &LogStore, at: LogId) -> Result<(), Refused> {
     let Some(Cut { kept }) = cut_for(log, at)? else { return Ok(()) };
     let cut = log.clone().truncate_after(kept).await;
@@ -471,13 +471,13 @@ async fn fit(log: &LogStore, at: LogId) -> Result<(), Refused> {
     Ok(())
 }
 
-/// The entries after `kept` contradict the state, and have to be truncated.
+/// A required truncation of the log: the entries after `kept` conflict with the fetched state.
 #[derive(Debug)]
 struct Cut {
     kept: Option<LogId>,
 }
 
-/// Returns what has to be truncated so that the log continues from a state at `at`. Changes nothing.
+/// Finds the truncation, if any, that lets the log continue from a state whose last entry is `at`. Changes nothing.
 fn cut_for(log: &LogStore, at: LogId) -> Result<Option<Cut>, Refused> {
     let (purged, last) = log.ends();
     if purged.is_some_and(|purged| purged.index > at.index) {
@@ -513,14 +513,14 @@ async fn raise_vote(log: &LogStore, at: LogId) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The id of the last known entry before `index`.
+/// The id of the log's last entry before `index`. The last purged entry counts too.
 fn before(log: &LogStore, index: u64) -> Result<Option<LogId>, Fault> {
     let (_, Some(last)) = log.ends() else { return Ok(None) };
     let Some(below) = index.checked_sub(1) else { return Ok(None) };
     log.id_at(below.min(last.index))
 }
 
-/// Whether the group has removed this member.
+/// Whether `error`, the answer of another member, says that the group has removed this member.
 fn is_gone(error: &Error, requester: &RepairClient) -> bool {
     matches!(error.reason(), Reason::MemberRemoved { node } if node.get() == requester.identity.node)
 }

@@ -45,7 +45,7 @@ pub(crate) struct RepairSources(Mutex<Option<HashMap<u64, RepairSource>>>);
 struct RepairSource {
     /// The number that the repairing member has given to this transfer.
     transfer: u64,
-    /// `None` while a chunk is being read.
+    /// Reads the copy of the state. `None` while a request has taken the reader out to read a chunk.
     reader: Option<SnapshotReader>,
     sent: u64,
     under_way: TransferLimit,
@@ -65,7 +65,7 @@ impl RepairSources {
         self.0.lock().ignore_poison()
     }
 
-    /// Begins to send what `reader` reads to member `to`.
+    /// Registers `reader` as the source from which member `to` pulls its chunks. Replaces that member's earlier source.
     pub(crate) fn begin(
         &self,
         to: u64,
@@ -245,7 +245,7 @@ mod tests {
 
     /// LMDB reuses no pages during a transfer, so writes could fill the disk if the transfer were not cancelled.
     #[tokio::test]
-    async fn a_transfer_is_cancelled_when_the_file_grows_too_much_and_its_pages_are_reused() {
+    async fn transfers_are_cancelled_while_the_file_grows_and_succeed_once_pages_are_reused() {
         let folder = tempfile::tempdir().unwrap();
         let state = filled(folder.path());
         *state.pretended.lock().unwrap() = Some(DiskSpace { all: 1 << 30, left: 4 << 20 });
@@ -271,14 +271,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_member_that_has_applied_no_entry_is_no_repair_source() {
+    async fn a_member_that_has_applied_no_entry_offers_no_state_for_a_repair() {
         let folder = tempfile::tempdir().unwrap();
         let state = State::open_unsynced(folder.path());
         assert_eq!(state.begin_repair_source(2, 7).await.unwrap(), None);
         assert!(is_malformed(&next(&state, 2, 7, 0)));
     }
 
-    /// The limits are needed because each repair source keeps LMDB from reusing pages, which makes the file grow.
+    /// Sources are limited because each repair source keeps LMDB from reusing pages, which makes the file grow.
     #[tokio::test]
     async fn repair_sources_are_limited_and_idle_ones_are_dropped() {
         let folder = tempfile::tempdir().unwrap();

@@ -9,8 +9,8 @@
 //!                 for one election timeout, pre-vote while no member leads ◀─ give way to voters with lower ids
 //! ```
 //!
-//! The probe is a handshake, because a proxy accepts connections also for a process that has ended. It finds a leader
-//! that still sends heartbeats behind a closed port too: no follower can forward a request to such a leader.
+//! The probe is a full handshake, because a proxy accepts connections even if the process behind it has ended. A leader
+//! that sends heartbeats but accepts no connections also fails the probe: no follower can forward a request to it.
 //!
 //! A voter refuses votes and pre-votes for some time after it has heard from the leader: this is the leader's *Raft
 //! lease*. So a pre-vote does not disturb a working leader. It succeeds early only if each voter of a majority has
@@ -40,8 +40,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 /// Voters ask for votes in the order of their ids, `heartbeat / TURN_PART` apart. If two voters asked at the same time,
 /// the second could depose the first.
 const TURN_PART: u32 = 10;
-/// The pause between two pre-votes begins at `heartbeat / FIRST_PAUSE_PART`, because the other voters notice an exit
-/// within milliseconds. It doubles up to `heartbeat / LAST_PAUSE_PART`.
+/// The pause between two pre-votes begins at `heartbeat / FIRST_PAUSE_PART`, because the other voters notice within
+/// milliseconds that the leader's process has exited. The pause doubles up to `heartbeat / LAST_PAUSE_PART`.
 const FIRST_PAUSE_PART: u32 = 50;
 const LAST_PAUSE_PART: u32 = 8;
 
@@ -53,7 +53,7 @@ struct LostLeader {
     noticed: Instant,
 }
 
-/// Campaigns after the start, and again whenever the leader is unreachable.
+/// The background task that asks for votes after this member's start, and again whenever the leader is unreachable.
 pub(crate) async fn elect_early(replica: Arc<Replica>, exits: ProcessExits) {
     let mut last: Option<LostLeader> = None;
     loop {
@@ -76,7 +76,7 @@ pub(crate) async fn elect_early(replica: Arc<Replica>, exits: ProcessExits) {
 }
 
 /// Waits until the leader is unreachable and this member is a voter. `last` is the previous result. Its leader is not
-/// probed again for two election timeouts, so that campaigns against a leader that the others reach have pauses.
+/// probed for two election timeouts, or this member would campaign nonstop against a leader that the others reach.
 async fn next_loss(
     replica: &Replica,
     exits: &ProcessExits,
@@ -104,7 +104,7 @@ async fn next_loss(
         }
         let again = async move {
             if is_disconnected {
-                // One probe can miss an exit, because a process may close its port some time after its connections.
+                // Probe again soon: an exiting leader may close its port some time after its connections.
                 return sleep_until(began + heartbeat / 4).await;
             }
             if is_requested {
@@ -133,7 +133,7 @@ async fn is_unreachable(replica: &Replica, leadership: &LeadershipTerm) -> bool 
     let Some(address) = &leadership.address else { return false };
     let handshake = identify(address, &replica.security, Levels::ALL);
     match timeout(replica.timing.patience(), handshake).await {
-        // A node that starts or shuts down does not answer with its id.
+        // A node that is starting or shutting down answers without its id, and so counts as unreachable.
         Ok(Ok((_, callee))) => Some(callee.node) != leadership.leader,
         Ok(Err(error)) if is_own_shortage(&error) => false,
         Ok(Err(error)) => matches!(error.reason(), Reason::Unreachable { .. }),

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// How many times per heartbeat the leader checks whether a successor has caught up. The checks are frequent because a
 /// follower usually needs only a round trip, and because during a shutdown all writes wait for the hand-over.
 const LOOKS_PER_HEARTBEAT: u32 = 50;
-/// After a hand-over because of its disk, a member makes no second one for this many heartbeats. Otherwise the
+/// After a hand-over for a stalled disk, a member waits this many heartbeats before it makes another one. Otherwise the
 /// leadership could circulate among members whose disks all stall now and then.
 const STALL_PAUSE_HEARTBEATS: u32 = 100;
 
@@ -85,7 +85,7 @@ pub(crate) async fn before_shutdown(replica: &Replica, admission: &Admission) {
     }
 }
 
-/// Hands the leadership to the member `to`, and waits until that member leads. Only on the leader.
+/// Hands the leadership to the member `to`, and waits until that member leads. Call this only on the leader.
 pub(crate) async fn move_leader(replica: &Replica, to: NodeId) -> Result<Response, Error> {
     let (own, asked, successor) = (replica.identity.node, Instant::now(), to.get());
     if replica.read_index.confirm().await?.node != own {
@@ -114,7 +114,7 @@ pub(crate) async fn move_leader(replica: &Replica, to: NodeId) -> Result<Respons
     let replaced = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != own));
     match timeout(replica.timing.patience(), replaced).await {
         Ok(Ok(now)) if now.leader == Some(successor) => Ok(Response::MoveLeader),
-        // This error is retryable, so the gateway repeats the request at the next leader.
+        // This error is retryable, so the request is sent again to the next leader.
         _ => Err(Reason::LeaderChanged.into()),
     }
 }
@@ -160,7 +160,7 @@ pub(crate) struct StallGuard {
 }
 
 impl StallGuard {
-    /// Call this with every heartbeat.
+    /// Begins a hand-over if this leader's disk has stalled and a successor is ready. Call this once per heartbeat.
     pub(crate) async fn check(&mut self, replica: &Replica) {
         let heartbeat = replica.timing.heartbeat;
         let pause = heartbeat * STALL_PAUSE_HEARTBEATS;

@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 type Raft = openraft::Raft<Types, StateMachine>;
 type SnapshotOf = openraft::alias::SnapshotOf<Types, SnapshotData>;
 
-/// The reachable members, by id. Messages are function calls.
+/// A fake network: the reachable members, by id. Sending a message calls the receiver's method directly.
 #[derive(Clone, Default)]
 struct Router(Arc<Mutex<BTreeMap<u64, Raft>>>);
 
@@ -181,8 +181,8 @@ async fn until(what: &str, mut is_done: impl FnMut() -> bool) {
     }
 }
 
-/// Runs the scenario. Returns, for each member, the values of the two keys that were written before and after the loss
-/// of power.
+/// Runs the scenario. With `restore`, the restarted leader resumes its term. Returns, for each member, the values of
+/// the two keys that were written before and after the loss of power.
 async fn run(restore: bool) -> Vec<[Option<String>; 2]> {
     let folder = tempfile::tempdir().unwrap();
     let router = Router::default();
@@ -234,7 +234,7 @@ async fn an_acknowledged_write_survives_a_power_loss_of_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_disagree_if_the_leader_resumes_its_term() {
+async fn members_diverge_if_the_leader_resumes_its_term_after_a_power_loss() {
     let values = run(true).await;
     let first = &values[0];
     assert!(

@@ -40,7 +40,7 @@ use tokio::time::{Instant, sleep, timeout};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeadershipTerm {
     pub(crate) term: u64,
-    /// `None` if there is no sign of the last leader any more.
+    /// The leader's member id. `None` if no leader is known, or if two election timeouts have passed without a sign.
     pub(crate) leader: Option<u64>,
     pub(crate) address: Option<Arc<str>>,
     /// Whether this member leads. If a majority stops answering this member, `is_me` stays true and `leader` becomes
@@ -79,7 +79,7 @@ pub(crate) struct LeaderTracker {
     heard_from_leader: Notify,
     /// Notified when this member should check whether it can still connect to the leader.
     probe_requested: Notify,
-    /// Since when the leader has answered this member's renewals only through other members.
+    /// Since when this member's lease renewals have reached the leader only through other members, and not directly.
     relayed_since: Mutex<Option<Instant>>,
     /// The latest term whose leader has begun to hand the leadership over.
     handed_over: AtomicU64,
@@ -165,18 +165,18 @@ impl LeaderTracker {
         self.unreachable.load(Ordering::Relaxed) == term
     }
 
-    /// Requests a check whether this member can still connect to the leader. If it cannot, it starts an election.
+    /// Asks a background task to try to connect to the leader. If the connection fails, the task starts an election.
     pub(crate) fn request_probe(&self) {
         self.probe_requested.notify_one();
     }
 
-    /// Records that the leader has answered a renewal, either directly or through another member.
+    /// Records that the leader has answered a lease renewal: through another member if `is_relayed`, or else directly.
     pub(crate) fn note_renewal(&self, is_relayed: bool) {
         let mut since = self.relayed_since.lock().ignore_poison();
         *since = is_relayed.then(|| since.unwrap_or_else(Instant::now));
     }
 
-    /// For how long the leader has answered this member's renewals only through other members.
+    /// For how long this member's lease renewals have reached the leader only through other members, and not directly.
     pub(crate) fn relayed_for(&self) -> Duration {
         let since = self.relayed_since.lock().ignore_poison();
         since.map_or(Duration::ZERO, |since| since.elapsed())
@@ -228,8 +228,8 @@ impl LeaderTracker {
 
     /// Records a message of the leader of a term.
     pub(crate) fn note_message(&self, leader: u64, term: u64) {
-        // A member that has voted in a later term rejects the message, so it confirms no renewal. Such messages arrive
-        // when the host of an earlier leader is connected again.
+        // A member that has voted in a later term rejects the message, so the sender cannot use the answer to renew a
+        // lease. Such messages arrive when the host of an earlier leader is reconnected.
         if term >= self.published.borrow().term {
             self.signs.note(term);
         }
@@ -302,7 +302,7 @@ impl LeaderTracker {
     }
 }
 
-/// Publishes each change of the leader.
+/// The background task that publishes each change of the leader, and reports no leader when its signs have stopped.
 pub(crate) async fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) {
     let mut changes = raft.server_metrics();
     let (limit, heartbeat) = (leader.timing.election_max(), leader.timing.heartbeat);
@@ -424,7 +424,7 @@ mod tests {
     /// If a follower passed on the leader's error unchanged, the client would believe that the follower was removed or
     /// shut down, and give up.
     #[test]
-    fn the_end_of_a_leader_becomes_a_retryable_error() {
+    fn the_error_of_a_stopped_or_removed_leader_becomes_retryable_for_the_client() {
         let removed = |node: u64| Error::from(Reason::MemberRemoved { node: node.into() });
         assert_eq!(*convert_leader_error(1, removed(2)).reason(), Reason::NoLeader);
         assert_eq!(*convert_leader_error(1, removed(1)).reason(), *removed(1).reason());
@@ -446,9 +446,9 @@ mod tests {
         assert_eq!(*convert_leader_error(1, refused).reason(), Reason::NoSpace);
     }
 
-    /// Otherwise the next leader would let the sessions of a host that is cut off last longer than their time to live.
+    /// If it were recorded, the next leader would assume a recent renewal, and leases would outlast their time to live.
     #[tokio::test(start_paused = true)]
-    async fn a_message_of_a_replaced_leader_is_not_recorded_as_a_confirmation() {
+    async fn a_message_from_an_earlier_term_is_not_recorded_as_a_sign_of_its_leader() {
         let identity = Identity { group: 1, node: 1, incarnation: 1 };
         let tracker = LeaderTracker::new(identity, Timing::default(), Security::Loopback);
         tracker.publish_for_test(LeadershipTerm { term: 4, ..LeadershipTerm::default() });
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leadership_lasts_while_a_majority_is_silent_for_a_moment() {
+    fn a_leadership_is_interrupted_by_a_new_term_but_not_by_a_silent_majority() {
         let leads = LeadershipTerm { term: 3, leader: Some(1), address: None, is_me: true };
         let unanswered = LeadershipTerm { leader: None, ..leads.clone() };
         assert!(leads.has_lasted_since(&unanswered) && unanswered.has_lasted_since(&leads));

@@ -8,10 +8,10 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A clock that stops unless [`run_for`](Self::run_for) is called regularly. Its readings count from its creation.
+/// A clock that stops unless [`run_for`](Self::run_for) is called regularly. It shows the time that it has run.
 #[derive(Debug)]
 pub(super) struct LeaseClock {
-    /// The reading at `since`.
+    /// The time that the clock showed at the instant `since`.
     reading: Duration,
     since: Instant,
     /// For how long the clock runs after `since`.
@@ -19,7 +19,7 @@ pub(super) struct LeaseClock {
 }
 
 impl LeaseClock {
-    /// Creates a clock that has stopped.
+    /// Creates a clock that shows zero and is not running.
     pub(super) fn new() -> Self {
         Self { reading: Duration::ZERO, since: Instant::now(), runs_for: Duration::ZERO }
     }

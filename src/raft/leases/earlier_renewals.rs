@@ -4,19 +4,17 @@
 //! A leader acknowledges a renewal only after a quorum has confirmed its leadership. The new leader asks each member of
 //! a quorum when it last heard from an earlier leader. At least one of them was also in the quorum for the last
 //! renewal, and a member that has voted in the new term no longer confirms an earlier leader. So the last renewal is no
-//! later than the most recent time that they report:
+//! later than the most recent time that they report.
 //!
-//! ```text
-//! host of the old leader cut off         this member leads              a session of 5 s ends
-//!  ├── the last member to hear from it ──── asks a quorum: 1.1 s ago ──── 3.9 s later ─┤
-//! ```
+//! For example, the old leader's host is cut off, and the new leader learns that the members of a quorum last heard
+//! from the old leader 1.1 s ago. A session with a time to live of 5 s then ends 3.9 s later, unless it is renewed.
 //!
 //! So if a client is cut off together with the old leader, its sessions end after their time to live. If the new leader
 //! restarted their time to live instead, they could last twice as long.
 //!
-//! That holds only after an ordinary election. After a longer time without a leader, the group has had no majority, and
-//! running clients could not renew their sessions either. The new leader then subtracts nothing, so that they can
-//! replace their keys before these expire.
+//! The new leader shortens sessions only after an election of normal length. A longer time without a leader means that
+//! the group had no majority, so running clients could not renew either. Each session then keeps its full time to live,
+//! so that its client can replace the session's keys before they expire.
 
 use crate::api::level::Level;
 use crate::codec::layout::Layout;

@@ -72,7 +72,7 @@ async fn begin_lease_term(replica: &Replica, term: u64) -> bool {
     }
 }
 
-/// Lets time pass for the leases as long as a majority answers. Never completes.
+/// Keeps the clock that measures lease deadlines running while a majority answers this leader. Never returns.
 async fn run_lease_clock(replica: &Replica, term: u64) {
     let (heartbeat, metrics) = (replica.timing.heartbeat, replica.raft.metrics());
     let mut last = None;
@@ -82,9 +82,9 @@ async fn run_lease_clock(replica: &Replica, term: u64) {
             let mut voters = metrics.membership_config.membership().voter_ids();
             (metrics.last_quorum_acked, voters.all(|voter| voter == replica.identity.node))
         };
-        // Look for new answers, and not at their age: with a slow disk or network, each answer is old when it arrives.
+        // Check whether a quorum has answered again, not how recently: with a slow disk or network every answer is old.
         let has_majority = last.replace(answered) != Some(answered) || is_alone;
-        // The injected bug needs a leader that is cut off and still finds leases due.
+        // With the bug that tests inject, the clock also runs without a majority, so a cut-off leader expires leases.
         if has_majority || bug(Bug::ExpireOutlivesTerm) {
             replica.state.lessor.run_clock(term, heartbeat * 2);
         }
@@ -92,7 +92,7 @@ async fn run_lease_clock(replica: &Replica, term: u64) {
     }
 }
 
-/// Proposes to expire the leases that are due.
+/// The background task that proposes an `Expire` command for the leases whose deadlines have passed.
 pub(crate) async fn expire(replica: Arc<Replica>) {
     loop {
         let (deciding_term, leases) = replica.state.lessor.due().await;

@@ -27,7 +27,7 @@ impl LastSigns {
         Self { started: Instant::now(), terms: Mutex::default() }
     }
 
-    /// Records that this member may confirm the leader of `term` now.
+    /// Records the current time as the last sign of the leader of `term`.
     pub(crate) fn note(&self, term: u64) {
         let now = Instant::now();
         let mut terms = self.terms.lock().ignore_poison();
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_leaders_of_earlier_terms_count_and_the_oldest_records_are_merged() {
+    async fn silence_is_measured_from_earlier_terms_only_and_the_oldest_terms_are_merged() {
         let signs = LastSigns::new();
         let second = Duration::from_secs(1);
         tokio::time::advance(second).await;

@@ -64,7 +64,7 @@ pub(crate) struct Binding {
     pub(crate) term: u64,
 }
 
-/// A new leader subtracts at most this from a session's time to live.
+/// The most that a new leader subtracts from a session's time to live for the time without renewals before it led.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The most lease ids in one log message.
 const LOGGED_AT_ONCE: usize = 100;
@@ -74,18 +74,18 @@ struct TermLeases {
     term: u64,
     clock: LeaseClock,
     leases: HashMap<LeaseId, Deadline>,
-    /// The leases without a pending expiry, ordered by their `Deadline::due`.
+    /// The leases ordered by their `Deadline::due`, except those whose expiry is being proposed right now.
     due: BTreeSet<(Duration, LeaseId)>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Deadline {
     ttl: Duration,
-    /// A reading of `TermLeases::clock`.
+    /// When the lease expires, as a time on `TermLeases::clock`.
     due: Duration,
     /// Whether this leader has granted or renewed the lease.
     is_renewed: bool,
-    /// The lease ends when this connection of a remote client closes.
+    /// The id of the remote client's connection to which the lease is bound. The lease ends when it closes.
     connection: Option<u64>,
     /// The highest [`Binding::number`] among the renewals of this lease in this term.
     renewal: u64,
@@ -111,7 +111,7 @@ impl Lessor {
         let clock = LeaseClock::new();
         let mut begun = TermLeases { term, clock, leases: HashMap::new(), due: BTreeSet::new() };
         for (id, ttl) in leases {
-            // The injected bug shortens the time to live.
+            // Only the bug that tests inject shortens the time to live.
             let left = if bug(Bug::NewLeaderShortensLeases) { ttl / 8 } else { ttl };
             begun.put(id, Deadline::new(ttl, later(Duration::ZERO, left)));
         }
@@ -119,13 +119,13 @@ impl Lessor {
         self.changed.notify_one();
     }
 
-    /// Lets time pass for the leases during the next `span`. Call this whenever a majority has answered.
+    /// Lets the clock of the leases run for `span` from now. Call this whenever a majority has answered the leader.
     pub(crate) fn run_clock(&self, term: u64, span: Duration) {
         self.change(term, |term_leases| term_leases.clock.run_for(span));
     }
 
-    /// Leaves each session that this leader has not renewed at most its time to live minus `none_for`. At least
-    /// `none_for` must have passed since an earlier leader last acknowledged a renewal. That makes it safe: a session
+    /// Caps the remaining time of each session that this leader has not renewed at its time to live minus `none_for`.
+    /// No earlier leader may have acknowledged a renewal within the last `none_for`. The cap is then safe: a session
     /// relies on its lease only for one time to live after the last acknowledged renewal.
     pub(crate) fn shorten_sessions(
         &self,
@@ -339,7 +339,7 @@ impl TermLeases {
         self.due.insert((lease.due, id));
     }
 
-    /// Leaves each lease at most the time that `left` returns for it. Returns the leases that got shorter, in order.
+    /// Caps each lease's remaining time at what `left` returns for it. Returns the sorted ids of the shortened leases.
     fn shorten(&mut self, left: impl Fn(LeaseId, &Deadline) -> Option<Duration>) -> Vec<LeaseId> {
         let (now, mut shortened) = (self.clock.now(), Vec::new());
         for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| lease.is_alive(now)) {
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn time_without_a_majority_does_not_count() {
+    async fn time_without_a_majority_does_not_count_towards_a_lease_ttl() {
         let (lessor, second) = (Lessor::default(), Duration::from_secs(1));
         lessor.begin(7, vec![(id(1), TTL), (id(2), TTL)]);
         lessor.run_clock(7, second);
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_session_ends_with_the_connection_of_its_latest_renewal_only() {
+    async fn a_closed_connection_ends_a_session_only_if_it_carried_the_latest_renewal() {
         let lessor = Lessor::default();
         assert_eq!(lessor.end_bound_to(&BTreeSet::from([7])), None);
         begin(&lessor, 7, (1..=6).map(|number| (id(number), TTL)).collect());
@@ -504,7 +504,7 @@ mod tests {
     /// In this test a proposal to expire a lease seems to fail but is committed. A client is then granted a new lease
     /// with the same id, which the retry of the proposal must not expire.
     #[tokio::test(start_paused = true)]
-    async fn a_lease_granted_again_has_its_full_ttl() {
+    async fn a_retried_expiry_does_not_shorten_a_new_lease_with_the_same_id() {
         let lessor = Lessor::default();
         begin(&lessor, 7, vec![(id(1), TTL)]);
         let (term, due) = lessor.due().await;

@@ -4,11 +4,11 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`lessor`] | keeps the deadlines in the leader's memory |
-//! | [`clock`] | the lessor's clock, which stops without a majority |
+//! | [`clock`] | the clock that measures the deadlines, which stops while no majority answers the leader |
 //! | [`renewals`] | handles the requests that renew leases |
 //! | [`expiry`] | the leader's tasks that load the leases, run the clock, and propose expiries |
 //! | [`earlier_renewals`] | a new leader finds out when earlier leaders can last have renewed a lease |
-//! | [`last_signs`] | what each member records to answer that question |
+//! | [`last_signs`] | each member records when it last heard from each term's leader; a new leader asks for that |
 
 mod clock;
 mod earlier_renewals;

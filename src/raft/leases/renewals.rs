@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep};
 
 /// A renewal is relayed after a third of its timeout, or after this many heartbeats if that is sooner.
 const RELAY_HEARTBEATS: u32 = 3;
-/// A member stops relaying after this many heartbeats without a direct answer. It cannot write, so its clients can
-/// neither release their locks nor learn that they have got one. Their sessions would block other clients for ever.
+/// A member stops relaying after this many heartbeats without a direct answer from the leader. Its clients cannot write
+/// or learn that they hold a lock, so renewing their sessions would keep their locks from other clients for ever.
 const RELAY_HEARTBEATS_MAX: u32 = 150;
 
 impl Gateway {
@@ -43,7 +43,7 @@ impl Gateway {
         Ok(())
     }
 
-    /// Renews leases for their whole time to live, whatever happens to the caller's connection.
+    /// Renews leases without binding them: each lasts its whole time to live, even if the caller's connection closes.
     pub(crate) async fn keep_alive(
         &self,
         leases: Vec<LeaseId>,
@@ -59,7 +59,7 @@ impl Gateway {
         let to_leader = Request::KeepAlive { leases: leases.clone(), forwarded: true };
         let own = || self.renew_as_leader(&leases, None, deadline);
         let direct = self.on_leader(own, to_leader, forwarded, deadline);
-        // A renewal from another member is not relayed. Otherwise it could circle among members that miss the leader.
+        // Do not relay another member's renewal, or it could loop among members that cannot reach the leader.
         if forwarded || self.is_of_member {
             return direct.await;
         }
@@ -71,8 +71,8 @@ impl Gateway {
         Ok(answer)
     }
 
-    /// Gives the leader time to answer directly, and then has the other voters forward the renewal. Completes only with
-    /// the leader's answer.
+    /// Waits for a moment, in which the leader may answer directly, and then asks the other voters to forward the
+    /// renewal. Retries until one of them returns the leader's answer.
     async fn relay(&self, leases: &[LeaseId], deadline: Instant) -> Response {
         let (tracker, heartbeat) = (&self.context.leader, self.context.timing.heartbeat);
         let left = || deadline.saturating_duration_since(Instant::now());
@@ -171,7 +171,7 @@ impl Gateway {
             return Err(Reason::NoLeader.into());
         }
         point(Point::LeaseConfirmed);
-        // A new leader loads the leases in the same moment. An error would cost a forwarded renewal two round trips.
+        // A new leader may still be loading the leases. Wait: an error would cost a forwarded renewal two round trips.
         let renew = || self.context.state.lessor.renew(confirmed.term, leases, binding);
         let until = deadline.min(Instant::now() + self.context.timing.heartbeat);
         let mut renewed = renew();

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LevelOption {
     pub(crate) highest: Level,
-    /// Whether this member holds the level: the leader must not raise the level while this member is in the group.
+    /// Whether this member *holds* the level, which forbids the leader to raise it while this member is in the group.
     pub(crate) is_held: bool,
 }
 
@@ -44,7 +44,7 @@ impl LevelOption {
     }
 }
 
-/// The levels of a group, as one of its members knows them.
+/// The group's current level and the levels that its members support, as far as this member knows them.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupLevel {
     state: Arc<State>,

@@ -25,7 +25,7 @@ pub(crate) async fn raise_level(replica: Arc<Replica>) {
         if !can_rise || replica.catch_up().await.is_err() {
             continue;
         }
-        // From here to the proposal nothing is awaited, so that the answers of the members are still fresh.
+        // Do not await between here and the proposal, or the levels that the members have reported could be outdated.
         let members = replica.membership();
         let others = members.nodes().map(|(id, _)| *id).filter(|id| *id != own);
         let next = match bug(Bug::LevelRaisedTooEarly) {
@@ -40,8 +40,8 @@ pub(crate) async fn raise_level(replica: Arc<Replica>) {
 }
 
 /// Refuses a value of `bytes` bytes if it is too large for the level of the group. Members at a lower level could not
-/// apply it. A new group, and a member that has just joined, reach their level only after a moment, so this waits for
-/// three checks of the leader before it refuses.
+/// apply it. In a new group, or on a member that has just joined, the level may be about to rise. So this waits for up
+/// to three times `CHECK_EVERY` before it refuses.
 pub(crate) async fn wait_for_large_values(
     replica: &Replica,
     bytes: usize,

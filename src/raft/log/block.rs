@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_or_a_wrong_position_is_damage() {
+    fn a_block_with_a_flipped_bit_or_at_a_wrong_position_reads_as_damaged() {
         let mut bytes = Vec::new();
         write(1, 1, 0, b"content", &mut bytes);
         let block = blocks(&bytes)[0];
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_block_are_golden() {
+    fn a_block_encodes_to_the_expected_bytes() {
         let mut bytes = Vec::new();
         write(0x0102, 0x0304, 7, b"ab", &mut bytes);
         assert_eq!(bytes[4..20], [0, 0, 1, 2, 0, 0, 3, 4, 0, 2, 3, 0, b'a', b'b', 0, 0]);

@@ -18,8 +18,8 @@
 //! - If the newest file ends with a torn batch, a new file is begun, which records how many blocks of the previous file
 //!   are valid. A torn batch is never overwritten.
 //! - A batch is acknowledged only if its file still has its name after the sync, so that a restart finds the batch.
-//! - Only a new file needs a free file descriptor. Without one, the newest file grows beyond its usual size. If it
-//!   cannot take the batch, for its size or its level, the writer thread waits.
+//! - Only a new file needs a free file descriptor. Without one, the newest file grows beyond its usual size. If the
+//!   batch would exceed `OVERFULL_BLOCKS_MAX` or raises the level, the writer thread waits for a descriptor.
 //! - Only complete batches with correct checksums are used. Anything else is reported as damage, with its position.
 
 use super::block::{self, BLOCK_BYTES, CONTENT_BYTES};
@@ -48,12 +48,12 @@ const AHEAD_MAX: usize = 4096;
 /// The minimum size of a file in blocks. Each file begins with a copy of all stored values, such as the vote, and must
 /// have room for entries after them.
 const SEGMENT_BLOCKS_MIN: u64 = 16;
-/// The number of blocks up to which a full file is used while no new one can be opened. With the empty blocks by which
-/// it grows, the file stays within the size that was checked against the limit of the process.
+/// How many blocks a full file may grow to while no new file can be opened. Even with `GROWTH_BLOCKS` added, the file
+/// stays within `LOG_FILE_BYTES_MAX`, the size that was checked against the process's file size limit.
 const OVERFULL_BLOCKS_MAX: u32 =
     (lmdb::LOG_FILE_BYTES_MAX / BLOCK_BYTES as u64) as u32 - GROWTH_BLOCKS;
 
-/// The values that are stored beside the entries.
+/// The values that the log stores beside its entries, such as the vote and the commit index, by name.
 pub(super) type StoredValues = BTreeMap<Meta, Bytes>;
 
 /// The log's files, as the writer thread appends to them.
@@ -70,7 +70,7 @@ pub(super) struct Disk {
     has_spare: bool,
     /// The highest level to which a log entry has raised the group. It decides the format number of new files.
     level: Level,
-    /// Limits the warnings that no new file can be opened.
+    /// Rate-limits the warning that no new file can be opened.
     overfull: LoggedCondition,
 }
 
@@ -203,7 +203,7 @@ impl Disk {
     }
 
     /// Writes a batch, and returns when it is on the disk. The caller must then apply the returned changes to the
-    /// `LogIndex`, which holds the position of each entry. `is_closing` ends a wait for a file descriptor.
+    /// `LogIndex`, which holds the position of each entry. A wait for a file descriptor ends if `is_closing()`.
     pub(super) fn write(
         &mut self,
         writing: Writing,
@@ -269,7 +269,7 @@ impl Disk {
 
     /// Creates the file after the newest one.
     fn next_file(&self) -> Result<Newest, Fault> {
-        // If another folder has taken the place of the log's folder, leave its files alone.
+        // Fail if the log's folder was replaced on the disk, so that no file is created in the other folder.
         self.newest.segment.known_file().check()?;
         begin(&self.folder, Some(&self.newest), self.next, self.level, &self.values)
     }
@@ -495,7 +495,7 @@ fn last_entry(index: &LogIndex, values: &StoredValues) -> Result<Option<LogId>, 
     Ok(last)
 }
 
-/// Reads entries from their positions until `take` returns false.
+/// Reads the entries in `found` from the disk, and passes each to `take` until `take` returns false.
 pub(super) fn read(
     found: &[LocatedEntry],
     mut take: impl FnMut(Entry) -> bool,

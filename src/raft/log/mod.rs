@@ -139,8 +139,8 @@ impl LogHealth {
 struct SharedLog {
     vote: Option<Vote>,
     committed: Option<LogId>,
-    /// The commit index, until it is passed to the writer thread with the next job. A job of its own would wake that
-    /// thread for nothing.
+    /// A new commit index that the writer thread has not received yet. It is sent with the next job, because a job of
+    /// its own would wake that thread needlessly.
     unsent_commit: Option<LogId>,
     purged: Option<LogId>,
     last: Option<LogId>,
@@ -199,7 +199,7 @@ impl LogStore {
         })
     }
 
-    /// The reason why the writer thread did not reply.
+    /// The fault to return if the writer thread has not answered a job: the failed write, or why the thread ended.
     fn cause(&self) -> Fault {
         let failed = self.inner.flushed.borrow().failed.clone();
         failed.unwrap_or_else(|| self.inner.writer.cause())
@@ -397,7 +397,7 @@ impl LogStore {
             // If `bytes_max` has cut the entries from the disk short, leave the tail out, or the result would have a
             // gap.
             let follows = on_disk.len() as u64 == memory.saturating_sub(start);
-            // Clone no more than can be returned: a follower that is behind asks for the tail again and again.
+            // Clone only the entries that fit into `bytes_max`: the tail is read repeatedly for a lagging follower.
             let sizes = in_memory
                 .clone()
                 .scan(0, |sum, it| Some(mem::replace(sum, *sum + entry_bytes(it))));
@@ -420,7 +420,7 @@ struct ReadBatch {
 }
 
 impl ReadBatch {
-    /// Adds an entry if it fits. Returns whether to go on.
+    /// Adds an entry if it fits into `bytes_max`. Returns whether it did, and so whether the caller should read on.
     fn take(&mut self, entry: Entry) -> bool {
         let fits = self.count(&entry);
         self.entries.extend(fits.then_some(entry));
@@ -462,7 +462,7 @@ impl SharedLog {
         self.tail.front().map_or(next, |entry| entry.log_id.index)
     }
 
-    /// Appends entries to the tail. Fails if they do not follow the last entry.
+    /// Appends entries to the in-memory tail, as not yet written by `job`. Fails if they do not follow the last entry.
     fn stage(&mut self, entries: &[Entry], job: u64) -> Result<(), Fault> {
         let Some(first) = entries.first() else { return Ok(()) };
         let mut bytes = 0;
@@ -666,7 +666,7 @@ impl RaftLogStorage<Types> for LogStore {
         shared.stage(&entries, job).map_err(io_error)?;
         shared.submitted = job;
         let committed = shared.unsent_commit.take();
-        // Release the lock first, or the woken writer thread would block on it. The order of the jobs is safe, because
+        // Release the lock first, or the woken writer thread would block on it. The jobs still stay in order, because
         // openraft submits one change at a time.
         drop(shared);
         let append = LogJob::Append { job, committed, entries, flushed, _spans };

@@ -15,7 +15,7 @@ use crate::codec::layout::{Input, Layout, Malformed};
 use crate::raft::{Entry, LogId};
 use bytes::Bytes;
 
-/// The names of the values that the log stores beside the entries.
+/// The keys of the values that the log stores beside its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Meta {
@@ -139,7 +139,7 @@ mod tests {
     use crate::raft::format::log_id;
 
     #[test]
-    fn the_bytes_of_records_are_golden() {
+    fn each_kind_of_record_encodes_to_the_expected_bytes_and_is_read_back() {
         let mut out = Vec::new();
         let entry =
             Entry::new(log_id(LogPosition { term: 1, node: 2, index: 3 }), EntryPayload::Blank);

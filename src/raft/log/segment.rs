@@ -69,7 +69,7 @@ impl Segment {
     }
 
     /// Creates a segment with its first batch, atomically. Reuses the file `draft` if it exists. `level` decides the
-    /// format number in the header (see `FIRST_FORMAT`). After a lack of file descriptors nothing has changed.
+    /// format number in the header (see `FIRST_FORMAT`). If no file descriptor is free, this fails and changes nothing.
     pub(super) fn make(
         folder: &OpenFolder,
         number: u32,
@@ -117,7 +117,7 @@ impl Segment {
         fs::remove_file(&self.path).map_err(tried)
     }
 
-    /// Writes a batch, followed by `zeros` empty blocks. The batch is durable after the next [`sync`](Self::sync).
+    /// Writes a batch at block `number`, then `zeros` empty blocks. It is durable after the next [`sync`](Self::sync).
     pub(super) fn write(
         &self,
         batch: u32,
@@ -175,7 +175,7 @@ impl Segment {
         })
     }
 
-    /// Converts a read error of this file to a fault, with path and position.
+    /// Turns an error in this file's content into a `Fault` that names the path, and the byte offset of any damage.
     pub(super) fn fault(&self, no: &SegmentError) -> Fault {
         let path = self.path.display();
         match no {

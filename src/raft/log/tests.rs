@@ -24,7 +24,7 @@ pub(crate) mod seam {
         Holds,
         /// Each write takes this long.
         Slow(std::time::Duration),
-        /// The next write fails.
+        /// Each write fails with a disk error.
         Fails,
         /// The power is lost: all further writes fail.
         Crashed,
@@ -214,7 +214,7 @@ async fn a_crash_leaves_a_prefix_of_the_submitted_jobs() {
             }
             match step {
                 0 => drop(append(&mut log, blanks(1, 0..4)).await),
-                // One poll queues the vote. Its answer does not come while the disk holds writes.
+                // Poll only once, which queues the vote. Awaiting it would hang while the disk is stalled.
                 1 | 4 => drop(futures::poll!(std::pin::pin!(log.save_vote(&vote(step))))),
                 2 => log.truncate_after(Some(at(1, 1))).await.unwrap(),
                 3 => drop(append(&mut log, blanks(2, 2..3)).await),
@@ -255,7 +255,7 @@ async fn when_flushed_waits_for_the_replacement_of_a_truncated_entry() {
 }
 
 #[tokio::test]
-async fn a_failed_write_fails_everything_after_it() {
+async fn after_a_failed_write_all_later_jobs_fail_even_if_the_disk_recovers() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
     seam::of(folder.path()).set(seam::Disk::Fails);
@@ -311,7 +311,7 @@ async fn old_entries_are_read_from_the_disk_in_bounded_batches() {
     }
 }
 
-/// Writes another format into the header of a log file.
+/// Overwrites the format number in the header of a log file, and updates the header's checksum.
 pub(crate) fn set_format(file: &mut [u8], format: u16) {
     file[4..6].copy_from_slice(&format.to_be_bytes());
     let sum = crc32c::crc32c(&file[..10]);
@@ -319,7 +319,7 @@ pub(crate) fn set_format(file: &mut [u8], format: u16) {
 }
 
 #[tokio::test]
-async fn flipped_bytes_and_other_formats_are_refused() {
+async fn opening_fails_if_a_bit_is_flipped_or_the_format_is_unsupported() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
     append(&mut log, blanks(1, 0..3)).await.await.unwrap().unwrap();
@@ -421,7 +421,7 @@ fn put(index: u64, bytes: usize) -> Entry {
 /// The power is lost while a batch of several blocks is written. Whichever blocks reached the disk, the batch was never
 /// acknowledged, and the log continues without it.
 #[tokio::test]
-async fn a_torn_last_batch_is_ignored_and_never_overwritten() {
+async fn a_partly_written_last_batch_is_ignored_and_never_overwritten() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
     append(&mut log, blanks(1, 0..3)).await.await.unwrap().unwrap();
@@ -522,7 +522,7 @@ async fn opening_fails_if_a_file_is_missing() {
 /// If the next entry on the disk exceeds the size limit of a read, the read must end there, even if a later, small
 /// entry from memory would still fit.
 #[tokio::test]
-async fn a_read_has_no_gap_between_disk_and_memory() {
+async fn a_size_limited_read_skips_no_entry_between_disk_and_memory() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
     let large = |index| {

@@ -46,7 +46,7 @@ pub(super) enum LogJob {
         committed: Option<LogId>,
         entries: Vec<Entry>,
         flushed: IOFlushed<Types>,
-        /// The spans of the traced entries. They end with the job.
+        /// The tracing spans of the entries whose requests are traced. They end when the job is dropped.
         _spans: Vec<PortableSpan>,
     },
     Truncate {
@@ -108,7 +108,7 @@ impl LogJob {
 }
 
 impl LogStore {
-    /// Makes a write fail that waits for a file descriptor, now or later, so that it does not delay the shutdown.
+    /// From now on, a write fails instead of waiting for a free file descriptor, so that it cannot delay the shutdown.
     pub(crate) fn begin_closing(&self) {
         self.shared().is_closing = true;
     }
@@ -211,7 +211,7 @@ fn acknowledge_too_early(jobs: &mut [LogJob]) {
 /// Writes all jobs, and records the positions of their entries in the shared log. A panic counts as a failed write, so
 /// that all callers get an answer.
 fn write(disk: &mut Disk, shared: &Arc<Mutex<SharedLog>>, jobs: &[LogJob]) -> Result<(), Fault> {
-    // After a node was dropped, only this thread has a reference to the log.
+    // If only this thread still refers to the log, the node was dropped, which counts as closing too.
     let is_closing = || lock(shared).is_closing || Arc::strong_count(shared) == 1;
     let write = || {
         let (mut writing, mut begin) = (Writing::default(), 0);

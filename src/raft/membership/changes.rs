@@ -14,8 +14,8 @@
 //! - There is one change at a time. Each is applied only to the membership that it was decided for: if another
 //!   membership entry was appended meanwhile, the change fails.
 //! - A change is refused if the voters that answer would not be a majority after it. Otherwise the group could commit
-//!   the change, and then nothing ever again.
-//! - Every request can be repeated: if the change has already happened, the answer is success.
+//!   the change, and then be unable to commit any further entry.
+//! - A repeated request succeeds if its change has already happened, except for a replacement that names no new member.
 //! - An id is assigned once, together with the entry that adds the member ([`id_after`]). A removed member learns of
 //!   its removal from any member that it calls, and stops.
 //!
@@ -118,7 +118,7 @@ pub(crate) async fn admit(replica: &Replica, join: &Join) -> Result<Response, Er
     Ok(Response::Join { node: node.into(), bootstrap: codec::encode(&founding).into() })
 }
 
-/// Refuses a node with another group name or timing, which could never take part.
+/// Refuses a joining node whose group name or heartbeat differs from the group's, and any node if the group is `solo`.
 fn check(founding: &BootstrapRecord, timing: Timing, join: &Join) -> Result<(), Error> {
     let differ = |detail: String| Err(Reason::FoundersDiffer { detail }.into());
     if !join.name.is_empty() && join.name != founding.name {
@@ -162,8 +162,8 @@ async fn check_address(replica: &Replica, members: &Membership, join: &Join) -> 
     let there = members.nodes().filter(|(_, it)| address::is_same(&it.address, &join.address));
     let there: Vec<u64> = there.map(|(node, _)| *node).collect();
     let asked = Instant::now();
-    // A new leader gets the first answer of a running member within two heartbeats. So after three, a member that has
-    // never answered counts as gone.
+    // A running member answers a new leader within two heartbeats. So a member that has not answered at all after three
+    // heartbeats counts as stopped.
     let first_answer_limit = (replica.timing.heartbeat * 3).min(FIRST_ANSWER_LIMIT);
     loop {
         let (metrics, so_far) = (metrics(&replica.raft), asked.elapsed());
@@ -363,7 +363,7 @@ async fn check_quorum(replica: &Replica, voters: &BTreeSet<u64>) -> Result<(), E
             };
             return Err(Reason::QuorumAtRisk { detail }.into());
         }
-        // A caller would give up before a long heartbeat is due. If openraft has ended, the change fails later.
+        // Send a heartbeat now: the client could time out before the next one. If this fails, so does the change later.
         if replica.timing.heartbeat > HEARTBEAT_WAIT_MAX {
             let _ = replica.raft.trigger().heartbeat().await;
         }
@@ -387,8 +387,8 @@ pub(super) async fn propose(
     }
 }
 
-/// Converts openraft's error for a membership change. The outcome is unknown, because the first of the change's two
-/// steps, the joint membership, may have been committed.
+/// Turns openraft's error for a membership change into the client's error. The outcome is unknown, because the first of
+/// the change's two steps, the joint membership, may have been committed.
 fn refused(replica: &Replica, error: &ClientWriteError<Types>) -> Error {
     let reason = match error {
         ClientWriteError::ForwardToLeader(forward) => {
@@ -410,7 +410,7 @@ fn refused(replica: &Replica, error: &ClientWriteError<Types>) -> Error {
 
 // ------------------------------------------------------------------------------------------------- listing the members
 
-/// Lists the members with their state. Call this only on the leader.
+/// Lists the members, each with its role, its lag and the time since its last answer. Call this only on the leader.
 pub(crate) async fn list(replica: &Replica) -> Result<Response, Error> {
     confirm(replica).await?;
     let metrics = metrics(&replica.raft);

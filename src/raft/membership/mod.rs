@@ -1,11 +1,11 @@
-//! Membership: adds, promotes, replaces and removes the members of a running group. The side of a joining node is in
+//! Membership: adds, promotes, replaces and removes the members of a running group. The joining node's own code is in
 //! [`bootstrap`](super::bootstrap).
 //!
 //! | file | what it does |
 //! |---|---|
 //! | [`changes`] | the leader decides on a requested change, and proposes it |
 //! | [`reachable`] | the leader checks the address of a joining node |
-//! | [`tasks`] | finish incomplete changes, and stop a removed member |
+//! | [`tasks`] | background tasks that finish incomplete changes, and that stop a removed member |
 
 pub(super) mod changes;
 mod reachable;

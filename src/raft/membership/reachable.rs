@@ -66,7 +66,7 @@ pub(crate) async fn check(
                 Reason::VersionsDiffer { .. } => return Err(error),
                 _ => error.to_string(),
             },
-            // On a busy machine the last attempt may begin too late to fail as the earlier ones did.
+            // Prefer an earlier attempt's error: on a busy machine the last attempt may time out before it gets one.
             Err(_) => {
                 earlier.unwrap_or_else(|| format!("{at}: no answer within {CONNECT_LIMIT:?}"))
             }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_error_names_the_refusal_although_the_last_attempt_begins_too_late() {
+    async fn the_error_says_connection_refused_even_if_the_last_attempt_times_out() {
         let own = Identity { group: 7, node: 1, incarnation: 10 };
         let address = wire::ports::free_address();
         let join = Join { address, incarnation: 42, name: String::new(), heartbeat: RETRY_EVERY };

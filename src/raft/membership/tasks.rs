@@ -52,8 +52,8 @@ async fn purge_restored_log(replica: &Replica) {
     }
 }
 
-/// If no leader has sent a message for long, asks the other members whether this member was removed. A voter learns of
-/// its removal when it asks for votes, but a learner never asks for votes.
+/// If no leader has sent a message for a long time, asks the other members whether this member was removed. A voter
+/// learns of its removal when it asks for votes, but a learner never asks for votes.
 async fn check_removal(replica: &Replica, refusals: &Refusals) {
     if replica.leader.silent_for() < 2 * replica.timing.patience() {
         return;
@@ -83,7 +83,7 @@ pub(crate) async fn leave(replica: Arc<Replica>, refusals: Refusals) {
     let node = replica.identity.node;
     let mut changes = replica.raft.server_metrics();
     loop {
-        // A leader that has removed itself keeps running until it has stepped down, so that the others get the entry.
+        // A leader that has removed itself keeps running until it has stepped down, so that its removal is replicated.
         if replica.is_removed(node) && !replica.leader.current().is_me {
             break;
         }

@@ -107,7 +107,7 @@ impl ConnectionLog {
     }
 }
 
-/// What to log about an outage after a call has succeeded or failed.
+/// What to log after a call: nothing, that an outage has begun or continues (`Due`), or that it has ended.
 enum Noted {
     Nothing,
     Due(Due),

@@ -23,7 +23,7 @@ pub(crate) struct EventLog(Mutex<Events>);
 struct Events {
     /// The latest events, the oldest first.
     recent: VecDeque<(Instant, GroupEvent)>,
-    /// The number of all events since the start.
+    /// How many events there have been since the member started, including those dropped from `recent`.
     count: u64,
     /// The last `LeaderFound`, unless that leader was lost since.
     leader: Option<GroupEvent>,
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subscriber_first_gets_the_current_state_and_old_events_are_dropped() {
+    fn a_subscriber_first_gets_the_current_leader_and_alarms_and_old_events_are_dropped() {
         let log = EventLog::new();
         let found = |term| GroupEvent::LeaderFound { leader: 1.into(), term };
         let raised = |alarm| GroupEvent::AlarmRaised { alarm };

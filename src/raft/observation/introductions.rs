@@ -1,7 +1,7 @@
-//! The task that tells the other members this member's [profile](MemberProfile), and learns the profiles that they know.
+//! The task that *introduces* this member: sends its [profile](MemberProfile) (name and client addresses) to the other
+//! members, and learns the profiles that they know.
 //!
-//! A member without a profile does not run the task. It learns the profiles of the others from their introductions, which
-//! they repeat.
+//! A member without a profile does not run the task. It learns the others' profiles from their repeated introductions.
 
 use super::profiles::Profiles;
 use crate::api::{Call, Request, Response};
@@ -46,7 +46,7 @@ async fn introduce_to(replica: &Replica, profiles: &Profiles, id: u64, recipient
     let call = Call { request, timeout: replica.timing.election_max() };
     match recipient.client.call_until(call, pending()).await {
         Ok(Response::Profiles(known)) => {
-            // The recipient ignores the profile as long as its membership lacks this member.
+            // The recipient ignores the profile until its membership includes this member, so retry soon in that case.
             let has_learned = known.contains(profile);
             let members = replica.membership();
             let learn = |known: MemberProfile| profiles.learn(id.into(), known, &members);

@@ -6,9 +6,9 @@
 //! | [`vitals`] | the times and indexes from which the health is computed |
 //! | [`monitor`] | inspects the member once per heartbeat, and reports what has changed |
 //! | [`event_log`] | keeps the events and alarms that the monitor reports |
-//! | [`record`] | counts, times and traces each request |
+//! | [`record`] | counts each request, measures its duration, and traces it |
 //! | [`slow_requests`] | decides which requests are logged as slow |
-//! | [`trace`] | follows a write through the threads |
+//! | [`trace`] | carries the tracing span of a write from thread to thread |
 //! | [`meters`] | the metrics |
 //! | [`connection_log`] | logs outages of the connections to other members |
 //! | [`profiles`], [`introductions`] | the names and client addresses of the members, and the task that exchanges them |
@@ -27,7 +27,7 @@ pub(super) mod vitals;
 
 use std::sync::Arc;
 
-/// What a member records for its operator. The metrics are in the state, whose threads record many of them.
+/// What a member records for its operator, except the metrics: `State` owns those, as its threads record many of them.
 #[derive(Debug)]
 pub(crate) struct Observation {
     pub(crate) vitals: vitals::Vitals,

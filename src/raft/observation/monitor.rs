@@ -8,7 +8,7 @@
 //! status ──────────────────────────────▶ gauges
 //! ```
 //!
-//! The task never waits for a write to the disk or for another member, so it also reports while these hang. It compares each
+//! The task never waits for a disk write or for another member, so it keeps reporting if either hangs. It compares each
 //! inspection with the previous one, and so misses a change that is undone in between.
 
 use super::meters::Meters;
@@ -40,7 +40,7 @@ pub(crate) struct Monitor {
     context: Arc<MemberContext>,
     log: LogStore,
     traffic: Traffic,
-    /// The leader and its term.
+    /// The member id and the term of the last reported leader.
     leader: Option<(u64, u64)>,
     /// The last term for which the metric `LeaderChanges` was incremented.
     counted_term: u64,
@@ -48,7 +48,7 @@ pub(crate) struct Monitor {
     members: BTreeMap<u64, bool>,
     has_failed: bool,
     was_ready: bool,
-    /// The running check of a leader that is in doubt.
+    /// The running request for a read index, if any, that checks whether a leader that fell silent still has a quorum.
     confirmation: JoinSet<()>,
     disk_speed: DiskSpeed,
     nearly_full: LoggedCondition,
@@ -100,7 +100,7 @@ impl Monitor {
             self.report(GroupEvent::Failed { cause: error.to_string() });
         }
         // Watches are *stale*, that is, may lack committed changes, while this member is not ready. Mark them only if
-        // it was not ready at the previous look either. Otherwise each short election would wake all watching clients
+        // it was not ready at the last inspection either. Otherwise each short election would wake all watching clients
         // twice: to set the mark, and to clear it.
         let is_ready = self.context.health().is_ready;
         let was_ready = std::mem::replace(&mut self.was_ready, is_ready);
@@ -113,8 +113,8 @@ impl Monitor {
         }
     }
 
-    /// Doubts a leader that has fallen silent, and asks for a read index until a quorum has confirmed that leader. Without
-    /// this, a member that still hears a leader without a majority would count as ready.
+    /// If the leader falls silent, marks it as unconfirmed, and requests read indexes until a quorum confirms it.
+    /// Otherwise this member would count as ready when it hears again from a leader that has lost its majority.
     fn check_leader(&mut self) {
         let leadership = self.context.leader.current();
         let Some(leader) = leadership.leader.filter(|_| !leadership.is_me) else { return };
@@ -156,8 +156,8 @@ impl Monitor {
     /// Reports changes of the membership. Only committed ones count, because a later leader could undo the others.
     fn report_members(&mut self) {
         let (committed, newest) = (self.context.committed(), self.context.membership());
-        // In a new group nothing is committed yet. Begin with its founders, or a node that joins within the first
-        // heartbeat would be taken for one of them.
+        // A new group has no committed membership yet, so use the newest one, which lists the founding members.
+        // Otherwise a node that joins within the first heartbeat would pass for a founder, and not be reported.
         let membership =
             if committed.log_id().is_some() { committed.membership() } else { &newest };
         // During joint consensus use the old set of voters, so that a promotion is reported only when it is complete.
@@ -167,7 +167,7 @@ impl Monitor {
         };
         let now = membership.nodes().map(|(id, _)| (*id, is_voter(id))).collect();
         let before = std::mem::replace(&mut self.members, now);
-        // A member that catches up after its start goes through old changes, which are no news.
+        // Report nothing while this member catches up after its start: the changes that it replays are old.
         if before.is_empty() || !self.context.observation.vitals.has_caught_up() {
             return;
         }
@@ -278,7 +278,7 @@ impl Monitor {
 /// go on exporting the ended member as ready, or as the leader.
 impl Drop for Monitor {
     fn drop(&mut self) {
-        // A change since the last look would never be reported otherwise.
+        // Report membership changes since the last inspection, which would otherwise be lost.
         self.report_members();
         let meters = &self.context.state.meters;
         for gauge in [Gauged::HasLeader, Gauged::IsLeader, Gauged::IsReady] {

@@ -1,5 +1,5 @@
-//! The [profiles](MemberProfile) of the members, as far as this member knows them. They are kept in memory only: each
-//! member has its own profile from its options, and [introduces](super::introductions) itself to the others.
+//! The [profiles](MemberProfile) (names and client addresses) of the members, as far as this member knows them. They
+//! are not stored: each member takes its own from its options, and [introduces](super::introductions) it to the others.
 
 use crate::poison::IgnorePoison;
 use crate::raft::Membership;
@@ -31,7 +31,7 @@ impl Profiles {
         others.retain(|id, _| *id != self.own.id && members.get_node(&id.get()).is_some());
     }
 
-    /// The known profiles of `members`, in the order of their ids. Empty ones are included.
+    /// The known profiles of `members`, in the order of their ids. A profile is included even if it is empty.
     pub(crate) fn of(&self, members: &Membership) -> Vec<MemberProfile> {
         let others = self.others.lock().ignore_poison();
         let profile =

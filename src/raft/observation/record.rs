@@ -7,7 +7,7 @@
 //! read                    ├─ quorum ─┼─ apply ─┼─ read ─┤
 //! ```
 //!
-//! Invariant: a request is counted once, by the member that the client has sent it to, also if its future is dropped.
+//! Invariant: a request is counted once, by the member that the client has sent it to, even if its future is dropped.
 
 use super::meters::Meters;
 use super::meters::names::{Count, Gauged, RequestKind, RequestOutcome};
@@ -84,7 +84,7 @@ fn log_if_slow(
     );
 }
 
-/// Records a read that the gateway answers at once.
+/// Runs and records a read that this member answers at once from its own state.
 pub(crate) fn record_immediate<T>(
     context: &MemberContext,
     txn: &TxnOp,
@@ -115,8 +115,8 @@ pub(crate) fn record_invalid(context: &MemberContext, request: &Request) {
     }
 }
 
-/// The measurements of one call with reads, or of a request that only the leader answers. Dropping this value records
-/// them.
+/// The measurements of one client call that holds a batch of reads, or a request that only the leader answers. Dropping
+/// this value records them.
 #[derive(Debug)]
 pub(crate) struct RequestRecord<'a> {
     context: &'a MemberContext,
@@ -161,7 +161,7 @@ impl<'a> RequestRecord<'a> {
         result
     }
 
-    /// Records one of the requests of the call with an outcome of its own.
+    /// Records one failed request of the batch separately, and removes it from the count that the drop records.
     fn record_apart(&mut self, outcome: RequestOutcome) {
         self.count = self.count.saturating_sub(1);
         self.context.observation.vitals.count_requests(1);
@@ -192,7 +192,7 @@ impl Drop for RequestRecord<'_> {
     }
 }
 
-/// How far the writes of one call have come.
+/// The progress of the writes in one client call, from which the phases of a slow request are computed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WriteProgress {
     /// When the current attempt has begun. `None` while the writes wait for capacity or for a leader.
@@ -210,8 +210,8 @@ pub(crate) struct WriteRecord {
     pub(crate) payloads: Vec<Payload>,
     /// Whether another member has forwarded the writes. If so, that member counts them, and this one does not.
     pub(crate) forwarded: bool,
-    /// Whether writes that were not appended are returned to a client that sends them again at once. They are counted
-    /// then, and not now.
+    /// Whether the client at once resends writes that fail with a retryable error and were certainly not applied. Such
+    /// writes are counted only when they are resent.
     pub(crate) may_be_returned: bool,
     pub(crate) times: RequestTimes,
     pub(crate) progress: WriteProgress,
@@ -342,7 +342,7 @@ fn kind_of_write(proposal: &EncodedProposal) -> RequestKind {
         CommandKind::Grant => RequestKind::LeaseGrant,
         CommandKind::Revoke => RequestKind::LeaseRevoke,
         CommandKind::Compact => RequestKind::Compact,
-        // The gateway refuses the leader's own commands, so they need no kind of their own.
+        // `OfLeader` commands are refused if a client sends them, so they need no label of their own.
         CommandKind::Register | CommandKind::OfLeader => RequestKind::Register,
     }
 }

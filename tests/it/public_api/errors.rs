@@ -133,7 +133,7 @@ fn next(error: &Error) -> Next {
 }
 
 #[test]
-fn each_reason_keeps_its_kind() {
+fn each_error_reason_has_its_expected_kind_and_retryability() {
     for (kind, reasons) in reasons() {
         for reason in reasons {
             let error = Error::from(reason.clone());
@@ -146,7 +146,7 @@ fn each_reason_keeps_its_kind() {
 }
 
 #[test]
-fn errors_convert_with_a_question_mark() {
+fn the_question_mark_converts_a_reason_to_an_error_and_an_error_to_a_box() {
     fn limit(reason: Reason) -> Result<u64> {
         match reason {
             Reason::KeyTooLong { actual, limit } if actual > limit => Ok(limit),

@@ -51,7 +51,7 @@ where
 }
 
 #[tokio::test]
-async fn values_of_both_releases_are_read_and_their_form_stays() {
+async fn values_of_both_releases_decode_and_those_of_the_second_encode_to_the_same_bytes() {
     let folder = tempfile::tempdir().unwrap();
     let node = builder(folder.path()).solo().await.unwrap();
     let client = node.client();
@@ -76,7 +76,7 @@ async fn values_of_both_releases_are_read_and_their_form_stays() {
 }
 
 #[tokio::test]
-async fn a_status_that_is_cut_off_is_an_error_and_one_with_any_version_is_read() {
+async fn a_truncated_status_fails_to_decode_and_any_version_string_round_trips() {
     let folder = tempfile::tempdir().unwrap();
     let node = builder(folder.path()).solo().await.unwrap();
     let client = node.client();
@@ -93,7 +93,7 @@ async fn a_status_that_is_cut_off_is_an_error_and_one_with_any_version_is_read()
 }
 
 #[test]
-fn a_programs_own_bincode_does_not_misread_a_nested_status_of_the_first_release() {
+fn plain_bincode_rejects_a_nested_status_of_the_first_release_instead_of_misreading_it() {
     let read = |file| {
         let bytes = sample(file, "(Status,Vec<u8>,Vec<u8>)").bincode;
         let config = bincode::config::standard();

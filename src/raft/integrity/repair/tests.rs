@@ -30,7 +30,7 @@ async fn log(folder: &Path, terms: &[u64]) -> LogStore {
     log
 }
 
-/// The last entry of a log after [`fit`]; `None` if the state was refused.
+/// Calls [`fit`] for a state whose last entry is `at`. Returns the log's last entry, or `None` if the state is refused.
 async fn end_after_fitting(log: &LogStore, at: LogId) -> Option<Option<LogId>> {
     match fit(log, at).await {
         Ok(()) => Some(log.ends().1),
@@ -40,7 +40,7 @@ async fn end_after_fitting(log: &LogStore, at: LogId) -> Option<Option<LogId>> {
 }
 
 #[tokio::test]
-async fn a_log_continues_from_a_state_at_one_of_its_entries() {
+async fn a_state_at_a_log_entry_or_past_the_log_is_accepted_without_truncation() {
     let folder = tempfile::tempdir().unwrap();
     let log = log(folder.path(), &[0, 1, 1, 2, 2]).await;
     for at in [id(0, 0), id(1, 2), id(2, 4)] {
@@ -72,7 +72,7 @@ async fn only_entries_that_contradict_the_state_are_truncated() {
 /// The log has an entry of a later term than the fetched state, at or before the state's index. The leader of that term
 /// had all committed entries, so the state's last entry cannot have been committed, and the state is refused.
 #[tokio::test]
-async fn a_log_with_entries_of_later_terms_is_not_truncated() {
+async fn a_state_is_refused_if_the_log_has_a_later_term_at_or_before_its_index() {
     let folder = tempfile::tempdir().unwrap();
     let cases: [(&[u64], LogId); 3] =
         [(&[0, 1, 5, 5], id(4, 9)), (&[0, 1, 5, 5, 6], id(4, 3)), (&[5, 5], id(4, 0))];
@@ -114,7 +114,7 @@ async fn the_vote_is_raised_to_the_term_of_the_state_and_never_lowered() {
     let raised = [
         // No vote yet.
         (None, vote(5, 5, true)),
-        // Votes for an earlier leader, for the state's leader, for a higher node id in its term, and in later terms.
+        // Votes in an earlier term; in the state's term for a lower, the same and a higher node id; and in later terms.
         (Some(vote(3, 1, true)), vote(5, 5, true)),
         (Some(vote(5, 2, false)), vote(5, 5, true)),
         (Some(vote(5, 5, false)), vote(5, 5, true)),
@@ -238,7 +238,7 @@ fn requester(seeds: Vec<String>) -> RepairClient {
 /// In this test the founding members have left the group, the log has no membership entries, and the marker file
 /// `UNTRUSTED`, which should name the members, is damaged.
 #[tokio::test]
-async fn a_member_without_known_members_asks_for_the_current_ones() {
+async fn a_repair_finds_the_current_members_if_all_known_members_have_left() {
     let (seeder, _server) = seeder(1030, id(1, 2)).await;
     let address = seeder.address.get().unwrap().clone();
     let founder = Peer { address: address.clone(), incarnation: 2 };

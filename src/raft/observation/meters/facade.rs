@@ -10,7 +10,7 @@ use std::time::Duration;
 
 static METADATA: Metadata<'static> = Metadata::new("quorate", Level::INFO, None);
 
-/// The metrics of one member. Clones share them. Values are dropped until `register` was called.
+/// The metrics of one member. Clones share them. Values recorded before `register` is called are discarded.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Meters(Arc<OnceLock<Handles>>);
 
@@ -28,7 +28,7 @@ struct Handles {
     request_times: Vec<OnceLock<Histogram>>,
 }
 
-/// The labels that all metrics of a member have. They keep several members in one process apart.
+/// The labels `group` and `member`, which every metric has. They distinguish several members in one process.
 #[derive(Debug)]
 struct MemberLabels([Label; 2]);
 

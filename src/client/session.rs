@@ -405,7 +405,8 @@ impl Session {
     }
 
     /// Opens a session with the same time to live, which replaces this one after its loss. Waits while the group is
-    /// unavailable or has no space. Closing this session also ends the new one.
+    /// unavailable or has no space. Closing this session also ends the new one, but not the replacements of the new
+    /// one. So call this on the original session after each loss.
     ///
     /// # Errors
     ///
@@ -419,7 +420,7 @@ impl Session {
     /// ```
     /// # async fn f(session: quorate::Session) -> quorate::Result<()> {
     /// session.lost().await;
-    /// let session = session.reopen().await?;
+    /// let current = session.reopen().await?;
     /// # Ok(()) }
     /// ```
     pub async fn reopen(&self) -> Result<Self> {

@@ -243,7 +243,8 @@ impl Election {
                         pauses = RetryPauses::new();
                     }
                 }
-                Err(error) if may_succeed_later(&error) => {
+                // Deleting keys or compacting history can free space.
+                Err(error) if *error.reason() == Reason::NoSpace => {
                     pauses.wait(self.session.client()).await;
                 }
                 Err(error) => return Err(error),
@@ -312,7 +313,15 @@ impl Election {
         // entry would have to wait behind the old one until that lease expires. The delay lets other work of the session
         // stop first.
         self.session.revoke_after((self.session.ttl() / 10).max(REVOKE_DELAY_MIN));
-        Ok(self.session.reopen().await?.election(&self.name))
+        // With `reopen`, closing the old session would revoke the new lease before the leader's work is dropped.
+        let (client, mut pauses) = (self.session.client(), RetryPauses::new());
+        let may_pass = |it: &Error| matches!(it.reason(), Reason::NoSpace | Reason::SessionLost);
+        loop {
+            match client.session(self.session.ttl()).await {
+                Err(error) if error.is_retryable() || may_pass(&error) => pauses.wait(client).await,
+                opened => return Ok(opened?.election(&self.name)),
+            }
+        }
     }
 }
 
@@ -355,12 +364,6 @@ impl Drop for ResignOnDrop {
         self.0.is_over.send_replace(true);
         self.0.entry.remove_later();
     }
-}
-
-/// Whether a failed campaign is worth retrying. That is the case if the group has no free space, because deleting keys
-/// or compacting history can free some.
-fn may_succeed_later(error: &Error) -> bool {
-    *error.reason() == Reason::NoSpace
 }
 
 /// Proof that this candidate leads. Made by [`Election::campaign`] and [`Election::run_as_leader`].

@@ -373,9 +373,10 @@ impl Entry {
                 if !self.take_over(&successor) {
                     return Err(Reason::SessionLost.into());
                 }
-                // If the write fails, revoke the new session. Otherwise the next iteration would wait for the loss of
-                // that session or of the key before it tries again.
-                self.write(&successor).await.inspect_err(|_| successor.revoke_after(Duration::ZERO))
+                // If the write fails, mark the new session as lost, so that the next iteration does not wait for it. Its
+                // lease may hold the key, so the revocation has to wait.
+                let written = self.write(&successor).await;
+                written.inspect_err(|_| successor.revoke_after(successor.ttl()))
             };
             match again.await {
                 Ok(()) => pauses = RetryPauses::new(),

@@ -37,8 +37,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 use tokio::task::coop::{Unconstrained, unconstrained};
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The largest sum of the sizes of the requests in one call. A larger request gets a call of its own.
@@ -247,15 +247,18 @@ async fn send_batches<S: BatchSender>(shared: CloseOnDrop<S>) {
     let (fast_calls, untaken_calls) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let mut calls = FuturesUnordered::new();
     loop {
-        let batch = poll_fn(|context| {
+        let is_due = poll_fn(|context| {
             while let Poll::Ready(Some(())) = calls.poll_next_unpin(context) {}
             // Callers that have just got an answer often send again at once. Let their requests join the next call.
             match untaken_calls.load(Ordering::Relaxed) {
-                0 => shared.0.poll_batch(fast_calls.load(Ordering::Relaxed), context),
+                0 => shared.0.poll_due(fast_calls.load(Ordering::Relaxed), context),
                 _ => Poll::Pending,
             }
         });
-        let batch = batch.await;
+        is_due.await;
+        // Let the tasks that are ready run first, so that their requests join this batch.
+        yield_now().await;
+        let batch = shared.0.take_batch();
         if !batch.is_empty() && calls.len() < shared.0.limits.slow_calls {
             calls.push(shared.0.call(batch, Counted::new(&fast_calls).0, &untaken_calls));
         }
@@ -267,8 +270,8 @@ impl<S: BatchSender> Shared<S> {
         self.queue.lock().ignore_poison()
     }
 
-    /// If another call is allowed, takes as many requests as fit into it, without those whose futures were dropped.
-    fn poll_batch(&self, fast_calls: usize, context: &Context<'_>) -> Poll<Vec<Queued<S>>> {
+    /// Ready if another call is allowed, and a request waits for it.
+    fn poll_due(&self, fast_calls: usize, context: &Context<'_>) -> Poll<()> {
         let (mut queue, limits) = (self.queue(), self.limits);
         if fast_calls >= limits.calls + usize::from(queue.requests.len() >= limits.parts) {
             return Poll::Pending;
@@ -277,6 +280,12 @@ impl<S: BatchSender> Shared<S> {
             queue.task = Some(context.waker().clone());
             return Poll::Pending;
         }
+        Poll::Ready(())
+    }
+
+    /// Takes as many requests as fit into one call, without those whose futures were dropped.
+    fn take_batch(&self) -> Vec<Queued<S>> {
+        let (mut queue, limits) = (self.queue(), self.limits);
         let mut batch = Vec::with_capacity(queue.requests.len().min(limits.parts));
         let (mut parts, mut bytes) = (0, 0);
         while let Some(request) = queue.requests.pop_front() {
@@ -290,7 +299,7 @@ impl<S: BatchSender> Shared<S> {
             }
             batch.push(request);
         }
-        Poll::Ready(batch)
+        batch
     }
 
     /// Sends one batch, and passes each caller its answer. `fast` counts the call until it ends or becomes slow.

@@ -138,7 +138,7 @@ async fn the_next_call_waits_briefly_until_the_previous_callers_have_taken_their
     calls.recv().await.unwrap().succeed();
     first.await;
     let third = submit(&batcher, 3);
-    tokio::task::yield_now().await;
+    yield_now().await;
     second.await;
     let _never_polled = submit(&batcher, 4);
     let call = calls.recv().await.unwrap();

@@ -21,6 +21,7 @@ use crate::wire::batcher::{BatchLimits, BatchOutcome, BatchSender, Batcher};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
+use std::future::pending;
 use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::sync::Arc;
@@ -202,15 +203,14 @@ impl BatchSender for KindSender {
     ) -> BoxFuture<'_, Vec<BatchOutcome<Response>>> {
         Box::pin(async move {
             let timeout = deadlines.end().saturating_duration_since(Instant::now());
+            let send =
+                async |request| self.sender.send_until(&Call { request, timeout }, pending()).await;
             let requests = match <[Request; 1]>::try_from(requests) {
-                Ok([request]) => {
-                    return vec![Some(self.sender.send(&Call { request, timeout }).await)];
-                }
+                Ok([request]) => return vec![Some(send(request).await)],
                 Err(requests) => requests,
             };
             let parts: Vec<usize> = requests.iter().map(parts_of).collect();
-            let answer =
-                self.sender.send(&Call { request: merge(self.kind, requests), timeout }).await;
+            let answer = send(merge(self.kind, requests)).await;
             match answer.and_then(|answer| split_response(self.kind, answer, &parts)) {
                 Ok(answers) => {
                     let fits = |answer: &Result<_, _>| !answer.as_ref().is_err_and(is_too_large);

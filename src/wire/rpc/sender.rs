@@ -15,7 +15,6 @@ use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, context_for, put_timeo
 use crate::wire::unsent::Unsent;
 use bytes::Bytes;
 use futures::{FutureExt, select_biased};
-use std::future::{Future, pending};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -89,11 +88,6 @@ impl CallSender {
     pub(super) async fn connect(&self, renews: bool) -> Result<(), Error> {
         let connection = if renews { &self.follows } else { &self.calls };
         connection.channel(&self.runtime).await.map(drop)
-    }
-
-    /// Sends a request and waits for the answer.
-    pub(super) async fn send(self: &Arc<Self>, call: &Call) -> Result<Response, Error> {
-        self.send_until(call, pending()).await
     }
 
     /// Sends a request and waits for the answer. If `cancelled` completes first, fails with the reason that it returns.

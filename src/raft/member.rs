@@ -316,7 +316,7 @@ async fn watch_health(replica: Arc<Replica>, failed: watch::Sender<Option<Error>
                 // openraft was shut down normally.
                 return;
             }
-            // openraft has panicked without recording a cause. A request to it returns the cause.
+            // openraft has panicked, so its metrics show no error. An empty request fails with the cause.
             let asked = quietly(Library::Openraft, replica.raft.with_raft_state(|_| ()));
             let Err(end) = asked.await else { return };
             let Some(cause) = super::ended(&end, &replica.panic) else { return };

@@ -62,7 +62,7 @@ async fn the_error_is_final_when_all_endpoints_belong_to_another_group() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_mismatch_at_one_endpoint_is_final_only_after_30_s_without_the_own_group() {
+async fn a_group_mismatch_at_one_endpoint_is_final_after_30_s_of_silence_from_our_group() {
     let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
     let router = router_of(&configured);
     router.0.task.lock().unwrap().abort_all();

@@ -459,7 +459,7 @@ fn backups_of_an_empty_state_and_of_a_restored_state_can_be_restored() {
 /// places: at revision 2, which is the first row but above the compact revision, and at revision 3, which is not the
 /// first row.
 #[test]
-fn a_restore_marker_inside_the_history_is_refused() {
+fn verify_and_backup_fail_if_a_restore_marker_is_misplaced_in_the_history() {
     for revision in [2u64, 3] {
         let mut lab = Lab::new();
         lab.put("a", "1");

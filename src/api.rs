@@ -49,7 +49,7 @@ pub(crate) const QUERIES_MAX: usize = 128;
 /// limit the node refuses the stream, and the client has to send all its watches again. So a client uses only half of
 /// the limit. The other half is a margin for watches that the client has closed and the node still counts.
 pub(crate) const RANGE_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
-/// A renewal is batched with other renewals only if it has at most this many leases.
+/// A lease renewal request is batched with other requests only if it has at most this many leases.
 const FEW_LEASES: usize = 16;
 
 /// A request, and how long the caller waits for the answer.
@@ -84,10 +84,10 @@ pub(crate) enum Request {
     EndSessions { connections: Vec<u64>, forwarded: bool },
     /// Read the status of leases; `None` asks for all leases. The leader answers.
     Leases { only: Option<Vec<LeaseId>>, keys: bool, forwarded: bool },
-    /// The log index that a member must have applied before it answers a linearizable read. Only the leader answers
-    /// this.
+    /// Ask for the log index that a member must have applied before it answers a linearizable read. Only the leader
+    /// answers this request.
     ReadIndex,
-    /// The status of the asked node.
+    /// Read the status of the node that receives the request.
     Status,
     /// A message between nodes that are about to create a new group. Only the bootstrap code decodes it.
     Bootstrap(Bytes),
@@ -99,14 +99,14 @@ pub(crate) enum Request {
     ChangeMembers { change: MembershipChange, forwarded: bool },
     /// Hand the leadership to a voter. The leader answers when that voter leads.
     MoveLeader { to: NodeId, forwarded: bool },
-    /// The latest changes of leader, members and alarms that the asked node has seen.
+    /// List the latest changes of leader, members and alarms that the receiving node has seen.
     Events,
-    /// Read one chunk of a backup of the asked node, from byte `offset` on. A request with `offset` 0 starts a new
-    /// backup. All requests for one backup carry the same random number in `transfer`.
+    /// Read one chunk of a backup of the receiving node, starting at byte `offset`. A request with `offset` 0 starts a
+    /// new backup. All requests for one backup carry the same random number in `transfer`.
     Backup { transfer: u64, offset: u64 },
     /// A member sends its profile (id, name and client addresses) to another member. The answer is `Profiles`.
     Introduce(Box<MemberProfile>),
-    /// The name of the group. Members before version 0.1.2 refuse this request as unknown.
+    /// Ask for the name of the group. Members before version 0.1.2 refuse this request as unknown.
     GroupName,
 }
 
@@ -143,7 +143,7 @@ pub(crate) enum Response {
     BackupChunk(Bytes),
     /// The answer to the `Backup` request after the last chunk.
     BackupEnd(Box<BackupInfo>),
-    /// The profiles that the asked member knows, its own included.
+    /// The member profiles (id, name, client addresses) that the answering member knows, including its own.
     Profiles(Vec<MemberProfile>),
     GroupName(String),
     EndSessions,
@@ -194,12 +194,12 @@ pub(crate) struct CursorId(pub(crate) u64);
 /// have changed. These rules make sure that no event is lost when calls or answers are lost, late or repeated:
 ///
 /// - Each answer has a number. `after` is the number of the last answer that the client has received. If the node has
-///   sent a newer one, that answer was lost, and the node sends its events again.
+///   sent a newer answer, that answer was lost, and the node resends the events in it.
 /// - With `after` = 0 the client starts the stream again, with all its cursors. It has to do so if the node does not
 ///   know the stream.
 /// - `call` numbers the calls, from 1. The node ignores a call that arrives after a later call, because its `after` is
-///   outdated. Otherwise the node would take its latest answer for lost, and send other events under the number of that
-///   answer.
+///   outdated. Otherwise the node would assume that its latest answer was lost, and reuse that answer's number for
+///   different events.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct WatchRequest {
     pub(crate) stream: u64,
@@ -237,7 +237,7 @@ pub(crate) enum WatchResponse {
     UnknownStream,
 }
 
-/// New events of a cursor, or its end.
+/// What a watch answer reports for one cursor (one watch): new events, or that the cursor has ended.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum CursorUpdate {
     /// Events, oldest first, and the new position of the cursor. If `fragment` is set, the last revision is incomplete,
@@ -356,7 +356,7 @@ impl TxnOp {
         Self { when: Vec::new(), then: vec![Op(op)], otherwise: Vec::new() }
     }
 
-    /// The read of one key, if the transaction does nothing else.
+    /// Returns the `GetOp` if the transaction consists of a single get without conditions, otherwise `None`.
     pub(crate) fn as_get(&self) -> Option<&GetOp> {
         match (&self.when[..], &self.then[..], &self.otherwise[..]) {
             ([], [Op(OpKind::Get(get))], []) => Some(get),
@@ -399,11 +399,11 @@ pub(crate) struct Join {
     pub(crate) incarnation: u64,
     /// The expected name of the group; empty if any name is accepted.
     pub(crate) name: String,
-    /// The node's heartbeat interval, which has to be that of the group.
+    /// The node's heartbeat interval, which must equal the group's heartbeat interval.
     pub(crate) heartbeat: Duration,
 }
 
-/// A change of the voters. If a client repeats the request, the group makes the change only once.
+/// A change of the group's members. If a client repeats the request, the group makes the change only once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MembershipChange {
     /// Make a learner a voter.

@@ -40,7 +40,7 @@ fn quorate_enables_no_cryptography_provider_of_rustls() {
     deprecated,
     reason = "programs call `ClientConfig::builder`, which later versions of rustls advise against"
 )]
-async fn encrypted_connections_leave_the_default_provider_to_the_host() {
+async fn using_tls_does_not_install_a_default_rustls_crypto_provider_in_the_process() {
     let folder = tempfile::tempdir().unwrap();
     let path = |file: &str| folder.path().join(file);
     let key = KeyPair::generate().unwrap();

@@ -23,9 +23,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The URL schemes that may precede `host:port`. The parser ignores them: `https` does not enable encryption.
 const SCHEMES: &[&str] = &["http", "https", "tcp", "tls"];
-/// The longest host name.
+/// The maximum length of a host name, in bytes.
 const NAME_BYTES_MAX: usize = 253;
-/// The longest part of a host name between two dots.
+/// The maximum length of a label (a part of a host name between two dots), in bytes.
 const LABEL_BYTES_MAX: usize = 63;
 /// The maximum number of characters of an address that an error quotes.
 const QUOTED_MAX: usize = 100;
@@ -206,8 +206,8 @@ pub(crate) fn parse(address: &str) -> Result<(Host<'_>, u16), String> {
         }
         None => {
             let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-            // `::1:7401` also parses as an IPv6 address without a port. Like the operating system, prefer the reading
-            // with a port.
+            // `::1:7401` also parses as an IPv6 address without a port. Treat the last part as the port, as the
+            // operating system does.
             match (ipv6(host), ipv6(address)) {
                 (Some(host), _) => (host, port),
                 (None, Some(host)) => (host, ""),
@@ -269,7 +269,7 @@ fn name_or_ipv4<'a>(host: &'a str, port: &str) -> Result<Host<'a>, String> {
 /// Parses an IPv4 address as the operating system does: if there are fewer than four numbers, the last number stands
 /// for all remaining bytes. So `127.1` is 127.0.0.1.
 fn ipv4(host: &str) -> Result<Ipv4Addr, String> {
-    // The common short form of 0.0.0.0.
+    // `0` is a common short form of 0.0.0.0.
     if host == "0" {
         return Ok(Ipv4Addr::UNSPECIFIED);
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 pub(crate) enum Applied {
     Txn(TxnOutcome),
     /// A short form, without an allocation, of a successful `Txn` that has one put and returns no previous value. Both
-    /// forms have the same encoding. [`Applied::expanded`] converts this one to the `Txn`.
+    /// forms have the same encoding. [`Applied::expanded`] converts a `Put` to the `Txn`.
     Put {
         revision: Revision,
     },
@@ -70,7 +70,7 @@ const BEFORE_PUT: [u8; 2] = [1, 1];
 const AFTER_PUT: [u8; 6] = [0, 0, 0, 1, 1, 0];
 const PUT_BYTES: usize = BEFORE_PUT.len() + 8 + AFTER_PUT.len();
 
-/// The number of the variant, followed by its fields. Never change or reuse a number.
+/// A result is encoded as its variant number, followed by its fields. Never change or reuse a variant number.
 impl Layout for Applied {
     fn write(&self, out: &mut Vec<u8>) {
         match self {

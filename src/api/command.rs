@@ -21,8 +21,8 @@ pub(crate) struct RequestOrigin {
     /// The client's id, which the group has assigned in its answer to [`Command::Register`].
     pub(crate) client: u64,
     pub(crate) sequence: u64,
-    /// The client has the answers to all its writes with a `sequence` below this, so the group can discard those
-    /// answers.
+    /// The client no longer waits for any of its writes with a `sequence` below this number, so the group can discard
+    /// the stored answers to those writes.
     pub(crate) lowest_outstanding: u64,
     /// Whether an earlier attempt of this write may have been applied. If so, the leader accepts this retry even while
     /// it refuses new writes for lack of storage space. The retry has to go through the log for the client to get the
@@ -63,8 +63,8 @@ pub(crate) enum Command {
     Expire { deciding_term: u64, leases: Vec<LeaseId> },
     /// Remove the history before a revision.
     Compact(Revision),
-    /// A clock tick for automatic compaction. The leader proposes it [`HISTORY_TICKS`] times per retention time of the
-    /// history. Applying it removes the history that is older than that many ticks.
+    /// A clock tick for automatic compaction. The leader proposes [`HISTORY_TICKS`] ticks per history retention period.
+    /// Applying a tick removes the history that is more than `HISTORY_TICKS` ticks old.
     ///
     /// The tick has no effect unless it enters the log in `deciding_term`, the term of the proposing leader, because a
     /// new leader restarts the timer. A member never forwards this command.
@@ -92,7 +92,7 @@ pub(crate) const HISTORY_TICKS: usize = 10;
 pub(crate) const CLIENT_TICKS: u64 = 10;
 
 impl Command {
-    /// Visits the leases that the command would attach keys to, or would grant under a given id.
+    /// Calls `visit` for each lease that the command would attach keys to, or would grant with a caller-chosen id.
     pub(super) fn each_named_lease(&self, visit: &mut impl FnMut(LeaseId)) {
         fn of_txn(txn: &TxnOp, visit: &mut impl FnMut(LeaseId)) {
             for op in txn.operations() {

@@ -184,8 +184,8 @@ impl<'a> Spans<'a> {
 /// Returns the keys that the operations change. Refuses operations that could change a key twice: two puts, or a put
 /// and a delete in either order.
 ///
-/// Deletes may overlap, because the second one finds no key any more. The two branches of a nested transaction may
-/// change the same key, because only one of them is carried out.
+/// Deletes may overlap, because the second delete finds the keys already gone. The two branches of a nested transaction
+/// may change the same key, because only one of them is carried out.
 fn changed_keys(ops: &[Op]) -> Result<ChangedKeys<'_>, Reason> {
     let mut all = ChangedKeys::default();
     for op in ops {
@@ -294,7 +294,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn spans_hold_exactly_the_keys_of_their_ranges(
+        fn merged_ranges_contain_exactly_the_keys_of_the_original_ranges(
             ranges in vec((vec(0..3u8, 0..4), proptest::option::of(vec(0..3u8, 1..4))), 0..8),
             keys in vec(vec(0..3u8, 1..4), 0..12),
         ) {

@@ -21,12 +21,12 @@ use std::ops::Range;
 
 /// A client batches a proposal with other writes only up to this size. Batching saves little for a larger proposal.
 const SMALL_BYTES: usize = 16 << 10;
-/// A command is batched only if the keys in its answer are certain to total at most this many bytes.
+/// A command is batched only if the total size of the keys in its answer cannot exceed this many bytes.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// The encoding of a plain put before its key: a transaction without comparisons, with one operation, a put.
 const BEFORE_PUT: [u8; 10] = [1, 0, 0, 0, 0, 0, 0, 0, 1, 1];
-/// The encoding of a plain put after its value: no lease, three options that are off, and no other branch.
+/// The encoding of a plain put after its value: no lease, three flags that are false, and an empty `otherwise` branch.
 const AFTER_PUT: [u8; 8] = [0; 8];
 /// The size of an encoded [`RequestOrigin`].
 const ORIGIN_BYTES: usize = 3 * 8 + 1;
@@ -200,7 +200,7 @@ impl EncodedProposal {
         }
     }
 
-    /// The leases that the command would attach keys to, or would grant under a given id.
+    /// The leases that the command would attach keys to, or would grant with a caller-chosen id.
     pub(crate) fn named_leases(&self) -> Vec<LeaseId> {
         let mut leases = Vec::new();
         if let Some(Ok(command)) = self.summary.names_leases.then(|| self.command()) {
@@ -228,7 +228,7 @@ impl EncodedProposal {
         self.has_small_answer() && self.bytes.len() <= SMALL_BYTES
     }
 
-    /// The bytes that count towards the size limit of a batch: the proposal, plus the most that its answer's keys take.
+    /// The bytes that count towards a batch's size limit: the proposal, plus the maximum size of its answer's keys.
     pub(crate) fn call_bytes(&self) -> usize {
         self.bytes.len() + 1024 * usize::from(self.summary.answer_kib.unwrap_or(0))
     }
@@ -341,7 +341,7 @@ fn deletes_ranges(txn: &TxnOp) -> bool {
 
 /// An upper bound for the size of the keys in the answer. `None` if the answer can have values, or any number of keys.
 fn answer_bytes(txn: &TxnOp) -> Option<usize> {
-    /// The largest key, with its revisions.
+    /// The maximum size of one entry in a keys-only answer: the longest key plus its revisions.
     const ENTRY_BYTES: usize = limits::KEY_BYTES_MAX + 64;
     txn.operations().try_fold(0, |sum: usize, op| {
         sum.checked_add(match &op.0 {

@@ -3,7 +3,7 @@
 use crate::error::Reason;
 use crate::types::limits;
 
-/// Refuses a key that is empty, reserved or too long. For the limit on the escaped length, a zero byte counts twice.
+/// Refuses a key that is empty, reserved or too long. A second length limit counts each zero byte as two bytes.
 pub(crate) fn check_key(key: &[u8]) -> Result<(), Reason> {
     let within = |actual: usize, limit: usize| match actual <= limit {
         true => Ok(()),

@@ -31,7 +31,7 @@ use crate::codec::layout::{Input, Layout, Malformed};
 use crate::types::limits;
 use std::fmt;
 
-/// The number of a level.
+/// A format level: a version number for the formats of log entries, table rows and messages that a group may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Level(u16);
 
@@ -79,7 +79,7 @@ pub(crate) fn write_last_level(level: Level, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads what [`write_last_level`] has written.
+/// Reads the optional last field that [`write_last_level`] writes. Returns level 1 if the field is absent.
 pub(crate) fn read_last_level(input: &mut Input) -> Result<Level, Malformed> {
     if input.remaining() == 0 {
         return Ok(Level::FIRST);

@@ -8,9 +8,9 @@
 //! 0 1 | 31 bits: hash of group id and member id | 31 bits: a counter, which each process starts at a random value
 //! ```
 //!
-//! Each member has two such ranges, *watched* and *unwatched*. A process uses the watched one only if it has set
-//! `detect_exits(true)`. A leader that suspects that the process has exited ends only the leases of that range. So a
-//! leader with that option, or of version 0.1.1, cannot end the sessions of a process that has not set it.
+//! Each member has two such ranges, *watched* and *unwatched*. A process uses the watched range only if it has set
+//! `detect_exits(true)`. A leader that suspects that the process has exited ends only the leases of that range. So even
+//! a leader that has this option on, or runs 0.1.1, cannot end the sessions of a process that has it off.
 //!
 //! A remote client runs in no member's process. Its session leases encode the member id 0, which no member has. So a
 //! newly elected leader can tell from the id alone that a lease is the session of a remote client.
@@ -61,13 +61,13 @@ impl MemberLeases {
         self.is_watched(lease) || is_in(self.unwatched, lease)
     }
 
-    /// Whether a process of this member has opened the lease as a session, with `detect_exits(true)`.
+    /// Whether the lease is a session that was opened by a process of this member with `detect_exits(true)` set.
     pub(crate) fn is_watched(self, lease: LeaseId) -> bool {
         is_in(self.watched, lease)
     }
 }
 
-/// Hashes the two numbers to the first id of a range, with the mixing function of the SplitMix64 generator.
+/// Hashes `group` and `node` to the first id of a range, with the mixing function of the SplitMix64 generator.
 fn range_of(group: u64, node: u64) -> u64 {
     let mut mixed = group ^ node.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -111,7 +111,7 @@ impl ProcessLeases {
         Self { member, range, first: random % NUMBERS, count: AtomicU64::new(0) }
     }
 
-    /// Whether this process uses the watched range.
+    /// Whether this process has set `detect_exits(true)`, and so takes its lease ids from the `watched` range.
     pub(crate) fn is_watched(&self) -> bool {
         self.range == self.member.watched
     }

@@ -70,7 +70,7 @@ fn check_proposal(proposal: &EncodedProposal) -> Result<(), Reason> {
     }
 }
 
-/// Validates a request to join the group. Every member would store an invalid address if it were accepted.
+/// Validates a request to join the group. If an invalid address were accepted, every member would store it.
 fn check_join(join: &Join) -> Result<(), Reason> {
     let bad = |detail: &str| Err(Reason::BadMembers { detail: detail.to_owned() });
     if join.address.len() > ADDRESS_BYTES_MAX || join.name.len() > ADDRESS_BYTES_MAX {

@@ -5,7 +5,7 @@ use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{OpResult, Revision, TxnOutcome};
 use std::time::Duration;
 
-/// The revision and the result of a transaction with a single operation.
+/// Returns the revision and the only result of a one-operation transaction. Fails on any other number of results.
 pub(super) fn single_result(mut outcome: TxnOutcome) -> Result<(Revision, OpResult)> {
     match (outcome.results.pop(), outcome.results.is_empty()) {
         (Some(result), true) => Ok((outcome.revision, result)),
@@ -13,7 +13,7 @@ pub(super) fn single_result(mut outcome: TxnOutcome) -> Result<(Revision, OpResu
     }
 }
 
-/// The error for a response that does not fit the request.
+/// The error for a response whose type or length does not match the request.
 pub(crate) fn unexpected(response: &Response) -> Error {
     malformed(match response {
         Response::Propose(_) => "answer: unexpected or incomplete outcomes of proposals",
@@ -43,8 +43,8 @@ pub(crate) fn malformed(what: &str) -> Error {
     Error::new(Reason::Malformed { what: what.to_owned() })
 }
 
-/// If the error is `DeadlinePassed`, makes it report `waited`, the time of the whole request, instead of the time of
-/// the last attempt.
+/// If the error is `DeadlinePassed`, replaces its duration, which covers only the last attempt, with `waited`, the
+/// duration of the whole request.
 pub(super) fn with_total_wait(error: Error, waited: Duration) -> Error {
     match error.reason() {
         Reason::DeadlinePassed { .. } => error.for_reason(Reason::DeadlinePassed { waited }),

@@ -75,8 +75,8 @@ impl Client {
         self.sender().has_ended().then(|| self.sender().closed())
     }
 
-    /// Whether this process is a fork of the one that made the client. A destructor must then take no lock that it shares
-    /// with a [task](Self::spawn): a thread of the parent may have held that lock during the fork.
+    /// Whether this process is a fork of the client's original process. A destructor must then not take a lock that it
+    /// shares with a [task](Self::spawn): a thread of the parent may have held that lock during the fork.
     ///
     /// ```
     /// # fn f(client: quorate::Client, shared: std::sync::Mutex<Vec<u8>>) {
@@ -90,7 +90,7 @@ impl Client {
         self.sender().is_forked()
     }
 
-    /// Whether this error of a read or a watch is permanent, so that a background retry loop should stop.
+    /// Whether `error`, returned by a read or a watch, is permanent, so that a background retry loop should stop.
     ///
     /// With a remote client, even most errors that are not [retryable](Error::is_retryable) can go away: a certificate
     /// may be renewed, or a failed member replaced. A member in this process does not recover from a failure.
@@ -135,7 +135,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn tasks_and_sleeps_need_no_runtime_in_the_caller_and_end_with_the_client() {
+    fn spawn_and_sleep_work_outside_tokio_and_sleep_returns_once_the_runtime_has_ended() {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
         let client = runtime.block_on(async { Fake::new().remote_client() });
         let (running, dropped) = oneshot::channel::<()>();

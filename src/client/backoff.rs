@@ -42,7 +42,7 @@ impl Backoff {
         wait
     }
 
-    /// Makes the pauses short again. Call it after a success.
+    /// Resets the pause to its minimum. Call this after a successful attempt.
     pub(crate) fn reset(&mut self) {
         self.span = self.floor;
     }
@@ -56,7 +56,7 @@ pub(crate) fn jitter(span: Duration) -> Duration {
 
 /// Returns a random number. It is good enough to spread load and to make ids unique, but it is not secret.
 pub(crate) fn random() -> u64 {
-    // If the operating system gives no random number, use a `RandomState`: each new one has different keys.
+    // If the OS random source fails, fall back to `RandomState`: each new instance has different hash keys.
     getrandom::u64().unwrap_or_else(|_| RandomState::new().build_hasher().finish())
 }
 
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_up_to_a_ceiling_and_shrink_after_a_success() {
+    fn backoff_pauses_double_up_to_the_maximum_and_return_to_the_minimum_on_reset() {
         let (floor, ceiling) = (Duration::from_millis(50), Duration::from_millis(400));
         let mut backoff = Backoff::new(floor, ceiling);
         for span in [50, 100, 200, 400, 400].map(Duration::from_millis) {

@@ -13,7 +13,7 @@ use crate::types::{LeaseId, LeaseStatus};
 use std::time::Duration;
 
 impl Client {
-    /// Grants a lease with the time to live `ttl`. Each keep-alive starts that time again.
+    /// Grants a lease with the time to live `ttl`. Each keep-alive restarts the countdown.
     ///
     /// ```
     /// # #[tokio::main]
@@ -80,8 +80,8 @@ impl Client {
     /// # Errors
     ///
     /// [`ResultTooLarge`](crate::Reason::ResultTooLarge) if the keys take more than
-    /// [`limits::ANSWER_BYTES_MAX`](crate::limits::ANSWER_BYTES_MAX). Read the lease
-    /// [without keys](LeaseTimeToLive::without_keys) then.
+    /// [`limits::ANSWER_BYTES_MAX`](crate::limits::ANSWER_BYTES_MAX). In that case, read the lease
+    /// [without keys](LeaseTimeToLive::without_keys).
     ///
     /// ```
     /// # #[tokio::main]
@@ -107,8 +107,8 @@ impl Client {
     /// # Errors
     ///
     /// [`ResultTooLarge`](crate::Reason::ResultTooLarge) if the answer takes more than
-    /// [`limits::ANSWER_BYTES_MAX`](crate::limits::ANSWER_BYTES_MAX). List the leases
-    /// [without keys](LeaseList::without_keys) then, and read the keys of each lease.
+    /// [`limits::ANSWER_BYTES_MAX`](crate::limits::ANSWER_BYTES_MAX). In that case, list the leases
+    /// [without keys](LeaseList::without_keys), and read the keys of each lease separately.
     ///
     /// ```
     /// # #[tokio::main]
@@ -169,7 +169,7 @@ pub struct LeaseGranted {
 }
 
 impl LeaseGrant<'_> {
-    /// Sets the id of the lease. By default, and with 0, the group chooses a free id.
+    /// Sets the id of the lease. If no id is set, or the id is 0, the group chooses an unused id.
     pub fn id(mut self, id: LeaseId) -> Self {
         self.id = Some(id);
         self
@@ -255,7 +255,7 @@ pub struct LeaseTimeToLive<'a> {
 request!(LeaseTimeToLive -> Option<LeaseStatus>);
 
 impl LeaseTimeToLive<'_> {
-    /// Leaves out the keys.
+    /// Omits the keys that are attached to the lease from the result.
     pub fn without_keys(mut self) -> Self {
         self.keys = false;
         self
@@ -293,7 +293,7 @@ pub struct LeaseList<'a> {
 request!(LeaseList -> Vec<LeaseStatus>);
 
 impl LeaseList<'_> {
-    /// Leaves out the keys. Without keys, a quarter of a million leases fit into one answer.
+    /// Omits the keys that are attached to the leases. Without keys, a quarter of a million leases fit into one answer.
     pub fn without_keys(mut self) -> Self {
         self.keys = false;
         self

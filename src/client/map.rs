@@ -136,8 +136,8 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     /// # Errors
     ///
     /// [`WrongType`](crate::Reason::WrongType) if the value could not be read back: the client encodes it, decodes it
-    /// again, and refuses it if that fails or a part of the value is missing. Nothing is written then. Every method
-    /// that writes a value makes this check.
+    /// again, and refuses it if that fails or a part of the value is missing. In that case nothing is written. Every
+    /// method that writes a value makes this check.
     ///
     /// # Cancel safety
     ///
@@ -179,9 +179,9 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     ///
     /// # Errors
     ///
-    /// [`DeadlinePassed`](crate::Reason::DeadlinePassed) if in every attempt another write changed the key first. After
-    /// any error for which [`may_have_applied`](crate::Error::may_have_applied) is true, the last result of `edit` may
-    /// have been written.
+    /// [`DeadlinePassed`](crate::Reason::DeadlinePassed) if every attempt conflicted with another write to the key.
+    /// After any error for which [`may_have_applied`](crate::Error::may_have_applied) is true, the last result of
+    /// `edit` may have been written.
     ///
     /// # Cancel safety
     ///
@@ -206,7 +206,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         self.edit(key, |old| Ok(edit(old))).await
     }
 
-    /// Like [`update`](Self::update), with an `edit` that can fail with [any error](Work). Nothing is written then.
+    /// Like [`update`](Self::update), but `edit` can fail with [any error](Work). If it fails, nothing is written.
     ///
     /// # Cancel safety
     ///
@@ -303,7 +303,7 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
         named.collect()
     }
 
-    /// Watches all keys of the map from now on. The events contain whole keys, and values as they are stored.
+    /// Watches all keys of the map from now on. The events contain the keys with the prefix, and the encoded values.
     ///
     /// # Cancel safety
     ///
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_write_refuses_a_value_that_could_not_be_read_back() {
+    async fn map_writes_refuse_a_value_that_would_not_decode_to_the_same_value() {
         let fake = Fake::new();
         let client = fake.client();
         let infinite = || Backend { limit: Some(f64::INFINITY), zones: vec![] };

@@ -12,7 +12,7 @@
 //! the group does not know whether that member was replaced or just removed.
 //!
 //! Invariant: a learner becomes a voter only after it has caught up with the log. The request waits for that until its
-//! timeout, and its error tells how many entries are missing.
+//! timeout, and then fails with an error that says how many log entries the learner still lacks.
 
 use super::Client;
 use super::answers::{is_transient, unexpected};
@@ -68,9 +68,9 @@ impl Client {
     /// learner has caught up with the log, but not longer than the timeout.
     ///
     /// Use this if the data of a member is lost or damaged, or if its host is gone. Start a node with an empty data
-    /// folder, let it [`join`](crate::NodeBuilder::join) the group, and then call this method. The new node can use the
-    /// address of the old one if the old one does not run any more. The id of the old member is never used again. If
-    /// the old member still runs, it stops with [`Reason::MemberRemoved`].
+    /// folder, let it [`join`](crate::NodeBuilder::join) the group, and then call this method. The new node can reuse
+    /// the old member's address if that member has stopped. The id of the old member is never used again. If the old
+    /// member still runs, it stops with [`Reason::MemberRemoved`].
     ///
     /// # Errors
     ///

@@ -122,7 +122,7 @@ struct Shared {
 /// no namespace prefix, so the keys that are passed to them must already contain it.
 struct Tasks {
     sender: RequestSender,
-    /// Set for a remote client.
+    /// Chooses the member that receives each request. `None` for the client of a node in this process.
     router: Option<Router>,
     multiplexer: OnceLock<WatchMultiplexer>,
     keep_alive: OnceLock<KeepAliveTask>,
@@ -169,8 +169,8 @@ impl Client {
     ///
     /// Reads, writes, watches, sessions and recipes of that client stay within the prefix. Locks and elections of the
     /// same name in two namespaces are independent of each other. Leases, members and compaction belong to the whole
-    /// group. Namespaces can be nested. They share the background tasks of their client. A namespace keeps parts of an
-    /// application apart, but it is no access control.
+    /// group. Namespaces can be nested. They share the background tasks of their client. A namespace separates the
+    /// parts of an application, but it does not provide access control.
     ///
     /// - Revoking a lease deletes all its keys, also those outside of the namespace.
     /// - The key that equals `prefix` appears as an empty key. It can be listed, but not read or written by name.
@@ -211,8 +211,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`TooManyRequests`](crate::Reason::TooManyRequests) if a request has waited until its timeout. It was not sent
-    /// then.
+    /// [`TooManyRequests`](crate::Reason::TooManyRequests) if a request times out while it waits for the limit. Such a
+    /// request was never sent.
     ///
     /// ```
     /// # #[tokio::main]
@@ -234,7 +234,7 @@ impl Client {
     /// Waits until the group has ended all sessions, locks, leaderships and service registrations that the application
     /// has dropped.
     ///
-    /// Destructors leave their requests to a background task. Call this before [`std::process::exit`], which ends that
+    /// Destructors hand their requests to a background task. Call this before [`std::process::exit`], which ends that
     /// task at once. Without the call, other clients would have to wait for a dropped lock until its session expires. A
     /// return from `main` needs no such call.
     ///

@@ -5,7 +5,7 @@
 //!                                                key in the group         shop/cart/7
 //! ```
 //!
-//! A range without an upper bound gets the end of the namespace as its bound.
+//! A range without an upper bound is limited to the end of the namespace.
 //!
 //! Invariants
 //! - No request reaches a key outside of the prefix, and no answer contains one.
@@ -24,7 +24,7 @@ use bytes::Bytes;
 pub(crate) struct Namespace(Bytes);
 
 impl Namespace {
-    /// Returns a namespace with `prefix` within this one.
+    /// Returns a nested namespace, whose prefix is this namespace's prefix followed by `prefix`.
     pub(super) fn within(&self, prefix: &[u8]) -> Self {
         Self(self.join(prefix))
     }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn all_keys_of_a_transaction_get_the_prefix_and_are_checked_without_it() {
+    fn transaction_keys_are_validated_first_and_then_get_the_namespace_prefix() {
         let inner = TxnOp {
             when: vec![Compare::exists("c")],
             then: vec![Op::range(KeyRange::all()), Op::delete("d")],

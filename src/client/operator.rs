@@ -1,4 +1,4 @@
-//! Requests of an operator: the name of the group, the events of a member, a change of the leader, and a backup.
+//! Operator requests: read the group's name, list a member's events, transfer the leadership, and take a backup.
 
 use super::Client;
 use super::answers::{malformed, unexpected};
@@ -72,8 +72,8 @@ impl Client {
         MoveLeader { client: self, to: to.into(), timeout: None }
     }
 
-    /// Writes a backup of the state of the member that answers: all keys, leases and history of one revision, whatever
-    /// the namespace of this client is. The backup is the same as that of `Node::backup`.
+    /// Writes a backup of the state of the member that answers: all keys, leases and history as of one revision,
+    /// regardless of this client's namespace. The backup is the same as that of `Node::backup`.
     ///
     /// This works without a quorum. Make a linearizable read first if the backup has to contain every write that was
     /// acknowledged until now. The member's option `snapshot_rate` limits the speed of the transfer. The writer is

@@ -1,6 +1,6 @@
 //! Explains a request that has failed because the group is unavailable.
 //!
-//! The error of the last attempt says little: that attempt may have gone to a dead member, or had only a moment left.
+//! The error of the last attempt says little: that attempt may have gone to a dead member, or had almost no time left.
 //! So the final error takes its cause from what the client knows of the whole group.
 
 use crate::error::{Error, Reason};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// A callback that returns why the group is unavailable, if the client knows that. It must not block.
 pub(crate) type Diagnosis = Arc<dyn Fn() -> Option<Error> + Send + Sync>;
 
-/// If `cause` explains an outage: attaches it to a timeout, or returns its `NoLeader` in place of a routing error.
+/// Attaches the outage's `cause` to a timeout error. Replaces a routing error with `cause` if the cause is `NoLeader`.
 pub(super) fn explained(error: Error, cause: impl FnOnce() -> Option<Error>) -> Error {
     let is_timeout = match error.reason() {
         Reason::DeadlinePassed { .. } => true,

@@ -38,7 +38,7 @@ pub(super) struct Pages {
     timeout: Option<Duration>,
     /// The revision at which the first page was read.
     revision: Option<Revision>,
-    /// How many entries may still follow, if the number is limited.
+    /// How many more entries to read. `None` if there is no limit.
     left: Option<u32>,
     done: bool,
     order: Order,

@@ -1,7 +1,7 @@
 //! Requests that only read: keys, ranges, and the status of a member.
 //!
-//! Reads do not enter the log. The application chooses how fresh an answer must be. In any case it is not older than
-//! what the client has seen.
+//! Reads do not enter the log. The application chooses how fresh an answer must be. An answer is never older than the
+//! newest revision that the client has already seen.
 
 use super::Client;
 use super::answers::{malformed, single_result, unexpected};
@@ -286,7 +286,7 @@ impl RangeRead<'_> {
     ///
     /// # Errors
     ///
-    /// As for a single read. If the history is compacted between two pages, the read fails only after a few restarts.
+    /// The same as for one page. After a compaction between two pages, the read restarts a few times before it fails.
     ///
     /// # Cancel safety
     ///

@@ -1,7 +1,7 @@
 //! Connects a client to a remote group.
 //!
-//! The client asks all endpoints for their status at the same time, and repeats that until one answers. It uses the
-//! first one that answers, which is probably the nearest, until that one fails ([`router`](super::router)).
+//! The client asks all endpoints for their status at the same time, and retries until an endpoint answers. The first to
+//! answer is probably the nearest, so the client uses it until it fails ([`router`](super::router)).
 
 use super::Client;
 use super::answers::{malformed, unexpected};
@@ -159,7 +159,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the default timeout of requests. It is ten seconds if not set, and one minute at most.
+    /// Sets the default timeout of requests. The default is ten seconds, and the maximum is one minute.
     pub fn timeout(mut self, per_call: Duration) -> Self {
         self.timeout = per_call;
         self
@@ -304,10 +304,10 @@ fn checked(typed: &[String]) -> Result<Vec<String>> {
     }
 }
 
-/// How long the client waits for other endpoints after one of them has refused it permanently.
+/// How long the client waits for the remaining endpoints after one endpoint has refused the client permanently.
 const OTHERS: Duration = Duration::from_secs(1);
 
-/// Asks an endpoint for its status, and repeats that until the timeout: the endpoint may still be starting.
+/// Asks an endpoint for its status, and retries until the timeout: the endpoint may still be starting.
 async fn ask(
     address: String,
     stub: RpcClient,
@@ -329,8 +329,8 @@ async fn ask(
         };
         let pause = backoff.next();
         if !error.is_retryable() || deadline.saturating_duration_since(Instant::now()) <= pause {
-            // If the last attempt has timed out, report the error of the attempt before it. That error says more,
-            // because the last attempt may just have had too little time left.
+            // If the last attempt has timed out, report the error of the attempt before it. The earlier error is more
+            // useful, because the last attempt may just have had too little time left.
             let is_late = error.kind() == ErrorKind::Timeout;
             let error = before.filter(|_| is_late).unwrap_or(error);
             return (address, stub, Err(error));

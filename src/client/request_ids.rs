@@ -15,8 +15,8 @@
 //! - Each client id has its own sequence numbers. A write carries the lowest outstanding number of its own client id,
 //!   even if the client has got a newer id since.
 //! - Outstanding numbers lie within [`limits::OUTSTANDING_MAX`] of each other, because the group keeps only that many
-//!   answers per client id. A new write waits while its number would be too far above the lowest one. If one slow write
-//!   blocks the others in this way for [`BLOCKED_MAX`], the client registers again, and they use the new client id.
+//!   answers per client id. A new write waits while its number would exceed that span. If one slow write blocks the
+//!   others in this way for [`BLOCKED_MAX`], the client registers again, and the blocked writes use the new client id.
 //! - A write whose deadline has passed is not outstanding, even if its future was neither polled nor dropped. It is
 //!   never sent again.
 //! - A background task registers the client. Otherwise the registration would run in the future of the first write, and
@@ -76,8 +76,8 @@ enum ClientId {
 /// one.
 #[derive(Debug, Default)]
 struct Waiters {
-    /// Wakes waiting writes. When the lowest outstanding number rises by n, n more writes can start, so up to n are
-    /// woken.
+    /// Wakes waiting writes. If the lowest outstanding sequence number rises by `n`, then `n` more writes can start, so
+    /// up to `n` writes are woken.
     freed: Notify,
     count: AtomicUsize,
 }
@@ -145,15 +145,15 @@ pub(super) struct RequestId {
     waiters: Arc<Waiters>,
     client: u64,
     sequence: u64,
-    /// The lowest outstanding number at the time when this id was given.
+    /// The lowest sequence number that still waited for an answer when this id was allocated.
     lowest_outstanding: u64,
 }
 
 /// Why there is no sequence number for a write yet.
 enum Unavailable {
-    /// The next number would be too far above that of a slow write, which is still outstanding.
+    /// A slow write still waits for its answer, and the next sequence number would be too far above its number.
     Blocked { since: Instant, deadline: Instant },
-    /// The client id that was passed to `take` is older than the current one, to which the sequence numbers belong.
+    /// The client id that was passed to `take` is older than the client id that `Sequences` now counts for.
     Outdated,
 }
 
@@ -208,7 +208,7 @@ impl RequestIds {
                             select(freed, pin!(wait)).await;
                         }
                     }
-                    // The group gives ascending client ids, so an id below an earlier one is a faulty answer.
+                    // The group assigns ascending client ids, so a lower id than before means a faulty answer.
                     Err(Unavailable::Outdated) => {
                         let error = malformed("id of a client: one that was given before");
                         replace_client_id(&self.client_id, client, ClientId::Failed(error));
@@ -324,7 +324,7 @@ impl RequestIds {
     }
 }
 
-/// Publishes the result of a registration, also if the runtime drops the task before the answer comes.
+/// Publishes the result of a registration. If the runtime drops the task before the answer comes, publishes `Closed`.
 struct RegistrationGuard {
     /// `None` once the result is published, so that `drop` does not overwrite the result or a later registration.
     client_id: Option<Arc<watch::Sender<ClientId>>>,
@@ -358,7 +358,7 @@ impl RequestId {
         RequestOrigin { client: self.client, sequence: self.sequence, lowest_outstanding, again }
     }
 
-    /// Drops the client id, which the group has forgotten. The next write registers the client again.
+    /// Discards the client id after the group has reported it as unknown. The next write registers the client again.
     pub(super) fn forget_client(&self) {
         replace_client_id(&self.client_id, self.client, ClientId::Unknown);
     }

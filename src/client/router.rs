@@ -8,7 +8,7 @@
 //! ```
 //!
 //! It does not matter which member leads, because every member forwards writes. So all requests go to the same
-//! endpoint. At first that is the one that answered first during `connect`, which is probably the nearest.
+//! endpoint. The client starts with the endpoint that answered first during `connect`, probably the nearest.
 //!
 //! A member that is cut off from the others still answers, but it can neither carry out writes nor learn of changes. So
 //! a background task regularly checks whether the current endpoint *has a quorum*: whether it can serve a linearizable
@@ -58,13 +58,13 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 const FAIR_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum number of endpoints that the router takes from one list of members.
 const MEMBERS_MAX: usize = 64;
-/// For how long a failed endpoint is avoided if there are others.
+/// How long the router avoids a failed endpoint, provided that other endpoints are available.
 const AVOIDED_FOR: Duration = Duration::from_secs(5);
-/// About how often the background task asks for the members. It also does so when a request fails.
+/// The approximate interval at which the background task refreshes the member list. A failed request also triggers it.
 const REFRESH_EVERY: Duration = Duration::from_secs(10);
 /// How long the background task waits if no endpoint has a quorum.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
-/// The background task waits at least a random 50 to 100% of this time between two checks, even if requests fail.
+/// The background task's minimum pause between two checks, even if requests fail. Jitter cuts it by up to half.
 const REFRESH_PAUSE: Duration = Duration::from_secs(1);
 
 /// A service that sends each request to the current endpoint. Clones share the endpoints.
@@ -218,8 +218,8 @@ impl Router {
             return answer;
         }
         self.0.mark_failed(address, &Reason::DeadlinePassed { waited }.into());
-        // Behind a load balancer, the watches can leave a member that hangs only through a new connection. They must
-        // all be registered again then, so close their connection only if the client has no other endpoint.
+        // Behind a load balancer, the watches can leave a member that hangs only through a new connection. That means
+        // registering all watches again, so close their connection only if there is no other endpoint.
         if self.0.current().0 == address && !self.0.is_advertised(address) {
             stub.close_follows();
         }
@@ -227,7 +227,7 @@ impl Router {
     }
 
     /// Sends a `Watch` call, which waits for changes. A member that hangs or is cut off sends neither changes nor an
-    /// error, so the call also ends when watches move to another endpoint. It returns `None` then.
+    /// error, so the call is also cancelled, and returns `None`, when the watches move to another endpoint.
     async fn watch_changes(&self, call: Call) -> Option<(String, Result<Response, Error>)> {
         let mut watch_endpoint = self.0.watch_endpoint.subscribe();
         let at = watch_endpoint.borrow_and_update().clone();
@@ -324,7 +324,7 @@ impl Inner {
         others.map(|it| self.endpoint(&it.address)).collect()
     }
 
-    /// Switches to an endpoint that has proved to have a quorum.
+    /// Switches requests and watches to the endpoint `to`, which has just served a linearizable read.
     fn switch(&self, from: &str, to: &str, error: &Error) {
         let mut endpoints = self.endpoints();
         let Endpoints { all, current, .. } = &mut *endpoints;
@@ -508,8 +508,8 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
     }
 }
 
-/// Detects whether the client can reach the group only through a proxy. Tries the advertised addresses of the members
-/// until one answers, and then clears `is_behind_proxy`. While that flag is set, the router does not switch to these
+/// Detects whether the client can reach the group only through a proxy. Tries the members' advertised addresses until a
+/// member answers, and then clears `is_behind_proxy`. While that flag is set, the router does not switch to these
 /// addresses after a failure: they may be unreachable, and the client's sessions could expire in the meantime.
 async fn notice_proxy(router: Weak<Inner>) {
     while let Some(inner) = router.upgrade() {
@@ -530,8 +530,8 @@ async fn notice_proxy(router: Weak<Inner>) {
     }
 }
 
-/// Whether the client can stay with an endpoint after this result of a quorum check: the check has succeeded, or the
-/// member was only too busy for it.
+/// Whether the client can keep using an endpoint, given the result of its quorum check. That is the case if the check
+/// succeeded, or failed only because the member was overloaded.
 fn is_usable(quorum: &Result<(), Error>) -> bool {
     quorum.as_ref().err().is_none_or(|error| *error.reason() == Reason::TooManyRequests)
 }

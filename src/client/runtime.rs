@@ -13,8 +13,8 @@
 //! any other end: the runtime drops its tasks ── `EndSignal` is dropped ──▶ the runtime fires its timers, which wakes all requests
 //! ```
 //!
-//! A *session* is a lease that a client renews in the background. All clients of a node share, through the handle, the
-//! generator of session lease ids, and the counts of live sessions and pending cleanups, which a shutdown waits for.
+//! A *session* is a lease that a client renews in the background. Through the handle, all clients of a node share the
+//! generator of session lease ids. They also share the counts of live sessions and pending cleanups, for shutdown.
 //!
 //! After a fork the child process has a copy of the client, but none of the threads that serve it.
 //!
@@ -25,8 +25,8 @@
 //!
 //! Invariants
 //! - After [`RuntimeHandle::end`] has returned, nothing is polled inside the runtime. A node calls `end` before it ends
-//!   its runtime. The runtime of a remote client belongs to the application, which does not call `end`. There a task's
-//!   destructor (`EndSignal`) records that the runtime has ended.
+//!   its runtime. The runtime of a remote client belongs to the application, which does not call `end`. In that case a
+//!   task's destructor (`EndSignal`) records that the runtime has ended.
 //! - A request that waits is woken when the runtime ends, because the runtime fires all its timers.
 //! - In a forked child every request, wait and session fails at once. It would otherwise wait for a thread that does
 //!   not exist.
@@ -54,7 +54,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-/// A handle of the runtime that knows whether the runtime has ended. Clones share that knowledge.
+/// A tokio runtime handle that also tracks whether the runtime has ended. Clones share that state.
 #[derive(Clone, Debug)]
 pub(crate) struct RuntimeHandle {
     tokio: Handle,
@@ -104,7 +104,7 @@ impl Drop for CountedSession {
     }
 }
 
-/// Why a client fails although it was not shut down. The source of an [`Error`] for [`Reason::Closed`].
+/// Why a client is closed although its node was not shut down. Used as the source of a [`Reason::Closed`] [`Error`].
 #[derive(Clone, Copy, Debug)]
 enum Cause {
     RuntimeEnded,
@@ -171,8 +171,8 @@ impl RuntimeHandle {
         Self::with_leases(tokio, None, None)
     }
 
-    /// Creates the handle for the clients of a member. Their sessions take ids from `leases`, so that the member finds
-    /// them after a restart. With `detects_exits`, the leader may end them if it suspects that the process has exited.
+    /// Creates the handle for the clients of a member. Session ids come from `leases`, so that the member finds its
+    /// sessions after a restart. With `detects_exits`, the leader may end them if it suspects a process exit.
     pub(crate) fn of_member(tokio: Handle, leases: MemberLeases, detects_exits: bool) -> Self {
         Self::with_leases(tokio, Some(ProcessLeases::new(leases, detects_exits, random())), None)
     }
@@ -277,8 +277,8 @@ impl RuntimeHandle {
         let mut cleanups = self.cleanups.subscribe();
         let mut left = *cleanups.borrow_and_update();
         while left > 0 {
-            // Only a new minimum restarts the timeout. Otherwise clients that keep adding and finishing cleanups could
-            // delay the shutdown of the node forever.
+            // Restart the timeout only when the count reaches a new minimum. Otherwise clients that keep adding and
+            // finishing cleanups could delay the shutdown of the node forever.
             match timeout(patience, cleanups.wait_for(move |now| *now < left)).await {
                 Ok(Ok(fewer)) => left = *fewer,
                 Ok(Err(_)) | Err(_) => return,
@@ -297,7 +297,7 @@ impl RuntimeHandle {
         self.ended.is_set() || self.is_forked()
     }
 
-    /// Whether this process is a fork of the one in which the runtime runs.
+    /// Whether this process is a forked child of the process that owns the runtime.
     pub(crate) fn is_forked(&self) -> bool {
         self.process.is_forked()
     }
@@ -332,7 +332,7 @@ impl RuntimeHandle {
         .await
     }
 
-    /// Sleeps, but not longer than the runtime exists.
+    /// Sleeps for `duration`, or until the runtime ends.
     pub(crate) async fn sleep(&self, duration: Duration) {
         if self.has_ended() {
             return;
@@ -340,7 +340,7 @@ impl RuntimeHandle {
         self.poll_inside(async { tokio::time::sleep(duration).await }).await;
     }
 
-    /// Sleeps until `deadline`, but not longer than the runtime exists.
+    /// Sleeps until `deadline`, or until the runtime ends.
     pub(crate) async fn sleep_until(&self, deadline: Instant) {
         if self.has_ended() {
             return;
@@ -370,8 +370,8 @@ pub(super) async fn yield_now() {
 pub(crate) struct ProcessId(u32);
 
 impl ProcessId {
-    /// Every request calls this to detect a fork. A system call would take as long as a whole read from a member in
-    /// this process, so `lmdb::process_id` caches the id. That needs a dependency that only the feature `node` has.
+    /// Every request calls this to detect a fork. A system call would take as long as a whole read from an in-process
+    /// member, so `lmdb::process_id` caches the id. That function is only available with the feature `node`.
     pub(crate) fn current() -> Self {
         #[cfg(all(feature = "node", unix))]
         return Self(crate::lmdb::process_id());
@@ -379,7 +379,7 @@ impl ProcessId {
         Self(std::process::id())
     }
 
-    /// Whether the current process has another id than `self`, which means that it is a forked child.
+    /// Whether the id of the current process differs from `self`, which means that it is a forked child.
     pub(crate) fn is_forked(self) -> bool {
         self != Self::current()
     }
@@ -434,7 +434,7 @@ mod tests {
     use tokio::time::sleep;
 
     #[tokio::test(start_paused = true)]
-    async fn a_shutdown_waits_for_cleanups_while_their_number_falls() {
+    async fn a_shutdown_stops_waiting_for_cleanups_once_their_count_stops_decreasing() {
         let runtime = RuntimeHandle::new(Handle::current());
         let (patience, step) = (Duration::from_secs(10), Duration::from_secs(6));
         runtime.cleanups.send_replace(3);

@@ -57,12 +57,12 @@ use tracing::{Instrument, Span};
 /// The timeout of a request if the application sets none.
 pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
-/// One attempt gets a third of the request's timeout, but not less than [`ATTEMPT_MIN`], so that there is time for
-/// another one.
+/// One attempt gets a third of the request's timeout, but not less than [`ATTEMPT_MIN`], so that time remains for a
+/// retry.
 const ATTEMPT_PART: u32 = 3;
 pub(super) const ATTEMPT_MIN: Duration = Duration::from_secs(2);
-/// A remote client does not retry with less time than this. The attempt would time out, which would hide the cause of
-/// the earlier failure, and make the outcome of a write unknown.
+/// A remote client does not retry if less than this time is left. The retry would time out, which would hide the cause
+/// of the earlier failure, and make the outcome of a write unknown.
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
 /// The retry budget allows one retry for every five requests of the last ten seconds, plus ten retries a second.
@@ -102,7 +102,7 @@ pub(crate) struct RequestSender {
     diagnosis: Option<Diagnosis>,
 }
 
-/// The request ids and the batcher of writes. A remote client has its own, and all clients of a node share one.
+/// The request ids and the write batcher. Each remote client has its own instance; all clients of a node share one.
 #[derive(Default)]
 pub(crate) struct SharedWrites {
     request_ids: RequestIds,
@@ -130,7 +130,7 @@ impl SharedWrites {
     }
 }
 
-/// A write that has its request id.
+/// A write in progress: the encoded proposal, its request id (once assigned) and its deadline.
 struct PendingWrite {
     proposal: EncodedProposal,
     id: Option<RequestId>,
@@ -183,7 +183,7 @@ impl RequestSender {
         Self { diagnosis, ..self }
     }
 
-    /// Prepares the last attempt's error for the caller: a timeout reports `total`, and an outage gets its cause.
+    /// Turns the last attempt's error into the caller's: sets a timeout's duration to `total`, adds an outage's cause.
     pub(super) fn final_error(&self, error: Error, total: Duration) -> Error {
         explained(with_total_wait(error, total), || self.diagnosis.as_ref()?())
     }
@@ -223,7 +223,7 @@ impl RequestSender {
         self.runtime.has_ended()
     }
 
-    /// Whether this process is a fork of the one in which the client was made.
+    /// Whether this process is a forked child of the process that created the client.
     pub(crate) fn is_forked(&self) -> bool {
         self.runtime.is_forked()
     }
@@ -233,7 +233,7 @@ impl RequestSender {
         self.runtime.closed()
     }
 
-    /// The error for a wait that [`Self::sleep`] has cut off: `DeadlinePassed`, or `Closed` if the runtime has ended.
+    /// The error to return when a [`Self::sleep`] timer fires: `DeadlinePassed`, or `Closed` if the runtime has ended.
     pub(super) fn late(&self, waited: Duration) -> Error {
         if self.has_ended() { self.closed() } else { Reason::DeadlinePassed { waited }.into() }
     }
@@ -388,8 +388,8 @@ impl RequestSender {
             let failure =
                 |error| Err(self.final_error(error, total).unknown_outcome_if(is_unknown));
             if *error.reason() == Reason::AlreadyAnswered {
-                // The group has refused this write, because a later write told it that the client no longer waits for
-                // this one. The client says that only after this write's deadline, so report a timeout.
+                // The group has refused this write, because a later request marked it as no longer awaited. The client
+                // marks a write in that way only after the write's deadline, so report a timeout.
                 return failure(Error::new(Reason::DeadlinePassed { waited: total }));
             }
             if *error.reason() == Reason::ClientForgotten {
@@ -404,8 +404,8 @@ impl RequestSender {
             if !may_be_sent_again || !is_transient(&error) {
                 return failure(error);
             }
-            // A member in this process rejects a batch at once if it has no leader, but lets a single write wait for
-            // one. So a write from a rejected batch is resent without a pause.
+            // A member in this process rejects a batch at once if it has no leader, but lets a single write wait for a
+            // leader. So a write from a rejected batch is resent without a pause.
             let is_returned = was_batched && !self.is_remote && !is_unknown;
             let pause = match is_returned {
                 true => backoff.next(),
@@ -444,8 +444,8 @@ impl RequestSender {
 
     /// Returns a sender for the task that asks the group for a client id.
     ///
-    /// The sender has its own `writes`: those of `self` own the task, so sharing them would create a reference
-    /// cycle. It has no concurrency limit, because writes that wait for the client id may hold all permits.
+    /// The new sender gets its own `writes`: `self.writes` owns the task, so sharing it would create a reference cycle.
+    /// The sender has no concurrency limit, because writes that wait for the client id may hold all permits.
     fn without_request_ids(&self) -> Self {
         Self { writes: Arc::default(), permits: None, ..self.clone() }
     }
@@ -579,7 +579,7 @@ impl RequestSender {
         Err(error)
     }
 
-    /// Notes that this client has seen `revision`. Later reads show no older state.
+    /// Records that this client has seen `revision`, so that later reads never return an older state.
     pub(crate) fn observe_revision(&self, revision: Revision) {
         self.revision_seen.fetch_max(revision.get(), Ordering::Relaxed);
     }
@@ -609,19 +609,19 @@ impl RequestSender {
         }
     }
 
-    /// Sleeps, but not longer than the client's runtime exists.
+    /// Sleeps for `duration`, or until the client's runtime ends.
     pub(crate) async fn sleep(&self, duration: Duration) {
         self.runtime.sleep(duration).await;
     }
 
-    /// Sleeps until `deadline`, but not longer than the client's runtime exists.
+    /// Sleeps until `deadline`, or until the client's runtime ends.
     pub(crate) async fn sleep_until(&self, deadline: Instant) {
         self.runtime.sleep_until(deadline).await;
     }
 }
 
-/// Validates and encodes a command. `call` validates it too, but by then an invalid write would have made the client
-/// ask the group for a client id.
+/// Validates and encodes a command. `call` validates it too, but checking here keeps an invalid write from triggering a
+/// needless request for a client id.
 fn encode(command: Command) -> Result<EncodedProposal> {
     api::check_command(&command)?;
     Ok(EncodedProposal::of_client(command))

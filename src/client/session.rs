@@ -48,13 +48,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How many generated lease ids a client tries for a new session, if the ids turn out to be in use already.
+/// The maximum number of generated lease ids that a client tries for a new session when the ids are already in use.
 ///
-/// The client generates the id so that the group can tell that the lease is a session, and of which process. After this
-/// many tries it lets the group choose the id, and the group then treats the session as a plain lease.
+/// A generated id tells the group that the lease is a session, and which process owns it. After this many tries the
+/// client lets the group choose the id, and the group then treats the session as a plain lease.
 const LEASE_IDS_TRIED: usize = 8;
-/// The timeout of one attempt to grant a session's lease is half the time to live, but at least this. The session's
-/// deadline counts from the start of the attempt, so a later answer would leave no time for the first renewal.
+/// The timeout of one attempt to grant a session's lease is half the TTL, but at least this long. The session's
+/// deadline counts from the start of the attempt, so a slower answer would leave no time for the first renewal.
 const GRANT_ATTEMPT_MIN: Duration = Duration::from_millis(500);
 /// How long a remote client with `detect_exits` waits for the leader to learn which connection a new session belongs to.
 const BIND_WITHIN: Duration = Duration::from_secs(1);
@@ -156,8 +156,7 @@ impl fmt::Debug for Session {
 
 impl Client {
     /// Opens a session whose lease has the time to live `ttl`. If this process is killed, paused or cut off, the group
-    /// deletes the keys of the session after that time. If the process ends in an orderly way, it has them deleted at
-    /// once.
+    /// deletes the keys of the session after that time. If the process exits normally, the keys are deleted at once.
     ///
     /// The shortest `ttl` is five heartbeats, 1 s by default. A session with that `ttl` survives a crash, shutdown or
     /// transfer of the Raft leader. It is lost if the leader hangs or is cut off, or if this process is paused for over
@@ -207,8 +206,8 @@ impl Client {
             // leader end the session when that connection closes. Without the wait, a process that takes a lock and
             // crashes at once would keep the lock for the whole time to live.
             //
-            // Safety does not depend on this, so wait only briefly, and only for the first attempt. The task that
-            // renews leases goes on trying in the background.
+            // Safety does not depend on this wait, so keep it short, and wait only for the first renewal attempt. The
+            // keep-alive task keeps retrying in the background.
             let until = until.min(Instant::now() + BIND_WITHIN);
             select(bound, pin!(self.sender().sleep_until(until))).await;
         }
@@ -405,8 +404,8 @@ impl Session {
     }
 
     /// Opens a session with the same time to live, which replaces this one after its loss. Waits while the group is
-    /// unavailable or has no space. Closing this session also ends the new one, but not the replacements of the new
-    /// one. So call this on the original session after each loss.
+    /// unavailable or has no space. Closing this session also ends the new session, but not sessions reopened from the
+    /// new session. So after each loss, call `reopen` on the original session.
     ///
     /// # Errors
     ///
@@ -458,8 +457,8 @@ impl Session {
     /// Marks the session as lost for all its clones, and revokes the lease in the background after `delay`. A destructor
     /// can call it. Unlike after [`close`](Self::close), elections and registrations go on with a new session.
     ///
-    /// A delay lets work that needs the session stop before other clients get its locks. It is limited to the time to
-    /// live. Only the first call sets the delay.
+    /// The delay gives work under this session time to stop before other clients get the locks. The delay is capped at
+    /// the time to live. Only the first call sets the delay.
     ///
     /// ```
     /// # fn f(session: quorate::Session) {
@@ -495,12 +494,12 @@ impl Session {
         *self.inner.closed.borrow()
     }
 
-    /// The error for work that needs the session after its loss, with the cause if that is known.
+    /// The error to return once the session is lost. It includes the cause of the loss, if known.
     fn loss(&self) -> Error {
         self.inner.state.loss(self.client().sender())
     }
 
-    /// Marks the session as lost.
+    /// Marks the session as lost for all its clones, without revoking the lease.
     fn lose(&self) {
         self.inner.state.lose();
     }

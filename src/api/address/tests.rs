@@ -175,7 +175,7 @@ fn lists_with_the_same_addresses_are_equal_in_any_order_and_spelling() {
 }
 
 #[test]
-fn localhost_matches_a_loopback_address_if_only_one_entry_does() {
+fn localhost_matches_a_loopback_address_in_a_list_only_if_the_match_is_unambiguous() {
     let list = [
         "127.0.0.1:1",
         "[::1]:2",

@@ -94,7 +94,7 @@ fn only_a_small_command_with_a_bounded_answer_can_be_batched() {
     assert!(EncodedProposal::from(single(keys(32))).call_bytes() > 32 * limits::KEY_BYTES_MAX);
 }
 
-/// If the client is in the leader's process, its command is not decoded until it is applied. That must not fail.
+/// If the client is in the leader's process, its command is first decoded when it is applied, which must not fail.
 #[test]
 fn only_commands_that_pass_validation_are_marked_valid_and_all_of_them_decode() {
     let nested = |depth| (0..depth).fold(Op::put("k", "v"), |op, _| Op::txn([], [op], []));

@@ -24,7 +24,7 @@ pub(super) struct Endpoints {
     pub(super) current: usize,
     /// The members with the addresses that they advertise. An endpoint that is not among them may be a proxy.
     pub(super) members: Vec<(NodeId, String)>,
-    /// Set if the latest member to report on the leader has said that there is none.
+    /// Set if the latest status or error that mentioned the leader said that the group has no leader.
     pub(super) leaderless: Option<Leaderless>,
     /// When another group first answered at an endpoint. Cleared whenever this client's own group sends its status.
     pub(super) another_group_since: Option<Instant>,
@@ -77,7 +77,7 @@ impl Endpoints {
         self.all.iter().filter_map(|it| Some((&*it.address, it.failure()?))).collect()
     }
 
-    /// The endpoints that the router chooses from.
+    /// The endpoints that the router may switch to: only the configured endpoints if `is_behind_proxy`, otherwise all.
     fn usable<'a>(
         &'a self,
         configured: &'a [String],
@@ -89,7 +89,7 @@ impl Endpoints {
     fn replacement(&self, configured: &[String]) -> Option<Error> {
         let mut usable = self.usable(configured);
         let other = usable.clone().find(|it| it.is_of_another_group())?;
-        // If a member's address is configured, ignore other groups at non-member addresses: those may just be outdated.
+        // If any configured address is a member's, a foreign group at a non-member address may just mean a stale entry.
         let is_member = |address: &String| self.members.iter().any(|member| member.1 == *address);
         let is_evidence = |it: &KnownEndpoint| {
             it.is_of_another_group()

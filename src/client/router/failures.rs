@@ -1,4 +1,4 @@
-//! What the error of a request says about the endpoint that was asked.
+//! Classifies request errors: whether the endpoint is at fault, and whether the failure is temporary or permanent.
 
 use crate::error::{Error, Reason};
 
@@ -53,7 +53,7 @@ pub(super) fn is_permanent(reason: &Reason) -> bool {
     )
 }
 
-/// Describes the failures of endpoints within an error text. Endpoints that have failed in the same way are named
+/// Formats the failures of endpoints for use in an error message. Endpoints that have failed in the same way are listed
 /// together.
 pub(crate) fn describe_failures(mut failures: Vec<(&str, &Error)>) -> String {
     failures.sort_by_key(|(address, _)| *address);

@@ -21,7 +21,7 @@ async fn an_error_from_a_removed_member_is_retryable_if_other_endpoints_remain()
     assert!(matches!(error.reason(), Reason::Unreachable { .. }), "{error}");
 }
 
-/// A member stops at a log entry that only a newer version can read, and other members may have that version.
+/// A member stops at a log entry that only a newer version can read. Other members may run that version and still work.
 #[test]
 fn an_unreadable_format_error_counts_as_a_failure_of_the_endpoint() {
     assert!(is_endpoint_failure(&Reason::UnreadableFormat { detail: String::new() }.into()));
@@ -30,7 +30,7 @@ fn an_unreadable_format_error_counts_as_a_failure_of_the_endpoint() {
 /// A member that has missed membership changes may list only former members. So a list that is not known to be up to
 /// date (`false` below) may add endpoints, but must not remove any.
 #[tokio::test]
-async fn a_member_list_removes_endpoints_only_if_it_is_current() {
+async fn endpoints_are_removed_only_by_a_member_list_that_is_known_to_be_up_to_date() {
     let configured: Vec<String> = (1..=2).map(|port| format!("127.0.0.1:{port}")).collect();
     let router = router_of(&configured);
     let of = |ports: std::ops::RangeInclusive<u64>| Status {
@@ -50,7 +50,7 @@ async fn a_member_list_removes_endpoints_only_if_it_is_current() {
 
 /// If the error were retryable, the client would keep retrying although no endpoint can serve it.
 #[tokio::test]
-async fn the_error_is_final_when_all_endpoints_belong_to_another_group() {
+async fn the_error_is_not_retryable_once_all_endpoints_belong_to_another_group() {
     let configured: Vec<String> = (1..=3).map(|port| format!("127.0.0.1:{port}")).collect();
     let router = router_of(&configured);
     for (position, address) in configured.iter().enumerate() {
@@ -109,7 +109,7 @@ async fn a_client_whose_endpoint_fails_switches_to_a_random_other_endpoint() {
 }
 
 #[tokio::test]
-async fn a_client_that_reaches_no_member_directly_stays_with_its_proxies() {
+async fn a_client_that_cannot_reach_members_directly_fails_over_only_between_its_proxies() {
     let configured: Vec<String> = (1..=2).map(|port| format!("127.0.0.1:{port}")).collect();
     let router = router_of(&configured);
     // Give the member an address that refuses connections.
@@ -131,7 +131,7 @@ async fn a_client_that_reaches_no_member_directly_stays_with_its_proxies() {
 
 /// The first member that answers in a new group may not know the members yet.
 #[tokio::test(start_paused = true)]
-async fn a_client_that_learns_the_members_late_stays_with_its_balancer() {
+async fn a_client_that_learns_member_addresses_late_keeps_using_its_load_balancer() {
     let balancer = "127.0.0.1:1".to_owned();
     let router = router_of(&[balancer.clone(), balancer.clone()]);
     tokio::task::yield_now().await;

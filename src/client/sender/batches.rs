@@ -32,7 +32,7 @@ impl BatchSender for RequestSender {
                 Err(error) if error.may_have_applied() || is_transient(&error) => {
                     vec![Some(Err(error)); count]
                 }
-                // One invalid write can make the member refuse the whole call. `None` makes each caller resend alone.
+                // One invalid write can fail the whole call. `None` tells each caller to resend its write unbatched.
                 Err(_) => vec![None; count],
             }
         })

@@ -58,7 +58,7 @@ impl RequestSender {
         }
     }
 
-    /// Carries out a read. It does not enter the log.
+    /// Runs a read-only transaction, without writing a log entry.
     pub(crate) async fn query(
         &self,
         txn: TxnOp,

@@ -18,8 +18,8 @@ use tokio::time::Instant;
 
 /// The maximum number of cleanups in one call.
 pub(super) const CLEANUPS_PER_CALL: usize = 256;
-/// For how long the task repeats the deletion of a key whose write was not answered. This is longer than any call can
-/// take, so the write cannot create the key afterwards.
+/// If the write of a key got no answer, the keep-alive task repeats the key's deletion for this long. That is longer
+/// than any call can take, so the write cannot create the key afterwards.
 pub(super) const SEARCH_TIME: Duration =
     Duration::from_secs(limits::CALL_TIMEOUT_MAX.as_secs() + 30);
 
@@ -129,8 +129,8 @@ impl Cleanup {
             // An error from applying the cleanup means that the lease is already revoked or expired, so nothing is left
             // to do.
             //
-            // All other errors are retried, even `Closed`. In the outcome of one proposal it means that another member
-            // has shut down. A shutdown of this client's own node would fail the whole call instead.
+            // All other errors are retried, even `Closed`. As the outcome of one proposal, `Closed` means that another
+            // member has shut down. A shutdown of this client's own node would fail the whole call instead.
             Err(error) => is_result_of_apply(error),
         }
     }

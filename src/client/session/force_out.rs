@@ -1,5 +1,5 @@
-//! Takes the locks and leaderships away from a session (the *holder*). The clients that wait for them get them only
-//! after the holder has stopped its work.
+//! Takes the locks and leaderships away from a session (the *holder*). Waiting clients acquire them only after the
+//! holder has stopped its work.
 //!
 //! A plain revocation deletes the holder's keys at once, so the next client would get a lock while the holder still
 //! works. So the keys are first attached to a *temporary lease*. They keep their create revisions, and with them their
@@ -10,8 +10,8 @@
 //!                                                                    └─ its time to live has passed ─▶ revoke the temporary lease
 //! ```
 //!
-//! The lower branch works even if the holder is cut off or runs an older version: the holder cannot renew a revoked
-//! lease, so it counts its session as lost within the time to live.
+//! The diagram's lower branch works even if the holder is cut off or runs an older version: the holder cannot renew a
+//! revoked lease, so it counts its session as lost within the time to live.
 
 use crate::client::Client;
 use crate::client::backoff::Backoff;
@@ -22,7 +22,7 @@ use futures::future::try_join_all;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The temporary lease lives this much longer than the holder's, which leaves time for the steps before the revocation.
+/// The temporary lease's TTL exceeds the holder's by this much, to cover the steps before the revocation.
 const EXTRA_TTL: Duration = Duration::from_secs(10);
 /// The maximum number of rounds in which `force_out` reads the holder's keys and moves them to the temporary lease.
 const ROUNDS_MAX: usize = 8;
@@ -34,15 +34,15 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 impl Client {
     /// Ends the session with this lease, and waits until its holder has stopped. Only then do other clients get its
-    /// locks and leaderships. With [`lease_revoke`](Self::lease_revoke) they get them before the holder notices.
+    /// locks and leaderships. By contrast, [`lease_revoke`](Self::lease_revoke) frees them before the holder notices.
     ///
     /// A holder has stopped when it has dropped its guards, which usually takes a moment. If it is paused, is cut off,
     /// keeps a guard, or runs a version before 0.1.2, this takes the time to live of its session. The holder may open a
     /// new session and queue up again, as [`run_as_leader`](crate::recipes::Election::run_as_leader) does.
     ///
     /// Only two kinds of keys stay until the holder has stopped: those of recipes, and those whose last segment is the
-    /// lease id in hexadecimal, as in etcd's locks. The lease's other keys are deleted at once. So is a lock that the
-    /// session takes during the last round trip before the revocation: its holder stops within half a second.
+    /// lease id in hexadecimal, as in etcd's locks. The lease's other keys are deleted at once. The same goes for a
+    /// lock taken during the last round trip before the revocation: its holder stops within half a second.
     ///
     /// # Errors
     ///
@@ -102,7 +102,7 @@ impl Client {
         client.revoke_if_present(temporary).await
     }
 
-    /// The time to live of a lease, and those of its keys that may be locks or leaderships. `None` if it has ended.
+    /// Returns a lease's time to live, and its keys that may be locks or leaderships. `None` if the lease has ended.
     async fn held_keys(&self, lease: LeaseId) -> Result<Option<(Duration, Vec<Bytes>)>> {
         let Some(mut status) = self.lease_time_to_live(lease).await? else { return Ok(None) };
         status.keys.retain(|key| is_of_holder(key, lease));
@@ -148,7 +148,7 @@ impl Client {
 /// Whether the key's last segment is `<any lease id>-<number>` (recipes), or the id of `lease` (etcd's locks).
 ///
 /// The id in a recipe's key need not be `lease`. During `force_out`, tools show the temporary lease as the holder's
-/// lease, and an operator may call `force_out` on it, while its keys still contain the id of the original lease.
+/// lease. An operator may then force out the temporary lease, whose keys still contain the original id.
 fn is_of_holder(key: &[u8], lease: LeaseId) -> bool {
     let last = key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
     let hexadecimal = |digits: &str| u64::from_str_radix(digits, 16).ok();
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_keys_of_recipes_and_of_etcds_locks_are_recognized() {
+    fn only_recipe_keys_and_etcd_lock_keys_count_as_keys_of_a_lock_holder() {
         let is_held = |key: &str| is_of_holder(key.as_bytes(), LeaseId::from(0xa7));
         assert!(is_held("team/quorate/lock/nightly/00000000000000a8-1f") && is_held("nightly/a7"));
         assert!(!["a7/worker", "workers/", "workers/a8", "workers/a7-1"].into_iter().any(is_held));

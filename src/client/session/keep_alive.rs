@@ -13,9 +13,9 @@
 //! - Each lease is renewed after about a third of its time to live, in one call with all leases that are due at about
 //!   that time.
 //! - A failed renewal is retried quickly, and does not delay other leases.
-//! - A renewal times out just before the session's deadline. After half of that time the task sends a second one, which
-//!   a remote client sends to another member. The task uses whichever answer comes first. So neither a slow network nor
-//!   a member that hangs makes the client lose the session.
+//! - A renewal times out just before the session's deadline. After half of that timeout the task sends a second renewal
+//!   (to another member, if the client is remote), and uses the first answer to arrive. So neither a slow network nor a
+//!   member that hangs makes the client lose the session.
 //! - With `detect_exits(true)`, the leader *binds* a remote client's session to the connection of its latest renewal.
 //!   When the member at the other end reports that this connection has closed, the leader ends the session soon after.
 //! - So after a connection has closed, this task renews all leases at once, over another connection. If that does not
@@ -58,7 +58,7 @@ use tokio::time::{Instant, timeout};
 const RENEW_PART: u32 = 3;
 /// The shortest timeout of a renewal.
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
-/// The timeout of a renewal just after a connection has closed. Half of it leaves time to try one more endpoint.
+/// The timeout of a renewal just after a connection has closed. Its second half allows trying another endpoint.
 const URGENT_ATTEMPT: Duration = Duration::from_millis(600);
 /// The task repeats an unanswered renewal this long after the router has switched away from the silent endpoint.
 const AFTER_SWITCH: Duration = Duration::from_millis(5);
@@ -66,8 +66,8 @@ const AFTER_SWITCH: Duration = Duration::from_millis(5);
 const URGENT_PAUSE: Duration = Duration::from_millis(20);
 /// After a connection has closed, the client probes the member's port for this long, to see if its process has ended.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(250);
-/// When one lease is due, others that are due soon are renewed early in the same call. A lease is renewed early by at
-/// most the smallest of: [`EARLY_MAX`], a twelfth of its own time to live, and a twelfth of that of the due lease.
+/// When one lease is due, others that are due soon are renewed early in the same call. A renewal is moved forward by at
+/// most [`EARLY_MAX`], and by at most a twelfth of the shorter time to live of the two leases.
 const EARLY_PART: u32 = 12;
 const EARLY_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of pending cleanups of a client. A session that asks for a deletion beyond this limit is marked
@@ -88,7 +88,7 @@ enum Message {
     },
     Forget(LeaseId),
     RenewNow(LeaseId),
-    /// Do a cleanup, but not before this time.
+    /// Revoke a lease or delete a key, but not before the given time.
     CleanUp(Instant, Cleanup),
 }
 
@@ -96,8 +96,8 @@ enum Message {
 #[derive(Debug)]
 pub(crate) struct KeepAliveTask {
     // Unbounded, because destructors must be able to send without waiting. The number of messages is still limited:
-    // each session sends two, each lock or registration that loses its key one, and `CLEANUPS_MAX` limits the
-    // deletions.
+    // each session sends two messages, each lock or registration sends one message if it loses its key, and
+    // `CLEANUPS_MAX` limits the number of deletions.
     messages: mpsc::UnboundedSender<Message>,
     counters: CleanupCounters,
     runtime: RuntimeHandle,
@@ -218,7 +218,7 @@ struct KeepAliveLoop {
     /// Whether the message channel is closed, because all clients and sessions were dropped.
     is_closed: bool,
     leases: BTreeMap<LeaseId, KeptLease>,
-    /// When to renew which lease.
+    /// The leases, ordered by the time at which their next renewal is due.
     due: BTreeSet<(Instant, LeaseId)>,
     /// The pending cleanups by due time. The `u64` is a counter that orders cleanups with the same due time.
     cleanups: BTreeMap<(Instant, u64), Cleanup>,
@@ -227,12 +227,12 @@ struct KeepAliveLoop {
     calls: FuturesUnordered<BoxFuture<'static, CallResult>>,
 }
 
-/// A lease that is renewed.
+/// The renewal state of one session's lease.
 struct KeptLease {
     session: Arc<SessionState>,
     /// When the next renewal is due.
     due: Instant,
-    /// When the latest renewal was sent, unless a renewal has succeeded since.
+    /// When the latest renewal was sent. `None` if a renewal has succeeded since then.
     unanswered: Option<Instant>,
     /// When the latest successful renewal was sent.
     renewed: Instant,
@@ -405,8 +405,8 @@ impl KeepAliveLoop {
         }
     }
 
-    /// Ends all sessions, because the node ends. The application has not dropped them, so their work gets a moment to
-    /// notice the loss and to stop before the leases are revoked.
+    /// Ends all sessions when the node shuts down. The application still uses them, so the leases are revoked after a
+    /// short delay, which lets the application notice the loss and stop its work.
     fn revoke_all(&mut self) {
         let from = Instant::now() + MARGIN_MIN;
         for ((at, _), cleanup) in std::mem::take(&mut self.cleanups) {
@@ -461,8 +461,8 @@ impl KeepAliveLoop {
         }));
     }
 
-    /// After a connection has closed, the group may end its sessions early. So this shortens the deadline of each
-    /// session that has not been renewed since the client `noticed` the close.
+    /// After a connection has closed, the group may end the sessions bound to it early. So this shortens the deadline
+    /// of each session that has not been renewed since the client `noticed` the close.
     fn shorten_deadlines(&self, was_open: Instant, noticed: Instant) {
         for kept in self.leases.values().filter(|kept| kept.renewed < noticed) {
             // Count the new deadline from the last time at which the connection is known to have been open. That is
@@ -589,14 +589,14 @@ impl KeepAliveLoop {
         }
     }
 
-    /// Schedules another renewal after the failure of the one that was sent at `sent`.
+    /// Schedules a retry after the renewal that was sent at `sent` has failed.
     fn retry(&mut self, lease: LeaseId, sent: Instant, error: Error) {
         let longest = if self.is_urgent() { URGENT_PAUSE } else { Duration::MAX };
         let is_open = |kept: &&mut KeptLease| kept.unanswered.is_some();
         let Some(kept) = self.leases.get_mut(&lease).filter(is_open) else { return };
         kept.session.set_last_error(Some(error));
         kept.binding = None;
-        // If a later renewal is in flight, its result schedules the next one.
+        // If a later renewal is in flight, leave the scheduling to the handler of its result.
         if kept.unanswered == Some(sent) {
             let at = Instant::now() + kept.backoff.next().min(longest);
             self.renew_at(lease, at);

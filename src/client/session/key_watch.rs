@@ -19,7 +19,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The watch starts only after this delay, so that a briefly held lock puts no watch on the group.
+/// The watch starts only after this delay, so that a briefly held lock does not cost the group a watch.
 const WATCH_AFTER: Duration = Duration::from_millis(100);
 
 /// How a key was taken away.
@@ -41,12 +41,12 @@ impl Session {
     /// Completes when another client has taken away `key`, which is attached to this session, and returns an error that
     /// says how. If the group is reachable, that takes at most half a second. No request is sent in the first 100 ms.
     ///
-    /// The key is lost if it is deleted, has no lease, or has another create revision than `created`. If it is attached to
+    /// The key is lost if it is deleted, has no lease, or its create revision differs from `created`. If it is moved to
     /// another lease, as by [`Client::force_out`], the whole session is lost. So pass `None` for `created` only if no
     /// other session writes this key.
     ///
     /// The future stays pending during an outage and after the client has ended, so also wait for [`lost`](Self::lost).
-    /// It does not keep the session alive. If the key is invalid, the error says that.
+    /// The future does not keep the session alive. If the key is invalid, it returns the validation error.
     ///
     /// # Cancel safety
     ///
@@ -98,7 +98,7 @@ impl OwnKey {
         client.sleep(WATCH_AFTER).await;
         let mut backoff = Backoff::outage();
         loop {
-            // Boxed, because most of these futures are dropped during the first sleep.
+            // Boxed to keep the outer future small: most callers drop it during the first sleep, before this point.
             match Box::pin(self.watch(client)).await {
                 Ok(taken) => return Ok(taken),
                 Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(error),

@@ -98,7 +98,7 @@ async fn an_invalid_address_is_refused_at_once_with_an_error_that_quotes_it() {
 
 /// Each founder gets the list in another spelling, and yet another one after the restart.
 #[tokio::test]
-async fn founders_with_different_spellings_of_their_list_form_one_group() {
+async fn founders_that_spell_the_same_addresses_differently_form_one_group() {
     let folder = tempfile::tempdir().unwrap();
     let [a, b, c] = [(); 3].map(|()| crate::kit::free_port());
     let lists = [

@@ -241,7 +241,7 @@ async fn a_flipped_bit_causes_neither_a_crash_nor_wrong_data() {
 /// A state file is refused with the right reason if its header names another version of LMDB, or is not a header of
 /// LMDB.
 #[tokio::test]
-async fn a_state_or_log_of_another_format_is_refused() {
+async fn a_node_refuses_to_start_if_its_state_or_log_file_has_an_unsupported_format() {
     let folder = Folder::filled().await;
     let file = folder.state();
     // Both meta pages begin with 16 bytes of page header, the magic number and the version.
@@ -292,7 +292,7 @@ async fn a_node_refuses_to_start_if_the_file_named_current_is_damaged_or_missing
 /// If the log is missing, the node refuses to start. If the state is missing, the node rebuilds it from the log, or
 /// refuses to start if the log has been purged.
 #[tokio::test]
-async fn a_lost_log_is_refused_and_a_lost_state_is_rebuilt_from_the_log() {
+async fn a_node_refuses_to_start_without_its_log_but_rebuilds_a_missing_state_from_the_log() {
     let folder = Folder::filled().await;
     let aside = folder.0.path().join("aside");
     fs::rename(folder.path().join("raft"), &aside).unwrap();

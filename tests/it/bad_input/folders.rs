@@ -81,7 +81,7 @@ async fn a_folder_can_be_opened_after_its_node_was_dropped() {
 }
 
 #[tokio::test]
-async fn the_error_names_a_folder_that_cannot_be_created() {
+async fn a_start_fails_with_the_path_in_the_error_if_the_data_folder_cannot_be_created() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("file");
     fs::write(&file, "not a folder").unwrap();
@@ -141,7 +141,7 @@ async fn a_read_only_folder_is_refused_and_not_changed() {
 /// If the folders of two members are swapped, both refuse to start and name the node ids. After the folders are swapped
 /// back the group continues.
 #[tokio::test]
-async fn a_folder_of_another_member_is_refused() {
+async fn a_node_refuses_to_start_with_the_data_folder_of_another_member() {
     let mut trio = Trio::start().await;
     let kept = Kept::write(&trio.client(0), "k").await;
     let group = trio.group();
@@ -171,7 +171,7 @@ async fn a_folder_of_another_member_is_refused() {
 
 /// The folder of a solo node cannot start with `form()`, and the folder of a group member cannot start with `solo()`.
 #[tokio::test]
-async fn a_solo_folder_cannot_start_as_a_founder_and_a_member_folder_cannot_start_solo() {
+async fn a_solo_data_folder_is_refused_by_form_and_a_group_data_folder_is_refused_by_solo() {
     let folder = tempfile::tempdir().unwrap();
     let node = builder(folder.path()).solo().await.unwrap();
     let kept = Kept::write(&node.client(), "k").await;
@@ -199,7 +199,7 @@ async fn a_solo_folder_cannot_start_as_a_founder_and_a_member_folder_cannot_star
 
 /// The node checks this in its own folder, before it contacts another member.
 #[tokio::test]
-async fn a_folder_of_a_group_with_other_members_or_another_name_is_refused() {
+async fn a_restart_with_a_different_founder_list_or_group_name_is_refused() {
     let mut trio = Trio::start().await;
     let kept = Kept::write(&trio.client(0), "k").await;
     trio.stop(1).await;

@@ -22,7 +22,7 @@ fn is_bad_list(result: Result<Node>, text: &str) {
 }
 
 #[tokio::test]
-async fn an_invalid_list_of_founders_is_refused_and_creates_nothing() {
+async fn an_invalid_list_of_founders_is_refused_before_the_data_folder_is_created() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let mut found = addresses(3);
@@ -64,7 +64,7 @@ async fn a_founder_that_is_listed_with_two_addresses_is_refused() {
 
 /// If founders have different lists or group names, no group forms, and each error shows both lists.
 #[tokio::test]
-async fn founders_with_different_lists_are_refused() {
+async fn founders_with_different_member_lists_or_group_names_fail_to_form_a_group() {
     let folders: Vec<TempDir> = (0..2).map(|_| tempfile::tempdir().unwrap()).collect();
     let found = addresses(3);
     let [a, b, c] = &found[..] else { unreachable!() };
@@ -138,7 +138,7 @@ async fn a_founder_that_cannot_reach_other_founders_names_them_in_its_error() {
 
 /// If an address of the list leads to a member of another group, the founder refuses to start.
 #[tokio::test]
-async fn a_founder_refuses_to_start_if_its_list_has_the_address_of_another_group() {
+async fn a_founder_refuses_to_start_if_a_listed_address_belongs_to_another_group() {
     let folder = tempfile::tempdir().unwrap();
     let other = tempfile::tempdir().unwrap();
     let found = addresses(2);

@@ -18,7 +18,7 @@ async fn open(fake: &Fake) -> Session {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_revoked_lease_ends_the_work_and_the_session_within_half_a_second() {
+async fn a_revoked_lease_cancels_work_under_a_lock_and_ends_the_session_within_500_ms() {
     for age in AGES {
         let fake = Fake::new();
         let session = open(&fake).await;
@@ -88,7 +88,7 @@ async fn a_leader_whose_key_is_deleted_stops_and_campaigns_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_registration_restores_a_deleted_key_until_it_is_dropped() {
+async fn a_service_registration_recreates_its_deleted_key_until_the_registration_is_dropped() {
     let fake = Fake::new();
     let session = open(&fake).await;
     let registration = session.register("billing", &1).await.unwrap();
@@ -140,7 +140,7 @@ async fn force_out_waits_until_the_holder_drops_its_guard_or_its_time_to_live_ha
     }
 }
 
-/// The holder keeps its guard. Two calls force out its lease concurrently, and a third one the temporary lease.
+/// The holder keeps its guard. Two `force_out` calls target its lease; a third targets their temporary lease.
 #[tokio::test(start_paused = true)]
 async fn concurrent_calls_of_force_out_do_not_release_a_held_lock_before_its_ttl() {
     let fake = Fake::new();
@@ -190,7 +190,7 @@ async fn a_key_that_is_overwritten_without_a_lease_does_not_end_the_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_or_invalid_key_counts_as_lost() {
+async fn key_lost_returns_an_error_for_a_missing_or_invalid_key_and_the_session_stays_alive() {
     let session = open(&Fake::new()).await;
     assert_eq!(*session.key_lost("missing", None).await.reason(), Reason::SessionLost);
     assert_eq!(*session.key_lost("", None).await.reason(), Reason::EmptyKey);

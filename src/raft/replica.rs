@@ -1,5 +1,5 @@
-//! The replica: the core of a running member, which most of its tasks work with. It joins openraft, the applied state
-//! and the connection to the leader, and knows why the member has stopped.
+//! The replica: the core of a running member, shared by most of its tasks. It holds openraft, the applied state, the
+//! connection to the leader, and the fault that has stopped the member, if any.
 //!
 //! Only what several features need belongs here. A part that a single feature uses (leases or backups, for example) is
 //! passed to that feature's tasks as a separate argument.
@@ -71,12 +71,12 @@ impl Replica {
         at.is_some_and(|at| is_removed(node, members.membership(), at.index))
     }
 
-    /// Returns a test for whether a lease is a *session* (auto-renewed lease) of a current member or a remote client.
+    /// Returns a predicate: is a lease the *session* (auto-renewed lease) of a current member or of a remote client?
     pub(crate) fn sessions(&self) -> impl Fn(LeaseId) -> bool + use<> {
         let group = self.identity.group;
         let mut all = vec![MemberLeases::of_remote_clients(group)];
         all.extend(self.membership().nodes().map(|(node, _)| MemberLeases::new(group, *node)));
-        // A member that has just started may not know the membership yet.
+        // Always include this member's own sessions: right after its start, it may not know the membership yet.
         all.push(MemberLeases::new(group, self.identity.node));
         move |lease| all.iter().any(|leases| leases.contains(lease))
     }
@@ -97,7 +97,7 @@ impl Replica {
         self.reached(|progress| progress.applied >= Some(index)).await
     }
 
-    /// Waits until `has_reached` accepts the progress of this member, or until the member fails.
+    /// Waits until `has_reached` returns true for this member's applied index and revision, or until the member fails.
     pub(crate) async fn reached(
         &self,
         mut has_reached: impl FnMut(&StateProgress) -> bool,
@@ -132,7 +132,7 @@ impl Replica {
         log.max(self.state.flushing_for().filter(|time| *time > long))
     }
 
-    /// The error that has stopped this member, once it was published to the application.
+    /// The error that has stopped this member. `None` until the error has been reported to the application.
     pub(crate) fn failure(&self) -> Option<Error> {
         self.failed.borrow().clone()
     }

@@ -28,7 +28,7 @@ tokio::task_local! {
 }
 
 impl Panic {
-    /// Runs `start`, which starts openraft. A panic in any task that this spawns is recorded in `self`.
+    /// Runs `start`, which starts openraft. A panic in any task that openraft spawns is recorded in `self`.
     pub(crate) async fn noted<F: Future>(&self, start: F) -> F::Output {
         PANIC.scope(self.clone(), start).await
     }
@@ -43,7 +43,7 @@ impl Panic {
     }
 }
 
-/// tokio's runtime, for openraft.
+/// Wraps tokio's runtime for openraft. The tasks that it spawns record their panics and filter openraft's logging.
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
 

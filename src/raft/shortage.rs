@@ -1,4 +1,4 @@
-//! What a thread that writes to the disk does while the process has no free file descriptor.
+//! Lets a thread that writes to the disk wait and retry while the process has no free file descriptor.
 //!
 //! The application shares its descriptors with the member, and can take all of them. Only the opening of a file fails
 //! then, before anything is written. So unlike a failed write or sync, the step can be repeated.
@@ -13,8 +13,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// A warning is logged once the wait for a file descriptor has lasted this long.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Repeats `attempt` as long as it fails for a lack of descriptors, and blocks the thread meanwhile. Returns that fault
-/// only after `is_closing` has returned true.
+/// Repeats `attempt` as long as it fails for a lack of descriptors, and blocks the thread meanwhile. Once `is_closing`
+/// returns true, stops retrying and returns the error.
 pub(super) fn wait_for_descriptors<T>(
     is_closing: impl Fn() -> bool,
     mut attempt: impl FnMut() -> Result<T, Fault>,

@@ -139,7 +139,7 @@ async fn seen_until(
 /// The leadership changes by a resignation, by a closed session, and by the end of a node. Observers on all members see
 /// each leader in the order of the tokens, and never a candidate.
 #[tokio::test(flavor = "multi_thread")]
-async fn observers_see_every_change_of_leadership() {
+async fn election_observers_on_different_members_see_every_leader_in_order() {
     let mut group = Nodes::start(3).await;
     let leader = group.leader().await;
     let (one, two) = ((leader + 1) % 3, (leader + 2) % 3);

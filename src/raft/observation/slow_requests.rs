@@ -31,7 +31,7 @@ impl SlowRequests {
         Self { from, period: Mutex::default() }
     }
 
-    /// Call this for each slow request. If it may be logged, returns how many were skipped before it.
+    /// Call this for each slow request. If it may be logged, returns how many were skipped since the last logged one.
     pub(crate) fn may_log(&self) -> Option<u64> {
         let mut period = self.period.lock().ignore_poison();
         if period.began.is_none_or(|began| began.elapsed() >= PERIOD) {

@@ -1,4 +1,4 @@
-//! The status and the health of a member, computed from its parts whenever a caller asks.
+//! The status and the health of a member, computed from the member's components each time a caller asks.
 
 use crate::raft::context::MemberContext;
 use crate::raft::replica::LONG_HEARTBEATS;
@@ -85,7 +85,7 @@ impl MemberContext {
         let position = self.state.version().ok().and_then(|version| version.applied());
         let (has_leader, applied) = (term.is_some(), position.map(|position| position.index));
         // A new leader knows the commit index only after it has committed an entry of its own term. Until this member
-        // has applied such an entry, the index below may be too low.
+        // has applied such an entry, `committed` below may be too low.
         let knows_committed = position.map(|position| position.term) >= term;
         let committed = self.committed_index().max(applied).unwrap_or(0);
         let entries = applied.map_or(committed.saturating_add(1), |index| committed - index);

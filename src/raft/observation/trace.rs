@@ -61,13 +61,13 @@ impl WriteTrace {
     }
 }
 
-/// How many batches a [`Timeline`] remembers. A write looks up its own batch right after its answer, so few are needed.
+/// How many batches a [`Timeline`] remembers. Few are needed: each write is looked up as soon as it is answered.
 const BATCHES_MAX: usize = 256;
 
 /// The times at which the latest batches of log entries completed one step of a write, such as the sync of the log.
 #[derive(Debug, Default)]
 pub(crate) struct Timeline {
-    /// The last log index of each batch, in ascending order, and its time.
+    /// The last log index of each batch, in ascending order, and the time at which that batch completed the step.
     batches: VecDeque<(u64, Instant)>,
     /// The entries below this index are not remembered any more.
     forgotten_below: u64,
@@ -99,7 +99,7 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test(start_paused = true)]
-    async fn an_entry_has_the_time_of_its_batch_until_the_batch_is_forgotten() {
+    async fn a_timeline_returns_the_time_of_an_entrys_batch_until_it_is_evicted_or_truncated() {
         let (mut timeline, first) = (Timeline::default(), Instant::now());
         timeline.note(9);
         tokio::time::advance(Duration::from_secs(1)).await;

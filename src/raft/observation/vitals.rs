@@ -11,7 +11,7 @@ use tokio::time::Instant;
 /// The counters and times from which a member's health and status are computed.
 #[derive(Debug)]
 pub(crate) struct Vitals {
-    /// One more than the highest commit index that a leader has sent; 0 if none was sent. openraft's own commit index
+    /// The highest commit index that a leader has sent, plus 1; 0 if none was sent. openraft's own commit index
     /// is not enough, because it does not advance while openraft waits for the disk or installs a snapshot.
     committed_end: AtomicU64,
     /// The number of requests that clients have sent.
@@ -20,7 +20,7 @@ pub(crate) struct Vitals {
     /// member's runtime is blocked.
     monitored: Mutex<Instant>,
     progress: Mutex<CatchUp>,
-    /// If a leader is *in doubt* (it fell silent, and no quorum has confirmed it since): its term, and since when.
+    /// The term of a leader that is *in doubt* (it fell silent and no quorum has confirmed it), and when that began.
     doubt: Mutex<Option<(u64, Instant)>>,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Vitals {
 struct CatchUp {
     /// The latest time as of which the state is current: all entries then known to be committed are applied now.
     current_at: Option<Instant>,
-    /// The commit index that is not applied yet, and when it was noted.
+    /// A commit index that this member has not applied yet, and the time at which `is_current` recorded it.
     target: Option<(u64, Instant)>,
 }
 
@@ -68,7 +68,7 @@ impl Vitals {
         self.requests.load(Ordering::Relaxed)
     }
 
-    /// Records that the monitor task runs.
+    /// Records the current time as that of the monitor task's latest run.
     pub(crate) fn note_monitored(&self) {
         *lock(&self.monitored) = Instant::now();
     }
@@ -89,8 +89,8 @@ impl Vitals {
         lock(&self.progress).current_at.is_some()
     }
 
-    /// Records that the leader of `term` has fallen silent. Its later messages do not end this doubt, because a leader
-    /// that has lost its majority alternates between silence and heartbeats. Only `end_doubt` does.
+    /// Marks the leader of `term` as *in doubt*, because it has fallen silent. Only `end_doubt` clears the mark. The
+    /// leader's later messages do not: a leader without a majority alternates between silence and heartbeats.
     pub(crate) fn doubt(&self, term: u64) {
         if self.doubted_since(term).is_none() {
             *lock(&self.doubt) = Some((term, Instant::now()));
@@ -112,7 +112,7 @@ impl Vitals {
             .is_some_and(|since| since.elapsed() >= timing.heartbeat * 6 || changed_at > since)
     }
 
-    /// Records that a quorum has confirmed the leader of `term`. A doubt about a later leader remains.
+    /// Records that a quorum has confirmed the leader of `term`. A silent leader of a later term stays in doubt.
     pub(crate) fn end_doubt(&self, term: u64) {
         lock(&self.doubt).take_if(|(doubted, _)| *doubted <= term);
     }

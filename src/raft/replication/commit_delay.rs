@@ -1,8 +1,8 @@
 //! Delays a commit notification to a follower if new entries are expected soon, so that one message carries both.
 //!
 //! openraft tells a follower of each commit in a message without entries, here called a *commit message*. The leader
-//! has one message in flight to each follower, so the next entries wait for the answer to it. A caller that writes in a
-//! loop then waits for two round trips each time.
+//! has one message in flight to each follower, so the next entries wait until the commit message is answered. A caller
+//! that writes in a loop then waits for two round trips per write.
 //!
 //! ```text
 //! without   ├─ entries ─┼─ commit ─┼─ entries ─┼─ commit ─┤
@@ -10,7 +10,7 @@
 //! ```
 //!
 //! The leader expects entries in two cases: [`GroupCommit`] is waiting for several clients to send their next writes,
-//! or each of many recent commit messages in a row was closely followed by entries (a [`Streak`]).
+//! or entries have closely followed many consecutive commit messages, up to the latest one (a [`Streak`]).
 //!
 //! Invariant: a commit message waits for [`COMMIT_DELAY`] at most, which the timer may round up by a millisecond. It is
 //! dropped only when replaced by the next message, which begins at the same entry and carries the commit index too.
@@ -28,8 +28,8 @@ pub(crate) const COMMIT_DELAY: Duration = Duration::from_millis(2);
 const CLOSELY: Duration = Duration::from_micros(500);
 /// After this long without a message, `Streak::needed` is reset, because the next writes are probably another client's.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(1);
-/// The bounds of [`Streak::needed`]. On a fast network, a wait after which no entries come loses about as much time as
-/// `NEEDED_MIN` successful waits save.
+/// The bounds of [`Streak::needed`]. On a fast network, one delay that times out without new entries costs about as
+/// much time as `NEEDED_MIN` successful delays save.
 const NEEDED_MIN: u32 = 16;
 const NEEDED_MAX: u32 = 1024;
 

@@ -15,7 +15,7 @@
 //! - A chunk is accepted only if it begins where the last one ended. A repeated or late chunk changes nothing.
 //! - There is one draft for each sender, and [`SNAPSHOTS_MAX`] in total. If there are more, the one that has been idle
 //!   longest is dropped.
-//! - A draft that has been idle for [`REST_MAX`] is dropped: its sender is no longer the leader, or has ended.
+//! - A draft that has been idle for [`REST_MAX`] is dropped: its sender is no longer the leader, or has stopped.
 
 use crate::mvcc::LoadError;
 use crate::poison::IgnorePoison;
@@ -59,7 +59,7 @@ impl IncomingSnapshot {
 
 type SharedSnapshot = Arc<AsyncMutex<Option<IncomingSnapshot>>>;
 
-/// Exclusive access to a draft.
+/// A lock guard that gives exclusive access to one sender's draft.
 pub(super) type SnapshotGuard = OwnedMutexGuard<Option<IncomingSnapshot>>;
 
 #[derive(Debug)]
@@ -69,7 +69,7 @@ struct SenderSlot {
     at: Instant,
 }
 
-/// The drafts by sender.
+/// The drafts of the snapshots that are being received, keyed by the sender's member id.
 #[derive(Debug, Default)]
 pub(super) struct IncomingSnapshots(Mutex<HashMap<u64, SenderSlot>>);
 
@@ -89,7 +89,7 @@ impl IncomingSnapshots {
         })
     }
 
-    /// Adds the draft of a sender.
+    /// Stores `incoming` as the snapshot that member `from` is sending.
     pub(super) fn put(&self, from: u64, incoming: IncomingSnapshot) {
         let snapshot = Arc::new(AsyncMutex::new(Some(incoming)));
         self.with(|snapshots| {

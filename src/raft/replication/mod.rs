@@ -4,8 +4,8 @@
 //! |---|---|
 //! | [`network`] | sends openraft's messages, and lists the methods that members call on each other |
 //! | [`peer_server`] | receives and answers them |
-//! | [`commit_delay`] | lets the commit index travel with the next entries |
-//! | [`spare_connections`] | keeps the connections of an election for its next step |
+//! | [`commit_delay`] | delays a commit notification, so that it is sent with the next entries |
+//! | [`spare_connections`] | reuses a candidate's connections for the vote, and once it is the leader |
 //! | [`incoming_snapshots`] | the snapshots that are being received |
 //! | [`rate_limit`] | limits the rate of snapshots and of other bulk transfers |
 

@@ -1,7 +1,7 @@
 //! Sends openraft's messages to the other members.
 //!
-//! There are three connections to each member: for votes and entries, for heartbeats, and for snapshots. So a heartbeat
-//! never waits behind data, and a snapshot delays neither. ([`crate::raft::integrity::compare`] opens a fourth
+//! There are three connections to each member: for votes and entries, for heartbeats, and for snapshots. So heartbeats
+//! never wait behind entries, and neither waits behind a snapshot. ([`crate::raft::integrity::compare`] opens a fourth
 //! connection.) The handshake of each connection names the group, the caller and the target, so that a wrong address
 //! leads to a refusal and not to a vote.
 //!
@@ -83,8 +83,8 @@ pub(crate) mod method {
     /// `transfer u64`: requests how many bytes of a snapshot have arrived. `none` if the receiver does not know the
     /// transfer.
     pub(crate) const SNAPSHOT_RESUME: u16 = 11;
-    /// `term u64`: a new leader asks how much time has passed since the called member last confirmed a leader of a term
-    /// before `term`.
+    /// `term u64`: sent by the new leader of `term`. Asks how long ago the called member last acknowledged a leader of
+    /// an earlier term.
     pub(crate) const LAST_LEADER: u16 = 12;
 }
 
@@ -111,7 +111,7 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// sender for ever.
 const INSTALL_LIMIT: Duration = Duration::from_secs(1800);
 
-/// The size of a chunk. Chunks are small in a simulation, whose whole state would otherwise fit into one.
+/// The size of a snapshot chunk. It is small in a simulation, whose whole state would otherwise fit into one chunk.
 fn chunk_bytes() -> usize {
     #[cfg(feature = "sim")]
     if crate::sim::world().is_some() {
@@ -146,7 +146,7 @@ impl Refusals {
         }
     }
 
-    /// Completes when a member has said that the group has removed this one.
+    /// Completes when another member reports that the group has removed this member.
     pub(crate) async fn removed(&self) {
         self.removed.notified().await;
     }
@@ -169,7 +169,7 @@ fn is_removed(error: &Error) -> Option<u64> {
     }
 }
 
-/// Creates the connections to other members.
+/// openraft's network factory: creates this member's connections to the other members.
 #[derive(Debug)]
 pub(crate) struct Network {
     identity: Identity,
@@ -184,7 +184,7 @@ pub(crate) struct Network {
     spares: SpareConnections,
 }
 
-/// Shared by all snapshots that this member sends.
+/// The state and the rate limiter that all outgoing snapshots of this member share.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotSource {
     /// All snapshots together are limited to one rate.
@@ -265,7 +265,7 @@ pub(crate) fn client(
     PeerClient::new(kind, peer.address.clone(), security, introduce)
 }
 
-/// The handshake of a connection to another member.
+/// Builds the handshake message for a connection to member `to`: both identities, and this member's timing.
 pub(crate) fn hello(identity: Identity, timing: Timing, to: u64, to_incarnation: u64) -> Hello {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     Hello {
@@ -395,7 +395,7 @@ impl PeerConnection {
         Err(RPCError::Unreachable(Unreachable::new(&Error::from(Reason::Unreachable { detail }))))
     }
 
-    /// Sends a snapshot in chunks.
+    /// Sends a snapshot in chunks, has the receiver install it, and returns the receiver's vote.
     async fn send(&mut self, vote: Vote, snapshot: SnapshotOf) -> Result<Vote, Error> {
         let SnapshotData::View(view) = snapshot.snapshot else {
             return Err(Fault::assertion("a received snapshot is installed, not sent").into());
@@ -410,7 +410,7 @@ impl PeerConnection {
             // `TooManyRequests` means that the receiver lacks disk space or file descriptors. Pause before returning
             // the error: openraft would retry at once, and each new snapshot costs this member a flush.
             if *error.reason() == Reason::TooManyRequests {
-                // Release the view during the pause, so that pages and log entries are not kept for nothing.
+                // Drop the view before the pause, so that it blocks neither page reuse nor the purge of the log.
                 drop((sending, view));
                 sleep(PAUSE).await;
             }
@@ -422,7 +422,7 @@ impl PeerConnection {
         loop {
             let sent = (offset, reader.store().bytes()?);
             if let Err(reason) = progress.check(&self.source.rate_limiter, sent, sending.all()) {
-                // Release the view during the pause, so that its pages are free for the next attempt.
+                // Drop the view before the pause, so that LMDB can reuse its pages during the next attempt.
                 drop((sending, reader));
                 sleep(PAUSE).await;
                 return Err(reason.into());
@@ -544,8 +544,8 @@ pub(crate) fn read_answer<A: Layout>(bytes: Bytes) -> Result<A, Error> {
     A::from_bytes(bytes).map_err(malformed)
 }
 
-/// Converts an error for openraft, which pauses before the next call to an unreachable member, and retries at once
-/// after other errors.
+/// Turns the error of a call into openraft's error type. A timeout becomes `Network`, which openraft retries at once.
+/// Any other error becomes `Unreachable`, after which openraft pauses before the next call.
 fn rpc_error(error: &Error) -> RPCError<Types> {
     match error.reason() {
         Reason::DeadlinePassed { .. } => RPCError::Network(NetworkError::new(error)),

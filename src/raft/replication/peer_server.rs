@@ -8,8 +8,8 @@
 //! If that snapshot were installed, openraft would see its write position move backwards, and fail an assertion. So
 //! `install` first checks, with an empty append, whether the log has the last entry that the snapshot covers. If so,
 //! this member acknowledges the snapshot without installing it. From this check to the end of the installation, the
-//! lock `gate` blocks all other appends. The lock adds no delay to heartbeats: openraft answers none during an
-//! installation anyway, nor before the accepted entries are written.
+//! lock `gate` blocks all other appends. The lock adds no delay to heartbeats: openraft would not answer them anyway
+//! during an installation, or before it has written the accepted entries.
 
 use super::incoming_snapshots::{self, IncomingSnapshot, IncomingSnapshots};
 use super::network::{CHUNK_TIMEOUT, DAMAGED, method};
@@ -59,9 +59,9 @@ pub(crate) struct PeerServer {
     snapshots: IncomingSnapshots,
     /// Locked for reading while entries are passed to openraft, and for writing while a snapshot is installed.
     gate: RwLock<()>,
-    /// Logs when a snapshot is refused because the disk has too little free space.
+    /// Rate-limits the warning that a snapshot was refused because the disk has too little free space.
     full: Mutex<LoggedCondition>,
-    /// Limits the warnings that the process has too few file descriptors for a snapshot.
+    /// Rate-limits the warning that the process has too few file descriptors for a snapshot.
     short: Mutex<LoggedCondition>,
 }
 
@@ -118,7 +118,7 @@ impl PeerServer {
         meters.count(Count::PeerReceived, body.len() as u64);
         let answer = match (kind, number) {
             (PeerKind::Raft, method::APPEND) => self.append(from, body).await,
-            // Box the large future of rare messages. Otherwise each append would allocate a future of that size.
+            // Box the large future that handles rare messages. Otherwise the future of each append would be as large.
             _ => Box::pin(self.rare_call(kind, from, number, body)).await,
         };
         answer.inspect(|answer| meters.count(Count::PeerSent, answer.len() as u64))
@@ -201,7 +201,7 @@ impl PeerServer {
     async fn vote(&self, from: u64, body: Bytes, pre_vote: bool) -> Result<Bytes, Error> {
         let request: VoteRequest<Types> = read(body)?;
         speaks_for(from, &request.vote)?;
-        // The connection may have been opened before the member was removed.
+        // Check again after the handshake: the candidate may have been removed since it opened this connection.
         if self.context.is_removed(from) {
             return Err(Reason::MemberRemoved { node: from.into() }.into());
         }
@@ -239,8 +239,8 @@ impl PeerServer {
         Ok(self.context.comparison.report().to_bytes())
     }
 
-    /// Tells a new leader how long ago this member may last have acknowledged a leader of an earlier term. A lease
-    /// renewal needs a quorum, so the answers tell the new leader when a lease can last have been renewed.
+    /// Tells a new leader for how long, at least, this member has not acknowledged any leader of an earlier term. A
+    /// lease renewal needs a quorum, so the answers give the new leader the latest possible time of any renewal.
     async fn last_leader(&self, body: Bytes) -> Result<Bytes, Error> {
         let term: u64 = read(body)?;
         let mut metrics = self.context.raft.server_metrics();
@@ -307,7 +307,7 @@ impl PeerServer {
         point(Point::SnapshotBegin);
         let (transfer, bytes) = read_begin(body)?;
         let bytes = bytes.unwrap_or_else(|| self.context.state.used());
-        // Each sender may have one unfinished snapshot here, so first drop what an earlier, broken transfer has left.
+        // Each sender may have only one unfinished snapshot here, so first drop the snapshot of its earlier transfer.
         let replaced = self.snapshots.replace(from);
         let state = Arc::clone(&self.context.state);
         let pause = self.blocking(move || {
@@ -400,13 +400,13 @@ impl PeerServer {
         let vote: Vote = read(body)?;
         speaks_for(from, &vote)?;
         let not_begun = || malformed("snapshot: it was not begun");
-        // If the sender repeats the call, this waits until the first validation has ended.
+        // If this call is a retry, it waits here for the lock until the first call's validation has ended.
         let guard = self.snapshots.lock(from).await.ok_or_else(not_begun)?;
         point(Point::SnapshotEnd);
         let guard = self.blocking(move || incoming_snapshots::finish(guard, finish)).await?;
         let (mut meta, loaded) = self.snapshots.take(from, guard).ok_or_else(not_begun)?;
         if let Some(last) = meta.last_log_id.as_mut().filter(|_| bug(Bug::SnapshotWithOtherMeta)) {
-            // The injected bug claims that the snapshot is one entry newer.
+            // A deliberate bug, injected by tests: the metadata claims one more entry than the snapshot contains.
             last.index += 1;
         }
         if meta.last_log_id.is_some_and(|last| last.leader_id > vote.leader_id) {

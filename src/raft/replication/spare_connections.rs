@@ -1,4 +1,4 @@
-//! Reuses a candidate's connections: those of the pre-vote for the vote, and those of the vote once it is the leader.
+//! Lets a candidate reuse its connections: from the pre-vote for the vote, and from the vote for its work as leader.
 //!
 //! openraft asks for a new connection for each pre-vote, for each vote, and for the messages of the new leader. A
 //! handshake takes three round trips, and more with TLS. Without reuse, an election between distant members would take
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The most spare connections to one member: a new leader needs one for entries and one for heartbeats.
+/// The maximum number of spare connections per member: a new leader needs two, for entries and for heartbeats.
 const PER_MEMBER: usize = 2;
 
 /// Connections to members that have just answered a request for a vote. Clones share them.

@@ -1,7 +1,7 @@
-//! Forwards proposals from a follower to the leader. On both members, the *gateway* is the handler of client requests.
+//! Forwards proposals from a follower to the leader. A member's *gateway* is its handler of client requests.
 //!
-//! [`RpcClient`] sends the small proposals of many callers in one call, because the overhead of a call costs the
-//! follower and the leader each about as much as one write.
+//! [`RpcClient`] sends the small proposals of many callers in one call, because on both the follower and the leader,
+//! the overhead of a call is about as large as the cost of one write.
 //!
 //! [`Admission`] limits how many bytes of writes a member handles at once, whether it leads or forwards them.
 //!
@@ -105,7 +105,7 @@ impl Admission {
         Self(Semaphore::new(ADMISSION_UNITS as usize))
     }
 
-    /// Admits a write if more than half of the limit is free.
+    /// Reserves capacity for a write without waiting. Returns `None` unless more than half of the capacity is free.
     pub(crate) fn at_once(&self, payloads: &[Payload]) -> Option<SemaphorePermit<'_>> {
         let is_quiet = self.0.available_permits() > ADMISSION_UNITS as usize / 2;
         is_quiet.then(|| self.0.try_acquire_many(units(payloads)).ok()).flatten()
@@ -141,8 +141,8 @@ fn units(payloads: &[Payload]) -> u32 {
     u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX).min(ADMISSION_UNITS)
 }
 
-/// Runs a write in a task, so that it continues even if its caller does not poll this future. Dropping the future ends
-/// the write.
+/// Runs a write in a task, so that it continues even if its caller does not poll this future. Dropping the future
+/// aborts the task.
 pub(crate) async fn run_in_task<T: Send + 'static>(
     write: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> Result<T, Error> {

@@ -15,7 +15,7 @@
 //!
 //! Invariants
 //! - The gateway never repeats a write that may have been appended to the log, and the write's error says so. It
-//!   repeats a write that no leader has taken, until the deadline. Other requests for the leader (`on_leader`) are
+//!   repeats a write that no leader has appended, until the deadline. Other requests for the leader (`on_leader`) are
 //!   idempotent, so the gateway repeats them even if their outcome is unknown.
 //! - A forwarded request is not forwarded again.
 //! - No request is kept after its deadline, and [`Admission`](super::forwarding::Admission) limits the
@@ -100,8 +100,8 @@ impl tower::Service<Call> for Gateway {
             record_invalid(&self.context, &request);
             return ready(Err(reason.into())).boxed();
         }
-        // Record metrics here only for leader-only requests, such as lease renewals. Reads and writes are recorded
-        // further down, together with the durations of their phases.
+        // Record metrics here only for leader-only requests, such as lease renewals. Reads and writes are recorded by
+        // their own handlers, together with the durations of their phases.
         let Some(kind) = kind_at_leader(&request) else {
             return self.clone().answer(request, times);
         };
@@ -162,8 +162,8 @@ impl Gateway {
         Some(read.map(Response::Query))
     }
 
-    /// Handles a request. Each kind has a boxed future of its own. One common future would be as large as the largest
-    /// of them, so frequent requests would pay for rare ones.
+    /// Handles a request. Each kind of request gets its own boxed future. A single future for all kinds would have the
+    /// size of the largest, so frequent requests would allocate as much memory as rare, large ones.
     fn answer(mut self, request: Request, times: RequestTimes) -> ResponseFuture {
         let deadline = times.deadline;
         // A lease renewal waits for a leader until its very deadline, because giving up early could end a session.
@@ -267,7 +267,7 @@ impl Gateway {
 
     // ------------------------------------------------------------------------------------------------ writes
 
-    /// Writes proposals, here or through the leader. Returns one outcome for each, in order.
+    /// Appends proposals if this member leads, or forwards them to the leader. Returns one outcome for each, in order.
     async fn propose(
         &self,
         proposals: Vec<EncodedProposal>,
@@ -282,7 +282,7 @@ impl Gateway {
             }
             .into());
         }
-        // Check forwarded proposals too, because any caller can mark its request as forwarded.
+        // Check the size of values in forwarded proposals too, because any caller can mark its request as forwarded.
         if let Some(bytes) = proposals.iter().filter_map(EncodedProposal::large_value).max() {
             Box::pin(wait_for_large_values(&self.context, bytes, times.deadline)).await?;
         }
@@ -311,7 +311,7 @@ impl Gateway {
         .await
     }
 
-    /// Writes each proposal, here or through the leader, and retries those that were not appended.
+    /// Appends or forwards each proposal, and retries until the deadline those that the leader has not appended.
     async fn write_until_deadline(&self, writes: &mut WriteRecord) -> Vec<Result<Applied, Error>> {
         let (payloads, progress) = (&writes.payloads, &mut writes.progress);
         let (forwarded, RequestTimes { arrived: started, deadline }) =
@@ -361,7 +361,7 @@ impl Gateway {
     }
 
     /// While the quota or the leader's disk is exhausted, refuses the proposals that need space. The other proposals
-    /// count as not appended. Returns an empty list if there is enough space.
+    /// are marked `NotAppended`, so that the caller goes on to try them. Returns an empty list if space is not short.
     fn refuse_without_space(&self, payloads: &[Payload]) -> Vec<Attempt> {
         if !self.context.space.is_short_of_room() {
             return Vec::new();
@@ -508,7 +508,7 @@ impl Gateway {
 
     // -------------------------------------------------------------------------------- requests that only the leader answers
 
-    /// Handles a request on the leader: with `own` if this member leads, else by sending `to_leader` to it.
+    /// Handles a leader-only request: calls `own` if this member leads, and otherwise sends `to_leader` to the leader.
     pub(crate) async fn on_leader<F: Future<Output = Result<Response, Error>>>(
         &self,
         own: impl Fn() -> F,
@@ -554,7 +554,7 @@ impl Gateway {
     }
 }
 
-/// The maximum number of long reads (of ranges or of many keys) of one caller at a time.
+/// How many long reads (of ranges or of many keys) one caller may run at the same time.
 const OWN_READS_MAX: usize = 2;
 
 /// Decides from openraft's error whether a write may be retried, has an unknown outcome, or has failed for good.
@@ -563,7 +563,7 @@ fn refused(context: &MemberContext, error: &ClientWriteError<crate::raft::Types>
         ClientWriteError::ForwardToLeader(forward) => {
             Attempt::NotAppended(context.leader.not_leader(forward))
         }
-        // The entry was in this member's log, and the next leader may have it too.
+        // The outcome is unknown: this member has discarded the entry, but the next leader may have it and commit it.
         ClientWriteError::LogEntryDiscarded(_) => {
             Attempt::Answered(Err(Error::from(Reason::LeaderChanged).unknown_outcome()))
         }
@@ -587,8 +587,8 @@ pub(super) fn late(started: Instant) -> Error {
     Reason::DeadlinePassed { waited: started.elapsed() }.into()
 }
 
-/// The error after the last attempt. It keeps the cause of that attempt's failure, such as a missing leader, which
-/// tells the client more than a timeout does.
+/// The error for a request that has no time left for a retry. It keeps the cause of the last attempt's failure, such as
+/// a missing leader, which tells the client more than a timeout does.
 pub(super) fn out_of_time(error: &Error, started: Instant) -> Error {
     match error.reason() {
         Reason::NotLeader { .. } => Reason::NoLeader.into(),

@@ -1,9 +1,9 @@
 //! Joins the writes of several calls into one round of replication, on the leader.
 //!
-//! A round costs every member a sync of its log and several wake-ups of threads, however few writes it carries. Callers
-//! that write again as soon as they have their answer split into groups that take turns: each group waits for the
-//! other's round, and then for its own. So the leader *holds* (delays) new writes until the callers of the last round
-//! have *returned*, that is, sent their next writes.
+//! A round costs every member a sync of its log and several wake-ups of threads, however few writes it carries. Clients
+//! that write in a loop tend to split into two groups, A and B, that take turns: each group waits for the other's
+//! round, and then for its own. So the leader *holds* (delays) new writes until the callers of the last round have
+//! *returned*, that is, have sent their next writes.
 //!
 //! ```text
 //! without   ├─ round of A ─┼─ round of B ─┼─ round of A ─┼─ round of B ─┤    a write takes two rounds
@@ -14,9 +14,9 @@
 //! calls without holding them, and that number doubles with each such failure.
 //!
 //! Invariants
-//! - A write is held while the latest round runs, but no longer than [`ROUND_MAX`], and then for at most twice the time
-//!   of that round. The only caller of the latest round is not held, unless other calls have arrived.
-//! - The writes of a call whose future is dropped while they are held are never appended.
+//! - A write is held until the latest round ends (at most [`ROUND_MAX`]), and then for at most twice that round's
+//!   duration. If that round had a single caller and no other call has arrived, the caller's next write is not held.
+//! - If the future of a call is dropped while its writes are held, those writes are never appended.
 
 use crate::logging::{Library, quietly};
 use crate::poison::IgnorePoison;
@@ -33,7 +33,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
-/// The next round does not wait for a round that takes longer than this.
+/// The longest time for which held writes wait for a running round to end.
 const ROUND_MAX: Duration = Duration::from_millis(20);
 /// A round with this many writes or bytes is large enough: waiting for more would only leave the members idle.
 const ENOUGH_WRITES: usize = 256;
@@ -53,7 +53,7 @@ struct Rounds {
     latest: Option<Round>,
     held: Vec<HeldCall>,
     held_size: CallSize,
-    /// The back-off: how many more calls are not held, and the value that `skips` gets when a wait next times out.
+    /// The back-off: the next `skips` calls are appended at once. When holding times out, `skips` becomes `next_skips`.
     skips: u32,
     next_skips: u32,
     /// Whether `GroupCommit::run`, the task that appends held writes, is running.
@@ -67,7 +67,7 @@ struct Round {
     /// The time after which the next round no longer waits for this one, nor for its callers.
     until: Instant,
     calls: usize,
-    /// How many of its calls are not answered.
+    /// How many calls of this round are still waiting for their answers.
     unanswered: usize,
     /// How many writes the next round waits for: those of this round, and those that have arrived during it.
     expected: usize,
@@ -127,7 +127,7 @@ impl Drop for InRound {
 }
 
 impl Rounds {
-    /// The time until which held writes of this size have to wait for more. `None` if they make a complete round.
+    /// Until when held writes with a total of `size` must wait for more writes. `None` if their round can begin now.
     fn waits_until(&self, size: CallSize) -> Option<Instant> {
         let round = self.latest?;
         let are_all_back = round.unanswered == 0 && size.writes >= round.expected;
@@ -172,8 +172,8 @@ impl GroupCommit {
         let bytes = batch.iter().map(|payload| payload.proposal.bytes().len()).sum();
         let size = CallSize { writes: batch.len(), bytes };
         let mut rounds = self.rounds();
-        // A call stays in `held` after its caller has given up. The last condition keeps `held` bounded if openraft
-        // stalls.
+        // A cancelled call stays in `held` until the next round. The check of `held_size` keeps `held` from growing
+        // without limit if openraft stalls.
         if rounds.skips > 0 || !rounds.is_open || rounds.held_size.is_enough() {
             rounds.skips = rounds.skips.saturating_sub(1);
             return Err(None);
@@ -214,7 +214,7 @@ impl GroupCommit {
         }
     }
 
-    /// Waits until the held calls need not wait any more, and begins a round with them.
+    /// Waits until the next round is due, begins it, and returns the held calls that belong to it.
     async fn next_round(&self) -> Vec<(HeldCall, InRound)> {
         loop {
             match self.try_next_round() {

@@ -8,7 +8,7 @@
 //! | [`reads`] | answers reads from this member's state |
 //! | [`read_index`] | finds the log index that a linearizable read must wait for |
 //!
-//! The handlers of other requests are in the folders of their subjects, such as [leases](super::leases) and
+//! The handlers of other requests are in the modules of their features, such as [leases](super::leases) and
 //! [backups](super::backup).
 
 pub(super) mod forwarding;

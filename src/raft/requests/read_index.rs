@@ -67,7 +67,7 @@ pub(crate) async fn answer_read_index(
         let round = tokio::time::timeout(limit, context.run()).await;
         let round = round.unwrap_or_else(|_| Err(Reason::NoLeader.into()));
         for waiting in served.drain(..) {
-            // The read may have been cancelled.
+            // Ignore a failed send: it only means that the read was cancelled.
             let _ = waiting.send(round.clone());
         }
     }
@@ -78,7 +78,7 @@ pub(crate) struct ReadIndexContext {
     pub(crate) timing: Timing,
     pub(crate) leader: Arc<LeaderTracker>,
     pub(crate) raft: Raft,
-    /// Returns the reason why openraft does not answer any more.
+    /// Returns the error to report once openraft has stopped.
     pub(crate) stopped: Box<dyn Fn() -> Error + Send + Sync>,
 }
 

@@ -81,7 +81,7 @@ impl Gateway {
         Ok(outcomes)
     }
 
-    /// Waits until this member has applied what a read must see.
+    /// Waits until this member has applied the log up to the read index (if linearizable), and reached `revision_min`.
     async fn wait_until_applied(
         &self,
         consistency: Consistency,
@@ -172,7 +172,7 @@ impl Gateway {
         if self.connection.is_some() { self.run_long_read(read, deadline).await? } else { read() }
     }
 
-    /// The status of leases, optionally with their keys.
+    /// Builds the response with the TTL and remaining time of each lease, and with its keys if `keys` is true.
     fn lease_status(
         &self,
         remaining: Vec<(LeaseId, Option<Remaining>)>,

@@ -5,8 +5,8 @@
 //! that all members make the same change. A *tick* is a command that tells the state that a fixed interval has passed;
 //! the state measures the age of history and clients in ticks.
 //!
-//! Invariant: history ages by the clock of one leader. The leader starts measuring only after a quorum has confirmed
-//! it, and its tick is valid only in its term.
+//! Invariant: history ages by the clock of one leader. A leader starts measuring time only after a quorum has confirmed
+//! its leadership, and a tick is valid only in the term of the leader that proposed it.
 
 use crate::api::{CLIENT_TICKS, Command, HISTORY_TICKS, Proposal};
 use crate::logging::{Library, quietly};
@@ -23,7 +23,7 @@ const CHECK_HISTORY_EVERY: Duration = Duration::from_secs(1);
 /// `wait_interval` measures the time between two ticks in pieces of at most this length. If the leader changes, only
 /// the current piece goes uncounted.
 const PIECE_MAX: Duration = Duration::from_secs(60);
-/// The time without writes after which a client is forgotten. It is short in the simulation, where hours take too long.
+/// A client is forgotten after this long without a write. A simulation cannot run for hours, so it uses a short time.
 const CLIENT_IDLE: Duration =
     if cfg!(feature = "sim") { Duration::from_secs(30) } else { limits::CLIENT_IDLE };
 
@@ -85,7 +85,7 @@ async fn wait_interval<M: PartialEq>(
     }
 }
 
-/// The number of pieces into which an interval is divided.
+/// Into how many equal pieces `wait_interval` divides `time`: at least two, and none longer than `PIECE_MAX`.
 fn pieces(time: Duration) -> u32 {
     let pieces = time.as_secs().div_ceil(PIECE_MAX.as_secs());
     u32::try_from(pieces).unwrap_or(u32::MAX).max(2)
@@ -121,7 +121,7 @@ mod tests {
 
     /// A change of the leader discards the current piece, so longer pieces could keep history for longer than promised.
     #[test]
-    fn the_time_between_ticks_is_measured_in_pieces_of_at_most_a_minute() {
+    fn the_interval_between_history_ticks_is_split_into_sleeps_of_at_most_a_minute() {
         for seconds in [1, 59, 119, 121, 126, 360, 8640, 10 * 86_400] {
             let pieces = pieces(Duration::from_secs(seconds));
             let piece = Duration::from_secs(seconds) / pieces;

@@ -27,11 +27,11 @@ const SNAPSHOT_LIMIT: Duration = Duration::from_secs(30);
 const RECOVERED_AFTER: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
 /// Purges the log when it has too many bytes. openraft limits only the number of entries, and thirty thousand large
-/// ones can take many gigabytes.
+/// entries can take many gigabytes.
 ///
 /// The limit is `retention.bytes`, or an eighth of the disk if that is less. While the disk is nearly full, the limit
-/// drops to a sixteenth, which forces a purge and frees space. Without that drop no purge might come, because client
-/// writes are refused and the log stops growing.
+/// is divided by 16, which forces a purge and frees space. Otherwise the log might never be purged: client writes are
+/// refused, so the log stops growing and never reaches its usual limit.
 ///
 /// openraft does not purge entries that a reachable follower still needs, so a slow follower could block the purge for
 /// ever. This task therefore stores the index of the purge in `log_cut`. If a follower is behind that index, the
@@ -96,7 +96,7 @@ pub(crate) async fn cut_log(replica: &Replica) -> Option<u64> {
     // openraft would ignore a request for a lower index.
     let kept = replica.raft.config().max_in_snapshot_log_to_keep;
     let upto = (applied - applied.saturating_sub(purged) / 4).max(snapshot.saturating_sub(kept));
-    // This fails only if openraft has ended.
+    // The request for the purge fails only if openraft has stopped.
     quietly(Library::Openraft, replica.raft.trigger().purge_log(upto)).await.ok()?;
     Some(upto)
 }

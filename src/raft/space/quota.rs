@@ -19,7 +19,7 @@
 //!   would disagree about which writes are refused.
 //! - History (the old revisions of keys) is compacted early only if that frees space. So the leader decides only after
 //!   it has applied all entries, and after the rows of earlier compactions have been deleted from the tables.
-//! - Commands that can end the alarm, deletes and compactions, are never refused.
+//! - Deletes and compactions are never refused, because they can end the alarm.
 
 use crate::api::Command;
 use crate::lmdb;
@@ -40,7 +40,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 const RESERVE: u64 = 256 << 20;
 pub(crate) const RESERVE_MIN: u64 = 96 << 20;
 
-/// The limits of this member's space, and whether it has reached them.
+/// This member's storage quota, and whether its disk is nearly full.
 #[derive(Debug)]
 pub(crate) struct Space {
     pub(crate) replica: Arc<Replica>,
@@ -73,14 +73,14 @@ impl Space {
     }
 }
 
-/// The kinds of space that are exhausted.
+/// Which limits this member has reached: the quota, or the disk space for the tables or for the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Shortage {
     /// The rows have reached the quota.
     rows: bool,
-    /// The tables cannot grow, even with the free pages of their file.
+    /// The LMDB tables lack disk space, even if the free pages of their file are counted.
     tables: bool,
-    /// The log cannot grow.
+    /// The Raft log lacks disk space.
     log: bool,
 }
 
@@ -118,7 +118,7 @@ fn disk_shortage(disk: lmdb::DiskSpace, free: u64, was_short: bool) -> (bool, bo
     (disk.left.saturating_add(free) < needed, disk.left < needed / 2)
 }
 
-/// Raises and clears the alarm, while this member leads.
+/// Periodically measures this member's space. While this member leads, also raises or clears the space alarm.
 pub(crate) async fn watch_space(space: Arc<Space>) {
     let replica = &space.replica;
     loop {

@@ -14,8 +14,8 @@
 //!
 //! No progress is stored. Compacted history is at the front of the tables, so a restarted member looks for it there.
 //!
-//! Invariant: a step with a pause after it occupies the flush thread for a few milliseconds only, whatever the rows
-//! contain.
+//! Invariant: as long as there are pauses, each step occupies the flush thread for only a few milliseconds, whatever
+//! the rows contain.
 
 use super::State;
 use super::threads::{FlushJob, replying};
@@ -49,8 +49,8 @@ impl StepSize {
 
     /// Returns the pause after a step that took `took`, and sizes the next step so that it takes about `STEP`.
     ///
-    /// `is_waited_for` means that writes are being rejected for lack of space; it ends all pauses. Without pauses the
-    /// steps double in size, up to the maximum: larger steps need fewer syncs, and so free the space sooner.
+    /// `is_waited_for` means that writes are being rejected for lack of space; it turns the pauses off. Without pauses
+    /// the steps double in size, up to the maximum: larger steps need fewer syncs, and so free the space sooner.
     fn after(&mut self, took: Duration, is_waited_for: bool) -> Duration {
         if is_waited_for {
             self.rests = 0;

@@ -36,8 +36,8 @@
 //! - The copy has no entry that the log lacks after a crash: each flush waits until the log has its entries on the
 //!   disk.
 //! - If replacing `CURRENT` fails, it may name either file, and the member stops.
-//! - Recorded flushes take at most [`TAIL_BYTES`]. If the group writes faster than the copy is made, the copy is given
-//!   up, and writes are not delayed.
+//! - Recorded flushes take at most [`TAIL_BYTES`]. If the group writes faster than the copy is made, the member aborts
+//!   the copy instead of delaying writes.
 
 use super::State;
 use super::draft::{Draft, DraftFolder, Loaded};
@@ -67,7 +67,7 @@ const FREE_BYTES: u64 = 64 << 20;
 const PIECE_BYTES: usize = 1 << 20;
 /// The rate at which rows are copied. The rate is low, because defragmentation is not urgent.
 const BYTES_PER_SECOND: NonZeroU64 = NonZeroU64::new(16 << 20).expect("it is more than nothing");
-/// How many bytes of memory the recorded flushes may take in total. Beyond that, the copy is given up.
+/// How many bytes of memory the recorded flushes may take in total. Beyond that, the copy is aborted.
 const TAIL_BYTES: usize = 128 << 20;
 /// The space that a copy must leave on the disk for the log.
 const SPARE_BYTES: u64 = 512 << 20;
@@ -75,17 +75,17 @@ const SPARE_BYTES: u64 = 512 << 20;
 const SPACE_CHECK_PIECES: usize = 64;
 /// How often the free space of the file is checked.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The shortest time between two copies. It doubles, up to [`REST_MAX`], after each copy that was given up or that has
+/// The shortest time between two copies. It doubles, up to [`REST_MAX`], after each copy that was aborted or that has
 /// saved little space.
 const REST: Duration = Duration::from_secs(300);
 /// The upper limit for the doubling pause between two copies. The member should still try several times a day: a group
 /// that writes too fast for a copy now is probably quieter at another hour.
 const REST_MAX: Duration = Duration::from_secs(2 * 3600);
-/// The copy is given up if it has not caught up after this many rounds of writing the recorded flushes to it. Each
+/// The copy is aborted if it has not caught up after this many rounds of writing the recorded flushes to it. Each
 /// round is shorter than the previous one, unless the flushes alone keep the disk busy.
 const ROUNDS: usize = 16;
 
-/// When and how a file is defragmented.
+/// The thresholds, rates and pauses of defragmentation. The constants above describe the normal values.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DefragmentLimits {
     free_percent: u64,
@@ -204,7 +204,7 @@ impl Drop for RecordingGuard {
     }
 }
 
-/// A copy in progress.
+/// A copy in progress: the reader of the current tables, and the new state into which their rows are written.
 struct Copying {
     _walk: ScanMarker,
     reader: SnapshotReader,
@@ -268,7 +268,7 @@ fn take_place(state: &State, source: &Store, copy: Loaded) -> Result<Store, Defr
     Ok(store)
 }
 
-/// Writes a flush to the copy, after a check that no earlier one is missing.
+/// Replays a recorded flush on the copy. Fails if the copy lacks an earlier flush.
 fn write_next(flush: &Flush, copy: &Store) -> Result<(), DefragmentError> {
     if !flush.is_next_for(copy).map_err(DefragmentError::Disk)? && !bug(Bug::DefragmentLosesFlush) {
         return Err(DefragmentError::Differs("a flush is missing"));
@@ -333,7 +333,7 @@ impl Schedule {
         now >= *self.due.get_or_insert_with(|| now + random_part_of(self.rest))
     }
 
-    /// Schedules the next copy when a copy has ended. `is_made` is false if the copy was given up or has saved little
+    /// Schedules the next copy when a copy has ended. `is_made` is false if the copy was aborted or has saved little
     /// space; the pause then doubles.
     fn has_ended(&mut self, now: Instant, is_made: bool) {
         let DefragmentLimits { rest, rest_max, .. } = self.limits;
@@ -519,7 +519,7 @@ impl State {
             && let Some((flush, behind)) = self.flush_recorder.next()?
             && let Some(loaded) = copy.take()
         {
-            // Flushes that are recorded during this round are left for the next one.
+            // Flushes that are recorded during this round are left for the next round.
             left = left.min(behind + 1) - 1;
             flushes += 1;
             point(Point::DefragmentCatchesUp);
@@ -568,7 +568,7 @@ async fn on_blocking_thread<T: Send + 'static>(
     run_blocking(work).await.map_err(|_| DefragmentError::Ended)?
 }
 
-/// Drops `old` on a blocking thread, because that can take a while.
+/// Drops `old` on a blocking thread, because dropping a copy removes its files, which can take a while.
 async fn drop_on_blocking_thread<T: Send + 'static>(old: T) {
     // If the runtime has ended, `old` was dropped with the closure.
     let _ = run_blocking(move || drop(old)).await;

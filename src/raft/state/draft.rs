@@ -1,5 +1,5 @@
-//! A draft: a new state that is built beside the current state, from a received snapshot, from a peer's state that
-//! repairs this one, or as a defragmented copy. The file `CURRENT` names the folder of the state in use.
+//! A draft: a new state that is built beside the current state. It holds a received snapshot, a peer's state that is to
+//! replace a faulty one (a *repair*), or a defragmented copy. The file `CURRENT` names the state in use.
 //!
 //! ```text
 //! Draft: chunks ─▶ checked rows ─▶ Loaded: complete, verified, on the disk ─▶ CURRENT names it
@@ -35,7 +35,7 @@ impl Draft {
         Ok(Self { loader, folder })
     }
 
-    /// Creates a draft while the current state is not open. A repair does this before the node starts.
+    /// Creates a draft while the current state is not open. A repair calls this before the node starts.
     pub(in crate::raft) fn beside(
         generations: &Generations,
         map_bytes: usize,
@@ -61,7 +61,7 @@ pub(crate) struct Loaded {
     pub(super) folder: DraftFolder,
 }
 
-/// A folder that is removed when this is dropped, unless [`keep`](Self::keep) was called.
+/// A guard that removes a draft's folder when it is dropped, unless [`keep`](Self::keep) was called.
 #[derive(Debug)]
 pub(super) struct DraftFolder {
     pub(super) path: PathBuf,

@@ -1,6 +1,6 @@
 //! Guards the files `CURRENT`, which names the state in use, and `UNTRUSTED`, which marks it as damaged or diverged.
 //!
-//! Invariant: a member changes these two only while its state is open and it has the lock of the folder.
+//! Invariant: a member changes these two files only while its state is open and it holds the data folder's lock.
 
 use super::State;
 use crate::error::{Fault, Reason};
@@ -36,7 +36,7 @@ impl State {
     /// thread of a dropped node could change them after another node has opened the folder.
     pub(super) fn lock_for_change(&self) -> Result<Option<Arc<FolderLock>>, Fault> {
         // Clone the lock first, and check afterwards that the state is open. `take_apart` works in the opposite order:
-        // it closes the state, then empties `self.held`. So if the check passes, the clone was made in time.
+        // it closes the state, then empties `self.held`. So if the check passes, the clone holds the lock.
         let held = self.folder_lock();
         if self.version.load().is_none() {
             return Err(Fault::from_reason(Reason::Closed));
@@ -48,7 +48,7 @@ impl State {
         Ok(held)
     }
 
-    /// Runs `change` with the folder's lock. While file descriptors are lacking, repeats it until the state is closed.
+    /// Runs `change` with the folder's lock. Retries while no file descriptor is free, unless the state is closed.
     pub(super) fn change_folder(
         &self,
         change: impl Fn() -> Result<(), Fault>,

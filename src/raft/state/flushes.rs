@@ -3,8 +3,8 @@
 //! A flush rewrites a whole page even for a small change. So the member collects a stream of small writes for up to
 //! `COLLECT_TIME`, and writes each changed page only once. It flushes sooner in two cases:
 //!
-//! - The writes pause, or space is short. The used space is measured only at a flush, so waiting would leave the quota
-//!   check with an outdated size.
+//! - No new writes arrive, or the quota or the disk is nearly exhausted. The used space is measured only at a flush, so
+//!   waiting would leave the quota check with an outdated size.
 //! - The collected entries have become large. A large flush delays the syncs of the log, for which all writes wait.
 
 use crate::raft::space::quota::Space;
@@ -63,7 +63,7 @@ pub(crate) async fn flush_in_time(space: Arc<Space>) {
                 break;
             }
         }
-        // The flush reports its own errors.
+        // Ignore the result: a failed flush has already reported its fault.
         let _ = state.flush().await;
     }
 }

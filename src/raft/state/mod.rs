@@ -101,7 +101,7 @@ impl Default for CompactionSignal {
 }
 
 impl CompactionSignal {
-    /// Called when a compaction has been flushed.
+    /// Asks the compaction task to check the tables for compacted history, as after the flush of a compaction.
     fn note(&self) {
         self.requested.send_modify(|times| *times += 1);
     }
@@ -138,7 +138,7 @@ pub(crate) struct State {
     log: Mutex<Option<LogStore>>,
     /// One permit for each free kilobyte of the apply thread's queue.
     queue_permits: Arc<Semaphore>,
-    /// The bytes of the tables' file that are in use, and those that are free.
+    /// How many bytes of the LMDB file are in use, and how many are in free pages.
     used: AtomicU64,
     free: AtomicU64,
     /// The size limit of the Raft log, in bytes. While a snapshot is being sent, a log within this limit is not purged,
@@ -156,7 +156,7 @@ pub(crate) struct State {
     /// The copies of this state that other members are fetching for a repair.
     pub(super) repair_sources: RepairSources,
     pub(super) backups: Backups,
-    /// The hashes of the state at earlier log indexes.
+    /// The hashes of the state at earlier log indexes, which members compare to detect a diverged state.
     hash_checkpoints: Mutex<HashCheckpoints>,
     pub(crate) sending: Counter,
     pub(crate) meters: Meters,
@@ -279,7 +279,7 @@ impl State {
         WatchStreams::new(Arc::clone(&self.watches), state)
     }
 
-    /// Reads the newest state.
+    /// Runs the read-only transaction `txn` on the newest version of the state.
     pub(crate) fn read(&self, txn: &TxnOp) -> Result<Result<TxnOutcome, Reason>, Fault> {
         mvcc::read(|| self.version(), txn)
     }
@@ -378,7 +378,7 @@ impl State {
         *self.progress.borrow()
     }
 
-    /// Subscribes to how far this member has applied the log.
+    /// Returns a receiver that is notified whenever this member's applied index or revision changes.
     pub(crate) fn progress_changes(&self) -> watch::Receiver<StateProgress> {
         self.progress.subscribe()
     }
@@ -487,7 +487,7 @@ impl State {
         Ok(bytes.saturating_add(self.growth_max(store, bytes)))
     }
 
-    /// Creates the limits on duration and file growth for sending the rows of `reader` to another member, starting now.
+    /// Returns the limits on duration and file growth for a transfer of `reader` to another member that starts now.
     pub(super) fn transfer(&self, reader: &SnapshotReader) -> Result<TransferLimit, Fault> {
         Ok(TransferLimit::begin(self.file_max(&reader.store())?))
     }
@@ -539,7 +539,7 @@ impl State {
         Ok(Some(at))
     }
 
-    /// Whether a snapshot has begun to arrive, and was neither installed nor dropped yet.
+    /// Whether a snapshot is being received, or has been received and is neither installed nor dropped yet.
     pub(crate) fn is_receiving(&self) -> bool {
         self.flush_recorder.receiving.is_any()
     }
@@ -565,15 +565,15 @@ impl State {
         self.compaction.is_any()
     }
 
-    /// Replaces the current state with a loaded one, after all jobs that were submitted before.
+    /// Replaces the current state with a loaded snapshot, after the apply thread has run all earlier jobs.
     pub(crate) async fn swap(self: &Arc<Self>, loaded: Loaded) -> Result<(), Fault> {
         let (done, result) = oneshot::channel();
         self.send(ApplyJob::Swap(Arc::clone(self), Box::new(loaded), done))?;
         result.await.unwrap_or_else(|_| Err(self.cause()))
     }
 
-    /// Called by the apply thread: makes a loaded state the current one and publishes it. Returns the state machine to
-    /// which later entries are applied.
+    /// Called by the apply thread: makes a loaded snapshot the current state, visible to readers. Returns the state
+    /// machine to which later entries are applied.
     fn publish(&self, loaded: Loaded) -> Result<Core, Fault> {
         self.check()?;
         let _mine = self.lock_for_change()?;
@@ -583,7 +583,7 @@ impl State {
             .installed
             .fetch_max(core.state_version().applied().map_or(0, |at| at.index), Ordering::Relaxed);
         // Even if `publish` fails, the folder may have become the current state, so it must not be removed here. The
-        // next start removes the folder if it is not current.
+        // next start removes the folder unless `CURRENT` names it.
         let folder = loaded.folder.keep();
         self.change_folder(|| self.check().and_then(|()| self.generations.publish(&folder)))?;
         let version = core.state_version();

@@ -11,14 +11,14 @@
 //! a majority. The state applies entries in memory, and a later *flush* writes the changes into its tables.
 //!
 //! Invariants
-//! - The state never becomes durable at an index before the log is durable up to that index, truncations included.
+//! - The state is durable at an index only after the log, including any truncation, is durable up to that index.
 //!   Otherwise a loss of power could leave a state that its log contradicts. So a flush waits for the log
 //!   ([`State::when_durable`]). The installation of a snapshot cannot wait for an index, because the log lacks the
 //!   snapshot's entries. It syncs all pending changes of the log instead, and then replaces the state.
 //! - Snapshots are created and installed in order with the queued entries.
-//! - The data and its applied position are read from one *view*, a read-only version of the state at one log index.
-//!   This also holds for a snapshot.
-//! - An `Err` from here stops the node. The rejection of a command is not an `Err`.
+//! - Data and its applied position, including those of a snapshot, are always read from the same *view*: a read-only
+//!   version of the state at one log index.
+//! - Any `Err` that the state machine returns stops the node. A rejected command is a normal response, not an `Err`.
 
 use crate::codec::layout::Layout;
 use crate::error::Fault;
@@ -67,7 +67,7 @@ fn applied(view: &View) -> Result<(Option<LogId>, StoredMembership), Fault> {
     Ok((view.applied().map(log_id), membership))
 }
 
-/// The metadata of a snapshot for openraft.
+/// Builds openraft's snapshot metadata (the last applied log id and the membership) from `view`.
 pub(crate) fn meta(view: &View) -> Result<SnapshotMetaOf, Fault> {
     let (last_log_id, last_membership) = applied(view)?;
     Ok(SnapshotMeta { last_log_id, last_membership })
@@ -214,7 +214,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
-        // Skip this snapshot, because a purge would follow it. openraft tries again after `snapshot_every` entries.
+        // Skip the snapshot, because a log purge would follow. openraft tries again after `snapshot_every` entries.
         if !force && self.postpones_purge() {
             return None;
         }
@@ -253,7 +253,7 @@ impl RaftStateMachine<Types> for StateMachine {
 /// Creates a snapshot. This costs only a flush, because a view of the tables is the snapshot.
 pub(crate) struct Builder {
     state: Arc<State>,
-    /// The lock makes the type `Sync`; there is never contention.
+    /// The future that yields the snapshot's view. The mutex only makes the type `Sync`; it is never contended.
     view: Mutex<Option<BoxFuture<'static, Result<View, Fault>>>>,
 }
 
@@ -363,9 +363,9 @@ mod tests {
         assert_eq!(machine.state.view().unwrap().applied().map(|at| at.index), Some(0));
     }
 
-    /// A follower that receives a snapshot needs the log after it, but the log must not grow without limit.
+    /// A follower will need the entries that follow its snapshot. But a log above its size limit is purged anyway.
     #[tokio::test]
-    async fn the_log_is_not_purged_while_a_snapshot_is_sent() {
+    async fn the_log_is_not_purged_while_a_snapshot_is_sent_unless_it_is_too_large() {
         let folder = tempfile::tempdir().unwrap();
         let (mut log, mut machine) = open(folder.path());
         machine.state.log_bytes_max.store(1 << 30, Ordering::Relaxed);
@@ -382,7 +382,7 @@ mod tests {
     }
 
     /// The installed state equals the snapshot, although the source applies more entries while the snapshot is created.
-    /// The target deletes its old state.
+    /// The member that installs the snapshot deletes its old state.
     #[tokio::test]
     async fn an_installed_snapshot_equals_its_source() {
         let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];

@@ -289,7 +289,7 @@ async fn a_compaction_is_visible_at_once_and_reaches_the_tables_without_a_flush_
 
 /// Callers that wait for a flush get an error, whether they began to wait before or after the panic.
 #[tokio::test]
-async fn a_panic_of_the_flush_thread_ends_all_waits_for_a_flush() {
+async fn all_pending_and_later_flushes_fail_after_a_panic_of_the_flush_thread() {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
     submit(&state, 0..1).await;
@@ -303,9 +303,9 @@ async fn a_panic_of_the_flush_thread_ends_all_waits_for_a_flush() {
     assert!(state.fault().borrow().as_ref().unwrap().to_string().contains("on fire"));
 }
 
-/// The test requests nine flushes while the flush thread is blocked. All requests after the first share one flush.
+/// The test requests ten flushes while the flush thread is blocked. All requests after the first share one flush.
 #[tokio::test]
-async fn callers_that_wait_for_a_flush_share_it() {
+async fn flush_requests_that_arrive_during_a_flush_are_served_by_one_further_flush() {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
     submit(&state, 0..1).await;
@@ -328,7 +328,7 @@ async fn callers_that_wait_for_a_flush_share_it() {
 
 /// A submitted batch can have more entries than the apply thread applies at once, so the thread has to split it.
 #[tokio::test]
-async fn a_large_batch_is_applied_completely() {
+async fn a_batch_that_the_apply_thread_must_split_is_applied_completely() {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
     submit(&state, 0..1000).await;
@@ -396,7 +396,7 @@ async fn a_state_dropped_without_close_releases_its_tables_and_can_be_reopened()
 }
 
 #[tokio::test]
-async fn a_full_queue_makes_submitters_wait() {
+async fn submitting_entries_waits_while_the_apply_queue_is_full() {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
     let held = hold_applying(&state);
@@ -413,7 +413,7 @@ async fn a_full_queue_makes_submitters_wait() {
 
 /// After an entry that cannot be applied, later entries must not be applied either.
 #[tokio::test]
-async fn after_a_failure_nothing_is_applied() {
+async fn after_an_entry_fails_to_apply_nothing_more_is_applied_or_flushed() {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
     state.submit(vec![entry(3)], Vec::new(), 100).await.unwrap();
@@ -455,7 +455,7 @@ async fn the_files_of_a_snapshot_are_kept_if_switching_to_it_fails() {
 }
 
 #[tokio::test]
-async fn a_snapshot_after_the_shutdown_is_refused() {
+async fn installing_a_snapshot_fails_after_the_state_is_shut_down() {
     let folder = tempfile::tempdir().unwrap();
     let (state, loaded) = state_and_loaded(folder.path());
     state.abandon();
@@ -471,7 +471,7 @@ async fn a_snapshot_after_the_shutdown_is_refused() {
 
 /// The flush thread of a dropped node still finishes its jobs. No other node may open the folder until they are done.
 #[tokio::test]
-async fn the_folder_stays_locked_until_the_last_flush() {
+async fn a_dropped_node_keeps_its_folder_locked_until_the_flush_thread_is_done() {
     let folder = tempfile::tempdir().unwrap();
     let state = State::open_unsynced(folder.path());
     state.hold(Arc::new(FolderLock::take(folder.path()).unwrap()));
@@ -487,7 +487,7 @@ async fn the_folder_stays_locked_until_the_last_flush() {
 /// The threads of a dropped node still finish their jobs. Another node may have opened the folder meanwhile, so those
 /// jobs must not change which state the file `CURRENT` names.
 #[tokio::test]
-async fn a_dropped_node_does_not_replace_the_current_state() {
+async fn a_queued_snapshot_is_not_installed_after_its_node_is_dropped() {
     let folder = tempfile::tempdir().unwrap();
     let (state, loaded) = state_and_loaded(folder.path());
     state.hold(Arc::new(FolderLock::take(folder.path()).unwrap()));
@@ -529,7 +529,7 @@ async fn state_hashes_are_recorded_at_the_same_indexes_however_entries_are_batch
 /// Hash checkpoints are the hashes of a state at earlier log indexes. When a snapshot replaces the state, they describe
 /// the old state, and must be dropped.
 #[tokio::test]
-async fn a_replaced_state_clears_its_hash_checkpoints() {
+async fn installing_a_snapshot_drops_the_recorded_hashes_of_the_old_state() {
     let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [state, source] = folders.each_ref().map(|folder| State::open_unsynced(folder.path()));
     submit(&state, 0..40).await;

@@ -12,7 +12,7 @@
 //! flushed, the batches stay in the queue, and openraft waits to submit more.
 //!
 //! Invariants
-//! - Only one memtable is flushed at a time. The next one is frozen when the flush is done.
+//! - Only one memtable is flushed at a time. The next memtable is frozen only after that flush is done.
 //! - Defragmentation replaces the tables between two flushes, and no snapshot is installed meanwhile.
 //! - A callback that waits for a flush runs after it, on the flush thread. After a failure all callbacks run at once
 //!   and get the fault.
@@ -53,13 +53,13 @@ pub(super) enum ApplyJob {
     Look(Arc<State>, StateCallback),
     /// Runs a callback on the flush thread, after all entries that were submitted before are flushed.
     Flush(Arc<State>, StateCallback),
-    /// The flush thread has ended a flush. The number is the value that `Applier::generation` had when the flush began.
+    /// Reports that the flush thread has ended a flush. The `u64` is `Applier::generation` as of the flush's start.
     Flushed(Arc<State>, u64, RecentFlushes),
     /// Replaces the state with a loaded snapshot.
     Swap(Arc<State>, Box<Loaded>, oneshot::Sender<Result<(), Fault>>),
     /// Replaces the tables with their defragmented copy.
     SwitchTables(Arc<State>, TablesCopy, SwitchReply),
-    /// The flush thread has replaced the tables, or has kept them because of an error.
+    /// Reports that the flush thread has replaced the tables with their copy, or the error that prevented it.
     TablesSwitched(Arc<State>, Result<Store, DefragmentError>, SwitchReply),
 }
 
@@ -86,7 +86,7 @@ pub(super) enum FlushJob {
     Free(Arc<FolderLock>),
 }
 
-/// A callback that runs on one of the two threads.
+/// A callback that runs on the apply thread or on the flush thread.
 pub(super) type StateCallback = Box<dyn FnOnce(&Arc<State>) + Send>;
 
 /// The log index of an entry that was proposed on this member, and the channel for its result.
@@ -118,7 +118,7 @@ impl ApplyJob {
 }
 
 impl ApplyBatch {
-    /// Splits off the entries after the first `count`.
+    /// Keeps the first `count` entries, and returns the remaining ones, with their responders, as a new batch.
     fn split_off(&mut self, count: usize) -> Self {
         let entries = self.entries.split_off(count);
         let kept = self.responders.partition_point(|(index, _)| *index < entries[0].position.index);
@@ -254,7 +254,7 @@ pub(super) fn replying<T: Send + 'static>(
     Box::new(move |state| drop(done.send(work(state))))
 }
 
-/// The state of the apply thread.
+/// The data that only the apply thread uses: the memtable (in `core`) and the pending jobs.
 pub(super) struct Applier {
     core: Core,
     /// Counts the installed snapshots. Each flush carries this number, so that the apply thread can ignore a finished
@@ -379,7 +379,7 @@ impl Applier {
 
     /// Applies batches, publishes the new version, and sends the responses.
     fn apply(&mut self, state: &Arc<State>, batches: &mut Vec<ApplyBatch>) {
-        // Apply nothing after a failure: earlier entries may have been skipped, and these ones must not follow a gap.
+        // Apply nothing after a failure: earlier entries may have been skipped, and later ones must not follow a gap.
         if let Err(fault) = state.check().and_then(|()| self.try_apply(state, batches)) {
             state.fail(fault);
             self.freeze(state);
@@ -549,8 +549,8 @@ impl Applier {
     }
 }
 
-/// Entries are applied in groups, and the current group has room for `left` more. Returns how many of `entries` to add
-/// to it, and the room that remains.
+/// Entries are applied in groups, and the current group has room for `left` more entries. Returns how many of `entries`
+/// to add to the group, and how many more entries it can take after that.
 ///
 /// A *wide* entry, which deletes a range or the keys of leases, is always the last of its group. It can change any
 /// number of rows, and the memtable's size is checked only between groups. So many wide entries in one group could
@@ -575,7 +575,7 @@ pub(super) fn flush(jobs: Vec<FlushJob>) {
                     Ok(()) => {
                         let recent = flush.take_recent();
                         state.flush_recorder.note(flush);
-                        // If the apply thread has ended, it needs no answer.
+                        // Ignore a failed send: the apply thread has ended, and no longer needs the result.
                         drop(state.send(ApplyJob::Flushed(Arc::clone(&state), generation, recent)));
                     }
                     Err(fault) => not_flushed(&state, generation, fault),
@@ -619,7 +619,7 @@ fn count_leases(meters: &Meters, changes: &[mvcc::LeaseChange], outcomes: &[Appl
 /// Stores the fault of a failed flush. Then the apply thread passes the fault to the callbacks that wait for a flush.
 fn not_flushed(state: &Arc<State>, generation: u64, fault: Fault) {
     state.fail(fault);
-    // If the apply thread has ended, no callback waits.
+    // Ignore a failed send: if the apply thread has ended, no callback is waiting any more.
     let _ = state.send(ApplyJob::Flushed(Arc::clone(state), generation, RecentFlushes::default()));
 }
 

@@ -116,7 +116,7 @@ async fn a_backup_reports_its_contents_and_is_restored_at_a_higher_revision() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn missing_certificates_are_refused_before_a_connection_is_opened() {
+async fn a_client_or_node_with_missing_certificate_files_fails_with_invalid_input() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
     let tls = Tls::new(path("ca.pem"))

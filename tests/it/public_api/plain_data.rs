@@ -35,7 +35,7 @@ fn revisions_ids_and_tokens_convert_compare_and_print_like_numbers() {
 }
 
 #[test]
-fn ranges_convert_from_keys_and_bounds() {
+fn a_key_range_can_be_built_from_strings_bytes_and_rust_ranges() {
     let (text, bytes) = ("a".to_owned(), Bytes::from("a"));
     let keys: [KeyRange; 9] = [
         "a".into(),
@@ -192,7 +192,7 @@ fn no_public_limit_is_lower_than_in_the_released_version() {
 
 /// An application may have stored pages in a format without field names, which a further field would make unreadable.
 #[tokio::test]
-async fn a_page_is_serialized_with_the_fields_of_the_first_version() {
+async fn a_range_page_is_serialized_with_exactly_the_fields_of_the_first_release() {
     let folder = tempfile::tempdir().unwrap();
     let node = quorate::Node::builder(folder.path()).solo().await.unwrap();
     let page = node.client().range(..).await.unwrap();

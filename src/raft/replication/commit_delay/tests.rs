@@ -8,7 +8,7 @@ use futures::channel::mpsc::{UnboundedSender, unbounded};
 use futures::stream::BoxStream;
 use tokio::time::sleep;
 
-/// An append request with `entries` blank entries. With 0, it only carries the commit index.
+/// An append request with `entries` blank entries. If `entries` is 0, the request carries only the commit index.
 pub(crate) fn append(entries: u64) -> Append {
     let id = |index| log_id(LogPosition { term: 1, node: 1, index });
     Append {
@@ -59,7 +59,7 @@ impl Replication {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_writes_in_a_loop_soon_needs_one_message_for_each_write() {
+async fn commit_messages_merge_with_the_next_entries_once_a_caller_writes_in_a_loop() {
     let mut replication = Replication::new();
     for write in 0..1000 {
         assert_eq!(replication.commit_and_write().await, write < NEEDED_MIN, "write {write}");
@@ -69,16 +69,16 @@ async fn a_caller_that_writes_in_a_loop_soon_needs_one_message_for_each_write() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_commits_of_a_caller_that_pauses_are_never_delayed() {
+async fn commit_messages_are_never_delayed_if_the_caller_pauses_between_writes() {
     let mut replication = Replication::new();
     for _ in 0..100 {
         assert_eq!(replication.commit_and_wait(2 * CLOSELY).await, Duration::ZERO);
     }
 }
 
-/// The caller reads at the follower after every few writes.
+/// After every few writes, the caller reads at the follower, and so cannot write again until the commit arrives there.
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_waits_for_the_follower_is_rarely_delayed() {
+async fn commit_messages_are_rarely_delayed_if_the_caller_often_reads_at_the_follower() {
     for writes_between in [0, 1, 4, NEEDED_MIN] {
         let (mut replication, mut delays) = (Replication::new(), 0);
         for _ in 0..4000 / (writes_between + 1) {
@@ -92,7 +92,7 @@ async fn a_caller_that_waits_for_the_follower_is_rarely_delayed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn useless_delays_of_commit_messages_are_forgotten_after_a_pause() {
+async fn the_back_off_from_delaying_commit_messages_is_reset_after_an_idle_second() {
     let mut replication = Replication::new();
     for _ in 0..2 * NEEDED_MAX {
         replication.commit_and_wait(Duration::ZERO).await;

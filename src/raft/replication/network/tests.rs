@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 const LONG: Duration = Duration::from_secs(60);
 const BEATS: Duration = Duration::from_millis(20);
 
-/// What the receiver does with a message.
+/// The behaviour of the fake receiver for one message: a normal answer, or a simulated failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Then {
     Answers,
@@ -32,7 +32,7 @@ enum Then {
     Forgets,
 }
 
-/// A member that receives a snapshot, without validating it.
+/// A fake member that collects the bytes of a snapshot, without validating them.
 #[derive(Default)]
 struct Receiver {
     transfer: Option<u64>,
@@ -274,7 +274,7 @@ async fn a_transfer_fails_if_the_receiver_reports_an_unexpected_offset_at_resume
 /// While sending, the sender verifies only the checksum of each row, which cannot reveal a missing row. So if the
 /// receiver reports damage, the sender must scan its own tables for missing rows.
 #[tokio::test]
-async fn a_snapshot_refused_as_damaged_starts_a_full_scan_of_the_sender() {
+async fn a_sender_checks_all_its_rows_if_its_snapshot_is_refused_as_damaged() {
     let wants_scan =
         |kit: &Kit| kit.connection.source.state.scan_requested.notified().now_or_never().is_some();
     let folder = tempfile::tempdir().unwrap();
@@ -391,7 +391,7 @@ async fn a_snapshot_is_aborted_if_the_file_grows_too_much_and_a_later_one_succee
     assert!((1..10).contains(&given_up), "{given_up}");
 }
 
-/// Changes a byte of a value in the file of an open state.
+/// Simulates damage on the disk: flips one bit of `value` in the LMDB file of an open state.
 fn damage(folder: &std::path::Path, value: &[u8]) {
     use std::os::unix::fs::FileExt;
     let path = folder.join("state-000001/data.mdb");
@@ -403,7 +403,7 @@ fn damage(folder: &std::path::Path, value: &[u8]) {
 
 /// If the sender sent damaged rows, the receiver would refuse the snapshot, and the sender would repeat it for ever.
 #[tokio::test]
-async fn damaged_rows_are_not_sent_and_stop_the_sender() {
+async fn damaged_rows_abort_a_snapshot_and_stop_the_sender_if_a_majority_remains() {
     let folder = tempfile::tempdir().unwrap();
     for (voters, is_spare) in [(3, true), (1, false)] {
         let folder = folder.path().join(format!("{voters}"));
@@ -411,13 +411,13 @@ async fn damaged_rows_are_not_sent_and_stop_the_sender() {
         let (snapshot, _) = snapshot(&folder);
         let peer =
             |id: u64| (id, crate::raft::Peer { address: format!("a:{id}"), incarnation: id });
-        // The group also has a learner without data.
+        // Add one learner to the voters. It must not count towards the majority.
         let nodes = (1..=voters + 1).map(peer).collect::<BTreeMap<_, _>>();
         let members = crate::raft::Membership::new(vec![(1..=voters).collect()], nodes).unwrap();
         damage(&folder, &[3; 1000]);
         let mut kit = kit(&[], 1 << 40).await;
-        // A sender with damaged rows stops only if the other voters are a majority without it. To test that it decides
-        // this from its current membership, apply one that the snapshot does not contain.
+        // A sender with damaged rows stops only if the other voters are a majority without it. It must decide this from
+        // its current membership, so apply a membership entry that the snapshot does not contain.
         let position = LogPosition { term: 1, node: 1, index: 9 };
         let body = EntryBody::Membership(members.to_bytes());
         kit.connection.source.state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);

@@ -78,7 +78,7 @@ fn snapshot(position: LogPosition, body: EntryBody) -> Vec<Bytes> {
     std::iter::from_fn(|| reader.next_chunk(1000).unwrap()).collect()
 }
 
-/// The leader that the test plays.
+/// A fake leader, which sends its messages directly to the `PeerServer` of the member under test.
 struct FakeLeader {
     server: Arc<PeerServer>,
     node: u64,
@@ -86,7 +86,7 @@ struct FakeLeader {
 }
 
 impl FakeLeader {
-    /// Member 1 as the leader of `member` in this term.
+    /// Creates a fake leader with id 1 and the given `term`, which sends to `member`.
     fn of(member: &RaftMember, term: u64) -> Self {
         Self { server: Arc::new(PeerServer::new(Arc::clone(&member.context))), node: 1, term }
     }
@@ -117,7 +117,7 @@ impl FakeLeader {
         self.append_of(self, from, to, committed).await;
     }
 
-    /// Sends entries that an earlier leader has written.
+    /// Sends the entries `from..to` with the log ids of the leader `writer`, which may be an earlier leader.
     async fn append_of(&self, writer: &Self, from: u64, to: u64, committed: Option<u64>) {
         let request = AppendEntriesRequest::<Types> {
             vote: self.vote(),
@@ -163,7 +163,7 @@ async fn a_snapshot_with_an_unreadable_membership_is_refused_as_malformed() {
 
 /// Installing the snapshot would move openraft's log position backwards, which panics in a build with assertions.
 #[tokio::test]
-async fn a_snapshot_that_the_log_covers_is_acknowledged_and_not_installed() {
+async fn a_snapshot_is_acknowledged_but_not_installed_if_the_log_has_all_its_entries() {
     let folder = tempfile::tempdir().unwrap();
     let member = member(folder.path()).await;
     let leader = FakeLeader::of(&member, 3);
@@ -177,7 +177,7 @@ async fn a_snapshot_that_the_log_covers_is_acknowledged_and_not_installed() {
 
 /// The log id of an entry names the leader that wrote the entry, which need not be the sender of the snapshot.
 #[tokio::test]
-async fn a_snapshot_with_entries_of_an_earlier_leader_is_acknowledged() {
+async fn a_snapshot_is_not_installed_if_the_log_has_its_entries_from_an_earlier_leader() {
     let folder = tempfile::tempdir().unwrap();
     let member = member(folder.path()).await;
     let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
@@ -186,7 +186,7 @@ async fn a_snapshot_with_entries_of_an_earlier_leader_is_acknowledged() {
     leader.append_of(&older, 0, 4, None).await;
     assert_eq!(leader.install_of(&older, 2).await, leader.vote());
     assert_eq!(member.context.progress().applied, None, "nothing was installed");
-    // The earlier leader learns that it was replaced.
+    // The earlier leader's snapshot is answered with the new leader's vote, which tells it that it was replaced.
     assert_eq!(older.install(3).await, leader.vote());
     leader.append_of(&older, 4, 5, Some(4)).await;
     timeout(LONG, member.context.applied(4)).await.expect("it ends in time").unwrap();
@@ -338,7 +338,7 @@ async fn a_state_is_not_sent_for_a_repair_while_no_hash_has_a_majority() {
     }
 }
 
-/// A receiver, a leader, and the chunks of a snapshot.
+/// Returns a started member, its fake leader, and the chunks of a snapshot that the leader can send to it.
 async fn incoming(folder: &Path) -> (RaftMember, FakeLeader, Vec<Bytes>) {
     let member = member(folder).await;
     let leader = FakeLeader::of(&member, 1);
@@ -368,7 +368,7 @@ impl FakeLeader {
 }
 
 #[tokio::test]
-async fn a_transfer_resumes_at_the_last_received_byte() {
+async fn a_snapshot_receiver_reports_its_offset_and_accepts_only_the_next_chunk() {
     let folder = tempfile::tempdir().unwrap();
     let (member, leader, chunks) = incoming(folder.path()).await;
     assert_eq!(leader.received(7).await, None);
@@ -476,7 +476,7 @@ async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
     leader.try_call(method::SNAPSHOT_CHUNK, chunk(0, &chunks[0])).await.unwrap();
     leader.try_call(method::SNAPSHOT_BEGIN, 8_u64.to_bytes()).await.unwrap();
     assert_eq!((leader.received(7).await, leader.received(8).await), (None, Some(0)));
-    // The sender has an older version, which sends no transfer id.
+    // Act as a sender of an older version, whose message has no transfer id.
     leader.try_call(method::SNAPSHOT_BEGIN, Bytes::new()).await.unwrap();
     assert_eq!((leader.received(8).await, leader.received(0).await), (None, None));
     leader.try_call(method::SNAPSHOT_BEGIN, Bytes::from_static(&[1, 2])).await.unwrap_err();
@@ -499,7 +499,7 @@ async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
 /// defragmentation, and the receiver must wait until the space is free. If it refused the snapshot at once, the
 /// defragmentation would go on, and the sender would be refused again and again.
 #[tokio::test]
-async fn a_snapshot_waits_for_the_space_of_a_stopped_defragmentation() {
+async fn an_incoming_snapshot_waits_until_a_defragmentation_has_freed_its_disk_space() {
     let folder = tempfile::tempdir().unwrap();
     let member = member(folder.path()).await;
     let leader = FakeLeader::of(&member, 1);
@@ -515,7 +515,7 @@ async fn a_snapshot_waits_for_the_space_of_a_stopped_defragmentation() {
     call.await.unwrap();
 }
 
-/// A leader that has crashed can leave its connections open without answering.
+/// A crashed leader can leave its connections open without answering, so calls to it must end once another leads.
 #[tokio::test(start_paused = true)]
 async fn calls_to_a_replaced_leader_are_abandoned_after_a_heartbeat() {
     let folder = tempfile::tempdir().unwrap();

@@ -47,7 +47,7 @@ async fn the_writes_of_a_single_caller_are_never_delayed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_round_begins_once_the_callers_of_the_last_one_have_written_again() {
+async fn delayed_writes_are_released_once_all_callers_of_the_last_round_write_again() {
     let owner = GroupCommit::default();
     let _open = Open::new(&owner);
     let _second = two_callers(&owner).await;
@@ -57,7 +57,7 @@ async fn the_next_round_begins_once_the_callers_of_the_last_one_have_written_aga
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_leader_delays_ever_fewer_calls_if_callers_do_not_write_again() {
+async fn the_leader_backs_off_exponentially_from_batching_if_callers_do_not_write_again() {
     let owner = GroupCommit::default();
     let _open = Open::new(&owner);
     for skips in [0, 1, 3, 7, 15, 31, 63, 127, 255, SKIPS_MAX, SKIPS_MAX] {
@@ -68,7 +68,7 @@ async fn the_leader_delays_ever_fewer_calls_if_callers_do_not_write_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_round_that_is_never_answered_delays_only_the_next_one() {
+async fn an_unanswered_replication_round_delays_only_the_next_round_and_only_briefly() {
     let owner = GroupCommit::default();
     let _open = Open::new(&owner);
     let (_never_polled, began) = (at_once(&owner, 1), Instant::now());
@@ -98,7 +98,7 @@ async fn delayed_writes_fail_and_new_ones_are_not_delayed_after_the_append_task_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_index_waits_for_entries_only_briefly_and_only_if_a_round_is_expected() {
+async fn a_commit_message_is_delayed_only_briefly_and_only_if_more_writes_are_expected() {
     let (owner, (sender, appends)) = (GroupCommit::default(), unbounded());
     let _open = Open::new(&owner);
     let mut joined = Box::pin(delaying_commits(owner.clone(), appends));

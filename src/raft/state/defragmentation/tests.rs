@@ -57,7 +57,7 @@ fn nth(index: u64) -> mvcc::CommittedEntry {
     entry_of(index, Command::Txn(TxnOp::single(op.0)))
 }
 
-/// Applies a part of the generated log.
+/// Applies the entries that `nth` generates for `indexes`.
 fn apply(state: &Arc<State>, indexes: std::ops::Range<u64>) {
     let entries: Vec<_> = indexes.map(nth).collect();
     state.apply_for_test(&entries);
@@ -84,7 +84,7 @@ async fn expected(upto: u64) -> Content {
     content(&state)
 }
 
-/// The hash, the position in the log, and the whole history.
+/// What the tests compare between two states: the hash, the position in the log, and the whole history.
 type Content = (u128, String, Vec<Changes>);
 
 fn content(state: &State) -> Content {
@@ -206,7 +206,7 @@ async fn entries_that_are_applied_during_defragmentation_are_kept() {
 
 /// While the copy replaces the tables, flushes wait, but the apply thread goes on.
 #[tokio::test]
-async fn entries_are_applied_while_the_tables_are_replaced() {
+async fn entries_are_still_applied_while_the_defragmented_copy_replaces_the_tables() {
     let folder = tempfile::tempdir().unwrap();
     let state = with_free_pages(folder.path()).await;
     let (view, _recording) = state.begin_recording(TAIL_BYTES).await.unwrap();
@@ -254,7 +254,7 @@ async fn defragmentation_is_abandoned_if_too_much_is_written_meanwhile() {
 }
 
 #[tokio::test]
-async fn a_full_disk_ends_the_defragmentation_but_not_the_member() {
+async fn a_full_disk_aborts_the_defragmentation_but_does_not_stop_the_member() {
     let folder = tempfile::tempdir().unwrap();
     let state = with_free_pages(folder.path()).await;
     // A file that cannot grow fails like a full disk, in the middle of a transaction.
@@ -264,7 +264,7 @@ async fn a_full_disk_ends_the_defragmentation_but_not_the_member() {
     assert_eq!(files(folder.path()), ["state-000001"]);
     assert!(state.check().is_ok());
 
-    // Naming the copy in the file `CURRENT` needs disk space too. A folder in the way makes that write fail.
+    // Writing the copy's name to `CURRENT` needs disk space too. Make it fail with a folder at the temporary path.
     std::fs::create_dir(folder.path().join("CURRENT.draft")).unwrap();
     apply(&state, 2000..2100);
     let error = state.defragment(&FAST).await.unwrap_err();
@@ -365,7 +365,7 @@ async fn the_member_stops_if_switching_to_the_defragmented_copy_has_an_unknown_o
 }
 
 #[tokio::test]
-async fn a_snapshot_takes_precedence_over_defragmentation() {
+async fn defragmentation_is_aborted_if_a_snapshot_is_being_received_or_was_installed() {
     let folder = tempfile::tempdir().unwrap();
     let state = with_free_pages(folder.path()).await;
 
@@ -423,7 +423,7 @@ async fn defragmentation_does_not_change_a_snapshot_that_is_being_sent() {
 /// The test drops the future of the defragmentation after each possible number of polls. The state must stay complete,
 /// in either the old file or the new one.
 #[tokio::test]
-async fn defragmentation_can_be_cancelled_at_any_step() {
+async fn cancelling_a_defragmentation_at_any_step_loses_no_data() {
     let folder = tempfile::tempdir().unwrap();
     let state = with_free_pages(folder.path()).await;
     let coarse = DefragmentLimits { piece_bytes: 1 << 20, ..FAST };
@@ -455,7 +455,7 @@ async fn defragmentation_can_be_cancelled_at_any_step() {
 
 /// The next start opens the old tables and ignores the unfinished copy.
 #[tokio::test]
-async fn the_old_tables_stay_current_if_the_member_ends_before_the_replacement() {
+async fn the_old_tables_stay_in_use_if_the_member_stops_during_defragmentation() {
     let folder = tempfile::tempdir().unwrap();
     let state = with_free_pages(folder.path()).await;
     let (view, recording) = state.begin_recording(TAIL_BYTES).await.unwrap();
@@ -577,7 +577,7 @@ async fn defragmentation_frees_half_empty_pages_when_the_quota_is_used_up() {
 /// A defragmentation must not stop the member because of damaged rows. That is left to a separate check of all rows,
 /// which stops the member only if the other voters are a majority.
 #[tokio::test]
-async fn damaged_rows_end_the_defragmentation_but_not_the_member() {
+async fn damaged_rows_abort_the_defragmentation_but_do_not_stop_the_member() {
     use std::os::unix::fs::FileExt;
     let folder = tempfile::tempdir().unwrap();
     let state = with_free_pages(folder.path()).await;

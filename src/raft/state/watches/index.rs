@@ -132,7 +132,7 @@ impl<T: Default> ByPrefix<T> {
     }
 }
 
-/// The cursors of one key or prefix. Mostly there is only one, which needs no allocation.
+/// The cursors of one key or prefix. Usually there is only one cursor, which is stored without an allocation.
 #[derive(Debug)]
 enum Waiters {
     One(Waiter),
@@ -209,7 +209,7 @@ mod tests {
 
     /// The index holds 50,000 adjacent ranges. A lookup must check fewer than 100 of them.
     #[test]
-    fn a_key_is_compared_with_few_of_many_adjacent_ranges() {
+    fn a_lookup_among_many_adjacent_watch_ranges_checks_only_a_few_of_them() {
         let mut index = WatchIndex::default();
         let key = |number: u64| Bytes::from(format!("jobs/{number:06}"));
         for number in (0..100_000).step_by(2) {

@@ -21,8 +21,8 @@
 //! - A cursor that is not ready has seen all revisions up to `WatchRegistry::woken`.
 //! - A commit that touches no key in a cursor's range neither wakes that cursor nor costs it anything.
 //! - The member numbers its answers, and each call carries the number of the last answer that the caller has received.
-//!   If the member has sent one more answer than that, this answer was lost: the member moves the cursors back, and
-//!   sends the events again.
+//!   If that number is one behind, the member's latest answer was lost: the member moves the cursors back, and sends
+//!   the events again.
 //! - If the member has failed or was removed, a caller gets that error after it has received all events that the member
 //!   can still read.
 
@@ -77,14 +77,14 @@ pub(crate) trait WatchedState: Debug + Send + Sync {
 #[derive(Debug)]
 pub(crate) struct WatchRegistry {
     ranges: Mutex<Ranges>,
-    /// The cursors of all commits up to this revision have been woken.
+    /// Every commit up to this revision has woken the cursors whose ranges it touches.
     woken: AtomicU64,
     next_stream: AtomicU64,
     /// Has a single permit, so that only one caller at a time reads a long backlog of events.
     catching_up: Semaphore,
     /// Whether this member is *stale*: it may lack committed changes.
     is_stale: AtomicBool,
-    /// The member is shutting down: no call may wait.
+    /// Set when the member shuts down. From then on, calls fail instead of waiting.
     closed: AtomicBool,
     /// The reason why no more events will come, if the member has failed or was removed.
     ended: OnceLock<Error>,
@@ -226,8 +226,8 @@ struct Cursors {
     ready: BTreeSet<CursorId>,
     /// The cursors that are being read without the lock, with their positions before the read.
     reading: BTreeMap<CursorId, Cursor>,
-    /// The cursor to begin the next read with. It is the first one that the last read did not get to, so that no cursor
-    /// is starved.
+    /// The cursor at which the next read begins: the first cursor that the previous read did not reach. This keeps
+    /// cursors from being starved.
     resume_at: CursorId,
     /// The number of the last answer. `before` holds the cursors as they were before that answer, to undo it.
     answered: u64,
@@ -263,7 +263,7 @@ impl Stream {
     }
 }
 
-/// The streams of one caller: a connection, or a client in this process. They are removed when this is dropped.
+/// The streams of one caller (a connection, or a client in this process). Dropping this value unregisters them.
 #[derive(Debug)]
 pub(crate) struct WatchStreams {
     watches: Arc<WatchRegistry>,
@@ -291,8 +291,8 @@ impl WatchStreams {
     /// time is up, or this member's staleness changes.
     ///
     /// # Cancel safety
-    /// If this is dropped before it answers, the caller repeats the call with the number of the last answer that it has
-    /// received.
+    /// If the future is dropped before it completes, the caller repeats the call with the number of the last answer
+    /// that it has received.
     pub(crate) async fn follow(&self, follow: WatchRequest) -> Result<WatchResponse, Error> {
         point(Point::WatchFollow);
         let deadline = Instant::now() + follow.wait.min(limits::CALL_TIMEOUT_MAX);
@@ -527,7 +527,7 @@ impl Cursors {
         self.answered -= 1;
     }
 
-    /// Whether there are ready cursors: ones that the last read did not get to, or that were woken since.
+    /// Whether any cursor may have unread events: the last read did not finish it, or a commit has woken it since.
     fn has_more_to_read(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -558,7 +558,7 @@ impl Cursors {
         }
     }
 
-    /// Moves the cursors that were read, and returns their updates.
+    /// Advances the cursors past the events that were read, and returns the updates to send to the caller.
     fn finish_reading(
         &mut self,
         read: Vec<(CursorId, Read)>,
@@ -605,7 +605,7 @@ impl Cursors {
         updates
     }
 
-    /// The revision up to which all cursors have seen everything. Cursors that are not ready have seen everything up to
+    /// The revision up to which every cursor has seen all events. Cursors that are not ready have seen all events up to
     /// `progress`.
     fn seen(&self, progress: Revision) -> Revision {
         let behind = self.ready.iter().filter_map(|id| self.waiting.get(id));

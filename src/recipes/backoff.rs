@@ -1,4 +1,4 @@
-//! Random, growing pauses between the attempts of a recipe, so that the clients of a group do not all retry at once.
+//! Exponential backoff with jitter for the retries of a recipe, so that a group's clients do not all retry at once.
 
 use crate::client::Client;
 use std::time::Duration;

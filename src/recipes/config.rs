@@ -94,8 +94,8 @@ impl Client {
     /// the stored value is used, even if a later release of your program has another `default`.
     ///
     /// If the stored value does not decode as a `T`, the key is left unchanged, this process uses `default`, and
-    /// [`Config::last_error`] has the reason. The same happens if `default` itself cannot be stored, because it would
-    /// not decode again: an infinite number, for example.
+    /// [`Config::last_error`] has the reason. The same happens if `default` cannot be stored because its JSON form
+    /// could not be decoded, as with an infinite number.
     ///
     /// # Errors
     ///
@@ -213,8 +213,8 @@ impl<T> Config<T> {
         self.ended().is_some() || self.client.has_stale_watches()
     }
 
-    /// Waits until the value has changed since the last call on this clone, or since the clone was made, and returns
-    /// it. Several changes may be reported as one. A stored value that does not decode is not reported.
+    /// Waits until the value has changed since the last call on this clone, or since the clone was made. Returns the
+    /// new value. Several changes may be reported as one. A stored value that does not decode is not reported.
     ///
     /// # Errors
     ///
@@ -236,12 +236,12 @@ impl<T> Config<T> {
 }
 
 impl<T: Serialize> Config<T> {
-    /// Stores the value, and returns the revision of the write. All processes get it a moment later, this one included.
+    /// Stores the value, and returns the write's revision. Every process, including this one, sees it a moment later.
     ///
     /// # Errors
     ///
-    /// [`WrongType`](crate::Reason::WrongType) if the value would not decode again, such as an infinite number. Nothing
-    /// is stored then.
+    /// [`WrongType`](crate::Reason::WrongType) if the JSON form of the value could not be decoded, as with an infinite
+    /// number. Nothing is stored then.
     ///
     /// # Cancel safety
     ///
@@ -270,9 +270,9 @@ impl<T: Serialize> Config<T> {
     ///
     /// # Errors
     ///
-    /// [`WrongType`](crate::Reason::WrongType) if `value` would not decode again, or if the stored value does not
-    /// decode. In the second case a retry cannot succeed: `current` returns the revision of the last valid value, which
-    /// is not the last write of the key. Overwrite the stored value with [`set`](Self::set) instead.
+    /// [`WrongType`](crate::Reason::WrongType) if `value` could not be read back from JSON, or if the stored value does
+    /// not decode. In the second case a retry cannot succeed: `current` returns the revision of the last valid value,
+    /// not that of the key's last write. Overwrite the stored value with [`set`](Self::set) instead.
     ///
     /// # Cancel safety
     ///

@@ -1,7 +1,7 @@
 //! [`Mirror::changes`]: the instances of a service as a [`tower::discover::Discover`], for load balancers.
 //!
-//! A balancer of tower stops working if its stream of changes fails or ends. So this stream does neither. During an
-//! outage, and after the client was shut down, the last known instances stay.
+//! A tower load balancer stops working if its stream of changes fails or ends, so this stream never fails or ends.
+//! During an outage, and after the client was shut down, the balancer keeps the last known instances.
 
 use super::mirror::Mirror;
 use futures::StreamExt;
@@ -12,7 +12,7 @@ use std::future::pending;
 use std::sync::Arc;
 use tower::discover::Change;
 
-/// The state of the stream: the entries that the consumer knows, and the changes that it has not taken yet.
+/// The state of the stream: the mirror's entries at the last comparison, and the changes that are not yielded yet.
 struct ChangeStream<T> {
     mirror: Mirror<T>,
     known: Arc<BTreeMap<String, Arc<T>>>,
@@ -21,8 +21,8 @@ struct ChangeStream<T> {
 }
 
 impl<T: Send + Sync + 'static> Mirror<T> {
-    /// The entries as a stream of changes, which implements `Discover` of tower. It never fails or ends. Needs the
-    /// feature `discover`.
+    /// Returns the entries as a stream of changes, which implements tower's `Discover`. The stream never fails or ends.
+    /// Needs the feature `discover`.
     ///
     /// The stream begins with an insertion of each existing entry. An entry that changes is inserted again. A slow
     /// consumer gets only the newest state of an entry. `examples/balance` in the repository has a gRPC channel that
@@ -115,7 +115,7 @@ mod tests {
     fn is_discover(_: &impl Discover<Key = String>) {}
 
     #[tokio::test(start_paused = true)]
-    async fn entries_are_inserted_and_removed_and_an_outage_changes_nothing() {
+    async fn the_stream_yields_insertions_and_removals_and_stays_pending_in_an_outage() {
         let fake = Fake::new();
         fake.put("s/a", "1");
         let client = fake.client();

@@ -37,7 +37,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const KIND: &str = "election";
-/// The minimum delay before the lease of a lost session is revoked. The normal delay is a tenth of its time to live.
+/// The minimum delay before a lost session's lease is revoked. The normal delay is a tenth of the lease's time to live.
 const REVOKE_DELAY_MIN: Duration = Duration::from_millis(100);
 
 /// An election, for candidates and observers. Made by [`Session::election`].
@@ -82,14 +82,14 @@ pub struct Election {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
-    /// The name with which the leader has campaigned, or that it has [proclaimed](Leadership::proclaim) since.
+    /// The name that the leader passed to `campaign`, or has [proclaimed](Leadership::proclaim) since then.
     pub name: String,
     /// The leader's fencing token. A candidate gets a new token each time it becomes leader.
     pub token: FencingToken,
 }
 
 impl Session {
-    /// The election with this name. If this session is lost, its candidates are removed, and its leadership ends.
+    /// Returns the election named `name`. If this session is lost, its candidates are removed and its leadership ends.
     pub fn election(&self, name: impl AsRef<str>) -> Election {
         let name = name.as_ref().to_owned();
         Election { session: self.clone(), queue: WaitQueue::new(KIND, &name), name }
@@ -128,17 +128,17 @@ impl Election {
         Ok(Leadership { entry, is_over: watch::Sender::new(false) })
     }
 
-    /// Campaigns again and again, and runs `work` each time this candidate leads.
+    /// Campaigns in a loop, and runs `work` each time this candidate becomes leader.
     ///
     /// When the leadership is lost, `work` is dropped, and the next campaign begins. If the session was lost, the next
-    /// campaign opens a new one with the same time to live. While the group has no free space, the campaign waits.
+    /// campaign opens a new session with the same time to live. While the group is out of storage, the campaign waits.
     ///
-    /// When `work` ends, this resigns and returns its result. If the session of this election is closed, `work` is
-    /// dropped, and this returns at once.
+    /// When `work` ends, this method resigns and returns the result of `work`. If the session of this election is
+    /// closed, `work` is dropped, and this method returns at once.
     ///
-    /// `work` is an `async` or `async move` closure. It may change what it has captured, and fail with
-    /// [any error](Work). In a task of `tokio::spawn`, write `async move` and capture no references: the compiler cannot
-    /// prove that a closure that borrows is `Send` there, and says that `Send` "is not general enough".
+    /// `work` is an `async` or `async move` closure. It may mutate the variables that it has captured, and may fail
+    /// with [any error](Work). Inside `tokio::spawn`, write `async move` and capture no references. Otherwise the
+    /// compiler cannot prove that the closure is `Send`, and reports that `Send` "is not general enough".
     ///
     /// # Errors
     ///
@@ -252,7 +252,7 @@ impl Election {
         }
     }
 
-    /// The current leader. A quorum confirms the answer.
+    /// Returns the current leader, or `None` if no candidate leads. The read is linearizable.
     ///
     /// # Cancel safety
     ///
@@ -309,11 +309,11 @@ impl Election {
 
     /// Returns the same election with a new session. Call this after its session was lost.
     async fn with_new_session(&self) -> Result<Self> {
-        // Revoke the lost session's lease, which deletes this candidate's old entry in the queue. Otherwise the new
-        // entry would have to wait behind the old one until that lease expires. The delay lets other work of the session
-        // stop first.
+        // Revoke the lost session's lease to delete this candidate's old queue entry. Otherwise the new entry would
+        // wait behind it until that lease expires. The delay lets other work under the lost session stop first.
         self.session.revoke_after((self.session.ttl() / 10).max(REVOKE_DELAY_MIN));
-        // With `reopen`, closing the old session would revoke the new lease before the leader's work is dropped.
+        // Do not use `Session::reopen` here. It links the two sessions, so closing the old session would revoke the new
+        // lease before the leader's work is dropped.
         let (client, mut pauses) = (self.session.client(), RetryPauses::new());
         let may_pass = |it: &Error| matches!(it.reason(), Reason::NoSpace | Reason::SessionLost);
         loop {
@@ -325,8 +325,8 @@ impl Election {
     }
 }
 
-/// A guard of [`Election::run_as_leader`]. Dropping the guard ends the leadership, even if tasks of the application
-/// still hold the [`Leadership`].
+/// Holds the leadership during [`Election::run_as_leader`]. Dropping this guard ends the leadership, even if tasks of
+/// the application still hold the [`Leadership`].
 struct ResignOnDrop(Arc<Leadership>);
 
 impl ResignOnDrop {
@@ -338,8 +338,8 @@ impl ResignOnDrop {
         let ran = entry.run(async { result = Some(work.await) }).await;
         match ran {
             Ok(()) => {
-                // Tasks of the application may still hold the `Leadership`. Tell them that it is over, before the next
-                // leader begins.
+                // Tasks of the application may still hold the `Leadership`. Notify them that the leadership has ended,
+                // before the next leader begins.
                 is_over.send_replace(true);
                 // A failure to resign does not change the result of the work. The resignation then continues in the
                 // background.
@@ -440,7 +440,7 @@ impl Leadership {
     /// Completes when the leadership is lost: its session is lost, another client has deleted its key, or the call of
     /// [`run_as_leader`](Election::run_as_leader) or `lead` that created the leadership has ended.
     ///
-    /// A leader that reaches the group learns of a revoked lease or a deleted key within half a second.
+    /// If the leader can reach the group, it learns of a revoked lease or a deleted key within half a second.
     ///
     /// # Cancel safety
     ///
@@ -453,8 +453,8 @@ impl Leadership {
     ///
     /// # Errors
     ///
-    /// [`SessionLost`](crate::Reason::SessionLost) if the leadership was lost. `work` is then dropped at the point that
-    /// it has reached.
+    /// [`SessionLost`](crate::Reason::SessionLost) if the leadership was lost. `work` is then cancelled: its future is
+    /// dropped at its current `await`.
     ///
     /// If `work` blocks its thread, it cannot be stopped. If it ends after the leadership was lost, its result is
     /// discarded, because another candidate may have led meanwhile.
@@ -505,7 +505,7 @@ impl Leadership {
         let _ = self.is_over.subscribe().wait_for(|is_over| *is_over).await;
     }
 
-    /// Resigns, and waits until the group has confirmed that. Dropping the leadership resigns in the background.
+    /// Resigns, and waits for the group's confirmation. Dropping the `Leadership` resigns without waiting.
     ///
     /// # Errors
     ///
@@ -562,7 +562,7 @@ impl Candidates {
 struct Observer {
     range: RangeWatch,
     candidates: Candidates,
-    /// The leader that was yielded last; `None` before the first.
+    /// The leader that was yielded last; `None` until the first item is yielded.
     last_yielded: Option<Option<Leader>>,
 }
 

@@ -55,8 +55,8 @@ pub struct LockGuard {
 impl Session {
     /// Waits for the lock with this name. Contenders get it in the order in which they have asked.
     ///
-    /// An outage of the group does not end the wait, as long as the session lives. Each call is a contender of its own:
-    /// if a session already holds the lock, a second call waits until the first guard is released.
+    /// An outage of the group does not end the wait, as long as the session is alive. The lock is not reentrant: each
+    /// call is a separate contender, so a second call on the holder's session waits until the first guard is released.
     ///
     /// A lock alone does not guarantee mutual exclusion; see [`LockGuard`].
     ///
@@ -87,7 +87,7 @@ impl Session {
         Ok(LockGuard { entry: queue.wait_for_head(self, process_name()).await? })
     }
 
-    /// Like [`lock`](Self::lock). Operators see the contender as `holder`, and not as the host and id of this process.
+    /// Like [`lock`](Self::lock), but the key shows operators the text `holder` instead of this process's `host:pid`.
     ///
     /// # Cancel safety
     ///
@@ -135,8 +135,8 @@ impl Session {
         Ok(entry.map(|entry| LockGuard { entry }))
     }
 
-    /// Like [`try_lock`](Self::try_lock). Operators see the holder as `holder`, and not as the host and id of this
-    /// process.
+    /// Like [`try_lock`](Self::try_lock), but the lock's key shows operators the text `holder` instead of this
+    /// process's `host:pid`.
     ///
     /// # Cancel safety
     ///
@@ -166,14 +166,14 @@ impl LockGuard {
         self.entry.token()
     }
 
-    /// A condition for your own transactions. It is true only while this guard holds the lock.
+    /// Returns a condition to add to your own transactions. It is true only while this guard holds the lock.
     pub fn held(&self) -> Compare {
         self.entry.held()
     }
 
     /// Completes when the lock is lost: its session is lost, or another client has deleted its key.
     ///
-    /// A holder that reaches the group learns of a revoked lease or a deleted key within half a second.
+    /// If the holder can reach the group, it learns of a revoked lease or a deleted key within half a second.
     ///
     /// # Cancel safety
     ///
@@ -186,8 +186,8 @@ impl LockGuard {
     ///
     /// # Errors
     ///
-    /// [`SessionLost`](crate::Reason::SessionLost) if the lock was lost. `work` is then dropped at the point that it
-    /// has reached.
+    /// [`SessionLost`](crate::Reason::SessionLost) if the lock was lost. `work` is then cancelled: its future is
+    /// dropped at its current `await`.
     ///
     /// If `work` blocks its thread, it cannot be stopped. If it ends after the lock was lost, its result is discarded,
     /// because another client may have held the lock meanwhile.
@@ -226,7 +226,7 @@ impl LockGuard {
         Work::new(async { self.run(work).await?.map_err(Error::of_work) })
     }
 
-    /// Releases the lock, and waits until the group has confirmed that. Dropping the guard releases the lock in the
+    /// Releases the lock, and waits for the group's confirmation. Dropping the guard also releases the lock, but in the
     /// background.
     ///
     /// # Errors
@@ -245,7 +245,7 @@ impl LockGuard {
 /// Returns `host:pid`, the default value of a contender's key. It shows operators which process has asked for a lock.
 fn process_name() -> Bytes {
     thread_local! {
-        // Cache the host name to keep locks fast. Do so per thread: a fork could leave a global half initialized.
+        // Cache the host name for speed. Use a thread-local, because a fork could leave a global half initialized.
         static HOST: String = host_name();
     }
     if cfg!(feature = "sim") {

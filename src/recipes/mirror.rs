@@ -9,7 +9,7 @@
 //!
 //! Invariants
 //! - The copy always has the state of one revision, and never goes back to an older one.
-//! - During an outage the copy stays as it is. An old set of entries serves an application better than an empty one.
+//! - During an outage the copy stays as it is, because stale entries serve an application better than no entries.
 //! - After a transient failure the mirror resumes its watch.
 //! - An entry that cannot be decoded keeps its last valid value, and the error is reported.
 //!
@@ -38,7 +38,7 @@ const BYTES_MAX: usize = 4 << 20;
 const WORK_MAX: Duration = Duration::from_millis(1);
 /// The sleep after a slow batch lasts the duration of the batch multiplied by this factor.
 const REST: u32 = 4;
-/// The longest sleep after a batch. Otherwise a process that is suspended during a batch would then sleep very long.
+/// The longest sleep after a batch. Without it, suspending the process during a batch would cause a very long sleep.
 const REST_MAX: Duration = Duration::from_secs(1);
 
 /// A local copy of all keys with a prefix, whose values have one type. Made by [`Client::mirror`] and [`Map::mirror`].
@@ -194,7 +194,7 @@ impl<T> Mirror<T> {
         self.state.borrow().entries.get(key).cloned()
     }
 
-    /// All values by key, at one revision. The returned map does not change any more.
+    /// Returns all values by key, as of one revision. Later changes do not affect the returned map.
     #[must_use]
     pub fn snapshot(&self) -> Arc<BTreeMap<String, Arc<T>>> {
         self.state.borrow().entries.clone()
@@ -231,7 +231,7 @@ impl<T> Mirror<T> {
         self.state.borrow().revision
     }
 
-    /// The error about the last entry that could not be decoded, if there was one.
+    /// The latest error in decoding an entry; `None` if all entries could be decoded so far.
     #[must_use]
     pub fn last_error(&self) -> Option<Error> {
         self.state.borrow().last_error.clone()
@@ -363,7 +363,7 @@ async fn keep_current<T: DeserializeOwned>(
     }
 }
 
-/// The size of the value that an event puts.
+/// The size in bytes of the value that an event writes; 0 for a deletion.
 fn value_bytes(event: &Event) -> usize {
     match event {
         Event::Put { kv, .. } => kv.value.len(),

@@ -7,8 +7,8 @@
 //!                                                        └── Election::observe
 //! ```
 //!
-//! A *wait queue* gives a lock or a leadership to one contender after the other. A *range watch* keeps a local copy of
-//! some keys current.
+//! A *wait queue* grants a lock or a leadership to its contenders in the order of their arrival. A *range watch* keeps
+//! a local copy of a key range current.
 //!
 //! The recipes use only the public API, so an application can [write its own](crate::_docs::recipes#write-your-own-recipe).
 //!
@@ -27,11 +27,11 @@
 //! Locks, elections and services have their keys below `quorate/lock/`, `quorate/election/` and `quorate/service/`,
 //! where an operator can read them. Configuration and mirrors use the keys that you name.
 //!
-//! To take a lock or leadership away from a holder, call [`Client::force_out`](crate::Client::force_out) with its lease,
-//! whose id is in the holder's key in hexadecimal digits. The next contender begins after the holder has stopped.
+//! To take a lock or leadership away from a holder, call [`Client::force_out`](crate::Client::force_out) with its lease
+//! id, which the holder's key contains in hexadecimal. The next contender begins after the holder has stopped.
 //!
-//! If you revoke the lease or delete the key instead, the next contender begins at once. A holder that reaches the group
-//! stops within half a second, and one that is cut off within the time to live of its session.
+//! If you revoke the lease or delete the key instead, the next contender begins at once. The old holder stops within
+//! half a second if it can reach the group, and otherwise within the time to live of its session.
 
 mod backoff;
 pub mod config;

@@ -43,8 +43,8 @@ impl RangeWatch {
         Ok((Self { client: client.clone(), range, watch }, entries, revision))
     }
 
-    /// Waits for the next update, and retries during outages and transient refusals. An error that this returns is
-    /// final.
+    /// Waits for the next update, and retries during outages and transient refusals. A returned error is permanent: no
+    /// more updates follow.
     ///
     /// Cancel safe: no update is lost if the future is dropped.
     pub(super) async fn next(&mut self) -> Result<RangeUpdate> {
@@ -62,8 +62,8 @@ impl RangeWatch {
             }
             pauses.wait(&self.client).await;
             let watch = self.client.watch(self.range.clone()).from(self.watch.position());
-            // If opening the new watch fails, keep the failed one. Its `recv` returns the same error in the next
-            // iteration, which then tries again to open a watch.
+            // If the new watch cannot be opened, keep the failed watch. Its `recv` returns the same error in the next
+            // iteration, which leads to another attempt to open a watch.
             if let Ok(watch) = watch.await {
                 self.watch = watch;
             }
@@ -77,8 +77,8 @@ impl RangeWatch {
     }
 }
 
-/// Runs `updates`, the future that keeps a local copy current, and returns the error that has ended it. Also logs the
-/// end, which could otherwise go unnoticed: reads of the copy still return the old data.
+/// Runs `updates`, the future that keeps a local copy current, and returns the error that has ended it. Also logs that
+/// the updates have ended. The application might not notice otherwise, because reads still return the old data.
 pub(super) async fn until_end(updates: impl Future<Output = Error>) -> Error {
     // A panic here must come from the destructor of an application's value: the codec catches panics in decoding.
     let error = AssertUnwindSafe(updates).catch_unwind().await.unwrap_or_else(|_| {
@@ -106,8 +106,8 @@ pub(super) fn end_of_copy<S>(
     error.or_else(|| has_ended.then(|| closed(client)))
 }
 
-/// Waits until the updating task has changed `state`, and marks the change as seen. Returns the result of `read`, or why
-/// the copy is no longer updated.
+/// Waits until the updating task has changed `state`, and marks the change as seen. Returns the result of `read`, or
+/// the error that has ended the updates.
 pub(super) async fn next_change<S, T>(
     state: &mut watch::Receiver<S>,
     client: &Client,
@@ -123,8 +123,8 @@ pub(super) async fn next_change<S, T>(
         client.sleep(Duration::from_secs(1)).await;
         return Err(closed(client));
     }
-    // The copy may have changed once more since the wait ended. Mark what is read as seen, so that the next call does not
-    // report it again.
+    // The copy may have changed again since the wait ended. Mark the state that is read here as seen, so that the next
+    // call does not report that change a second time.
     let state = state.borrow_and_update();
     end(&state).clone().map_or_else(|| Ok(read(&state)), Err)
 }

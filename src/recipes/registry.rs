@@ -16,8 +16,8 @@
 //! key …a7-0    lease a7 (the caller's session) ── lost ──▶ lease c4 (a session of the registration) ── lost ──▶ lease d9 …
 //! ```
 //!
-//! The task does the same if another client deletes the key or revokes the lease. It goes on until the application drops
-//! the registration, or closes the session on which it has called `register`.
+//! The task also writes the key again if another client deletes it or revokes the lease. The task runs until the
+//! application drops the registration, or closes the session on which it called `register`.
 //!
 //! Invariants
 //! - Each key is written by only one registration. The registration reuses its key when it registers the instance
@@ -68,7 +68,7 @@ use std::time::Duration;
 #[must_use = "the instance is taken out when this is dropped"]
 pub struct Registration {
     entry: Arc<Entry>,
-    /// The offset of the id in the key.
+    /// The byte offset in the key at which the instance id begins.
     id_at: usize,
     /// The background task that registers the instance again after its session or its key is lost.
     task: Option<Task>,
@@ -201,9 +201,9 @@ impl Registration {
         &self.entry.session
     }
 
-    /// Why the instance is not registered any more, and will not be registered again: its session was closed, its
-    /// client was shut down, the group has refused it permanently, or [another group](Reason::GroupMismatch) answers at
-    /// the endpoints. `None` as long as the instance is registered or a background task tries to register it again.
+    /// Returns the error that has ended the registration permanently: the session was closed, the client was shut down,
+    /// the group has refused the instance for good, or [another group](Reason::GroupMismatch) answers at the endpoints.
+    /// `None` as long as the instance is registered or a background task tries to register it again.
     ///
     /// ```
     /// # #[tokio::main]
@@ -274,7 +274,7 @@ impl Registration {
             if state.holder.lease_id() == lease {
                 return written.ok_or_else(|| Reason::SessionLost.into());
             }
-            // The instance was registered again meanwhile, possibly with the old description. Write the new one again.
+            // The task has registered the instance again meanwhile, possibly with the old description, so retry.
         }
     }
 
@@ -322,7 +322,7 @@ impl Drop for Registration {
     }
 }
 
-/// Revokes the lease of a session in the background when it is dropped, even if other clones of the session exist.
+/// A guard that revokes the session's lease in the background on drop, even if other clones of the session exist.
 struct RevokeOnDrop(Session);
 
 impl Drop for RevokeOnDrop {
@@ -373,8 +373,8 @@ impl Entry {
                 if !self.take_over(&successor) {
                     return Err(Reason::SessionLost.into());
                 }
-                // If the write fails, mark the new session as lost, so that the next iteration does not wait for it. Its
-                // lease may hold the key, so the revocation has to wait.
+                // If the write fails, mark the new session as lost, so that the next iteration retries without waiting.
+                // Delay the revocation of its lease, because the key may be attached to that lease.
                 let written = self.write(&successor).await;
                 written.inspect_err(|_| successor.revoke_after(successor.ttl()))
             };
@@ -394,7 +394,7 @@ impl Entry {
         error.kind() == ErrorKind::LeaseExpired || self.session.client().is_final(error)
     }
 
-    /// Makes `successor` the session that holds the key. Returns `false` if the registration has ended.
+    /// Records `successor` as the session whose lease holds the key. Returns `false` if the registration has ended.
     fn take_over(&self, successor: &Session) -> bool {
         let mut state = self.state();
         let is_on = state.end.is_none();

@@ -41,8 +41,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The transaction that inserts an entry also reads the queue, up to this many entries, to find the predecessor. Every
-/// member does that read on the thread that applies the log, so it has to be short. In a longer queue a separate read
-/// finds the predecessor.
+/// member does that read on the thread that applies the log, so the read has to be short. If the queue is longer, a
+/// separate read finds the predecessor.
 const READ_ON_INSERT_MAX: u32 = 32;
 
 #[derive(Clone, Debug)]
@@ -55,7 +55,7 @@ impl WaitQueue {
         Self { prefix: format!("quorate/{kind}/{}/", escape(name)) }
     }
 
-    /// The keys of all entries.
+    /// The key range that contains all entries of this queue.
     pub(super) fn keys(&self) -> KeyRange {
         KeyRange::prefix(&self.prefix)
     }
@@ -65,7 +65,7 @@ impl WaitQueue {
         Op::range(self.keys()).sort(SortBy::CreateRevision).limit(1)
     }
 
-    /// Inserts an entry with this value at the end, and waits until it is at the head.
+    /// Inserts an entry with this value at the end of the queue, and waits until the entry is at the head.
     pub(super) async fn wait_for_head(
         &self,
         session: &Session,
@@ -98,7 +98,7 @@ impl WaitQueue {
         entry.at_head()
     }
 
-    /// Inserts an entry if the queue is empty; `None` if it is not.
+    /// Inserts an entry and returns it if the queue is empty. Otherwise returns `None`.
     pub(super) async fn insert_if_empty(
         &self,
         session: &Session,
@@ -158,7 +158,7 @@ impl WaitQueue {
 pub(super) struct QueueEntry {
     session: Session,
     key: Bytes,
-    /// The unique last part of the key (lease id and number); `None` once `release` has handed it back for reuse.
+    /// The key's unique last part (lease id and number); `None` once `release` has freed it for reuse by the session.
     suffix: Option<KeySuffix>,
     /// The revision that created the key; `None` until it is known.
     created: Option<Revision>,
@@ -208,7 +208,7 @@ impl QueueEntry {
         Ok(self)
     }
 
-    /// Completes when the session is lost, or the key was taken away.
+    /// Completes when the session is lost, or another client has taken the key away, for example by deleting it.
     pub(super) async fn lost(&self) {
         select(pin!(self.session.lost()), pin!(self.until_taken())).await;
     }
@@ -217,7 +217,7 @@ impl QueueEntry {
     pub(super) async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
         select_biased! {
             error = self.until_taken().fuse() => Err(error),
-            // The key may have been taken away during the last poll of the work.
+            // Check again: the key may have been deleted or taken over during the last poll of `work`.
             ran = self.session.run(work).fuse() => ran.and_then(|it| self.taken().map_or(Ok(it), Err)),
         }
     }
@@ -244,13 +244,13 @@ impl QueueEntry {
 
     /// Replaces the value of the entry.
     pub(super) async fn set_value(&self, value: Bytes) -> Result<()> {
-        // Keep the key's current lease: `Client::force_out` may have moved the key to another one to evict the holder.
+        // Keep the key's current lease: `Client::force_out` may have attached the key to another lease to evict us.
         let put = Op::put(&self.key, value).ignore_lease();
         let done = self.session.client().txn().when(self.held()).then(put).await?;
         if done.succeeded { Ok(()) } else { Err(Reason::SessionLost.into()) }
     }
 
-    /// Removes the entry from the queue. Fails if it was not there any more, or was taken away.
+    /// Deletes the entry's key. Fails if the key no longer exists, or another client has taken it away.
     pub(super) async fn remove(&self) -> Result<()> {
         // Read `taken` before deleting the key, because the key's watch also sets `taken` for our own deletion.
         let taken = self.taken();
@@ -263,8 +263,8 @@ impl QueueEntry {
         }
     }
 
-    /// Like [`Self::remove`], and lets the session use the key again. If each entry had a new key, a busy lock would
-    /// leave a tombstone for each entry, and each insertion would have to read past the recent ones.
+    /// Like [`Self::remove`], but also lets the session reuse the key. If each entry had a new key, a busy lock would
+    /// leave a tombstone for each entry, and each insertion would have to scan past the recent tombstones.
     pub(super) async fn release(mut self) -> Result<()> {
         self.remove().await?;
         if let Some(suffix) = self.suffix.take().filter(|_| !self.in_doubt) {
@@ -370,7 +370,7 @@ impl Drop for QueueEntry {
     }
 }
 
-/// Returns the error that says why `session` is lost. On a lost session, [`Session::run`] fails at once with it.
+/// Returns the error that says why `session` is lost. [`Session::run`] fails at once with that error on a lost session.
 pub(super) fn loss_of(session: &Session) -> Error {
     let ran = session.run(pending::<()>()).now_or_never();
     ran.and_then(Result::err).unwrap_or_else(|| Reason::SessionLost.into())
@@ -387,7 +387,7 @@ fn existing(result: Option<&OpResult>) -> Result<&KeyValue> {
     .ok_or_else(|| Reason::SessionLost.into())
 }
 
-/// Turns a name into a part of a key: readable, without a slash, and different for different names.
+/// Percent-encodes a name for use in a key. The result is readable, has no slash, and differs for different names.
 pub(super) fn escape(name: &str) -> String {
     name.as_bytes().iter().fold(String::with_capacity(name.len()), |mut escaped, &byte| {
         match byte {

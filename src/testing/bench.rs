@@ -41,12 +41,12 @@ const STEP_BYTES: usize = 1024 * 1024;
 pub struct State {
     core: Mutex<Core>,
     version: ArcSwap<StateVersion>,
-    /// The index of the last created entry.
+    /// The log index of the last entry that `batch` has created.
     index: AtomicU64,
 }
 
 impl State {
-    /// Creates an empty state. With `is_durable`, flushes are synced to disk as in a member. Without it, nothing is
+    /// Creates an empty state. If `is_durable` is true, flushes are synced to disk as in a member. Otherwise nothing is
     /// synced.
     pub fn create(folder: &Path, is_durable: bool) -> Result<Self> {
         let sync = if is_durable { Sync::LastCommitMayBeLost } else { Sync::Never };
@@ -55,7 +55,7 @@ impl State {
         Ok(Self { core: Mutex::new(core), version, index: AtomicU64::new(0) })
     }
 
-    /// Creates entries with one put each.
+    /// Creates a batch of log entries, one entry for each put.
     pub fn batch(&self, puts: impl IntoIterator<Item = (Bytes, Bytes)>) -> Batch {
         let entry = |(key, value)| {
             let index = self.index.fetch_add(1, Ordering::Relaxed) + 1;

@@ -1,5 +1,5 @@
-//! For tests: makes the state of a member diverge from that of the others. Its data on the disk stays valid, with
-//! correct checksums and a correct hash, so only the comparison of hashes can find the difference.
+//! Test helpers that make the state of a member diverge from the other members' states. The data on disk stays valid,
+//! with correct checksums and a correct hash, so only comparing the members' hashes can reveal the difference.
 
 use super::repair::{DistrustReason, RepairClient, StateRepair};
 use crate::api::{Command, Proposal};
@@ -51,13 +51,13 @@ pub(crate) fn distrust(folder: &Path) {
     Generations::open(folder).unwrap().distrust(b"").unwrap();
 }
 
-/// Like `distrust`, but stores the reason that the state is damaged.
+/// Like `distrust`, but stores `IsDamaged` as the reason.
 pub(crate) fn distrust_as_damaged(folder: &Path) {
     Generations::open(folder).unwrap().distrust(&DistrustReason::IsDamaged.encode(None)).unwrap();
 }
 
-/// Repairs the state of a stopped member from one of `members`, as a start of that member would. Returns two terms
-/// after the repair: that of the member's vote, and that of its last applied entry.
+/// Repairs the state of a stopped member from one of `members`, as a start of that member would. Returns the term of
+/// the member's vote and the term of its last applied entry, both after the repair.
 pub(crate) async fn repair(
     folder: &Path,
     identity: Identity,

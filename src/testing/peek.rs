@@ -19,11 +19,11 @@ pub(crate) type EntryId = (u64, u64, u64);
 pub struct Peek {
     /// The id of the member.
     pub node: u64,
-    /// The term and the candidate of the latest vote, and whether a majority has elected the candidate.
+    /// The latest vote: its term, the candidate, and whether a majority has elected that candidate.
     pub vote: (u64, u64, bool),
     /// Whether the member leads.
     pub is_leader: bool,
-    /// The leader that the member knows.
+    /// The id of the current leader, as far as this member knows.
     pub leader: Option<u64>,
     /// The index of the last log entry.
     pub last: Option<u64>,
@@ -50,7 +50,7 @@ pub struct Peek {
     /// Set if the members have compared the hashes of their states, and no majority had the same hash: the log index of
     /// that comparison.
     pub states_differ_at: Option<u64>,
-    /// The format level of the group: which log entries, rows and messages its members may use.
+    /// The group's format level: the version that determines which log entries, rows and messages its members may use.
     pub level: u16,
     /// The error that has stopped the member, if it has failed.
     pub failed: Option<Error>,
@@ -87,7 +87,7 @@ impl MemberContext {
         }
     }
 
-    /// Returns the committed history from a revision on, and the revision at which the next call continues.
+    /// Returns all committed changes starting at revision `from`, and the `from` to pass in the next call.
     pub(crate) fn history(&self, from: u64) -> Result<(Vec<Changes>, u64)> {
         let next = Position { revision: Revision::from(from), sub: 0 };
         let cursor = Cursor { range: KeyRange::all(), next, puts: true, deletes: true, prev: true };

@@ -1,4 +1,4 @@
-//! Loopback ports that stay free until a test listens on them, and also while the member of the test is down.
+//! Reserves loopback ports for tests. A port stays free until the test binds it, and while the test's member is down.
 //!
 //! Binding port 0 is not enough: once that socket is closed, the system may give its port to any other listener or
 //! outgoing connection. So this module uses ports below the ephemeral range from which the system chooses.
@@ -15,11 +15,11 @@ use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use tokio::net::TcpSocket;
 
-/// Below the ephemeral ports, which begin at 32768 on Linux, and at 49152 on macOS.
+/// The ports to hand out. They lie below the ephemeral ports, which begin at 32768 on Linux and at 49152 on macOS.
 const PORTS: Range<u16> = 12_000..32_000;
 const BLOCK_PORTS: u16 = 100;
 
-/// The blocks that one process owns.
+/// The blocks of ports that this process has locked.
 pub(crate) struct Blocks {
     locks: Vec<UdpSocket>,
     unused: Range<u16>,
@@ -41,7 +41,7 @@ impl Blocks {
 
     fn lock_block(&mut self) {
         let blocks = PORTS.step_by(BLOCK_PORTS.into());
-        // Vary the first block by process id: members left over from a killed test still connect to its ports.
+        // Choose the first block by process id: members left by a killed test still connect to their old ports.
         let start = std::process::id() as usize % blocks.len();
         let lock = |first| Some((first, UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?));
         let locked = blocks.clone().skip(start).chain(blocks.take(start)).find_map(lock);
@@ -59,7 +59,7 @@ fn is_free(port: u16) -> bool {
     socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
 }
 
-/// A port of 127.0.0.1 that no other test and no outgoing connection gets.
+/// Returns a port of 127.0.0.1 that no other test and no outgoing connection will use.
 pub(crate) fn free_port() -> u16 {
     static OWNED: Mutex<Blocks> = Mutex::new(Blocks::new());
     OWNED.lock().unwrap_or_else(PoisonError::into_inner).take_port()

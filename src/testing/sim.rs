@@ -20,7 +20,7 @@
 //! Invariants
 //! - If no [`World`] (simulated network) is installed, the code behaves as it does without the feature `sim`. So normal
 //!   tests and simulations share one build.
-//! - A dropped worker first finishes its messages, like a normal thread.
+//! - When a worker is dropped, it first handles its queued messages, as it does outside a simulation.
 //! - A worker is suspended in the middle of its work only at a [`Point`], where it holds no lock that another thread
 //!   needs.
 
@@ -107,11 +107,11 @@ pub(crate) async fn let_others_end() {
     }
 }
 
-/// How often [`give_way`] resumes each worker. A flush of the state to disk takes several turns (write, sync, publish),
-/// and this is enough for all of them.
+/// How many times [`give_way`] resumes each worker. A flush of the state to disk needs several resumptions (write,
+/// sync, publish), and this number is enough for a whole flush.
 const GIVE_WAY_ROUNDS: usize = 4;
 
-/// Whether a worker is running, or else why it has stopped.
+/// Whether a worker thread is running, and if not, why it is suspended or that it has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BatonState {
     /// The worker runs, and its pump waits.
@@ -140,7 +140,7 @@ thread_local! {
 }
 
 /// Runs the worker threads of the current member now, in the middle of the calling task, as a real scheduler might.
-/// Simulated disk delays are skipped. Has no effect on the thread of a worker.
+/// Simulated disk delays are skipped. Does nothing if it is called on a worker thread.
 pub fn give_way() {
     let Ok(runtime) = Handle::try_current() else { return };
     let workers = workers_of(runtime.id());
@@ -151,7 +151,7 @@ pub fn give_way() {
     }
 }
 
-/// The workers of the member with this runtime.
+/// Returns the `Baton` of each worker of the member that runs on `runtime`.
 fn workers_of(runtime: Id) -> Vec<Arc<Baton>> {
     WORKERS.with_borrow_mut(|workers| {
         workers.retain(|worker| worker.strong_count() > 0);
@@ -183,7 +183,7 @@ impl Baton {
         }
     }
 
-    /// Runs the worker until it is suspended.
+    /// Resumes the worker, and blocks until it suspends itself or ends. Returns its new state.
     fn resume(&self) -> BatonState {
         let mut state = self.state.lock().ignore_poison();
         if *state == BatonState::Ended {
@@ -227,7 +227,7 @@ impl Baton {
     }
 }
 
-/// Owns the task that resumes a worker. When the `Pump` is dropped, the worker finishes its messages and ends.
+/// Owns the task that resumes a worker. When the `Pump` is dropped, the worker handles its queued messages and ends.
 #[derive(Debug)]
 pub(crate) struct Pump {
     baton: Arc<Baton>,
@@ -267,9 +267,9 @@ impl Drop for Pump {
     }
 }
 
-/// A guard that lets a worker finish its messages when the member's runtime is dropped, and with it the pump task.
-/// Without the guard the worker thread might never end. The thread ends only when its `Worker` is dropped, and an
-/// unprocessed message may hold the last reference to that `Worker`.
+/// A guard in the pump task. When the member's runtime drops that task, the guard lets the worker handle its queued
+/// messages. Without the guard the worker thread might never end: it ends only when its `Worker` is dropped, and a
+/// queued message may hold the last reference to that `Worker`.
 struct Drained(Arc<Baton>);
 
 impl Drained {

@@ -46,7 +46,7 @@ pub(crate) enum Operand {
     CreateRevision(u64),
     ModRevision(u64),
     Version(u64),
-    /// 0 stands for no lease.
+    /// The id of the key's lease, where 0 stands for no lease.
     Lease(u64),
 }
 

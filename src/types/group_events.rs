@@ -27,7 +27,7 @@ pub enum GroupEvent {
     LeaderFound {
         /// The leader.
         leader: NodeId,
-        /// Its Raft term.
+        /// The Raft term in which it leads.
         term: u64,
     },
     /// The leader named in the last `LeaderFound` event does not lead any more, as far as this member knows.
@@ -95,13 +95,13 @@ pub enum LeaderLoss {
     HandedOver,
     /// The leader's process seems to have ended: a new connection to its address has failed.
     ProcessEnded,
-    /// The leader has sent no message for four heartbeats or more.
+    /// The leader has sent no message for four heartbeat intervals or more.
     Silent,
     /// The leader still runs, but no majority of the voters answers it.
     NoMajority,
     /// The leader was removed from the group.
     Removed,
-    /// Another member has begun a later term, for a reason that this member has not seen.
+    /// Another member has started a later term, and this member does not know why.
     LaterTerm,
 }
 

@@ -55,15 +55,15 @@ pub enum Problem {
         /// The message of the error that `Node::failed` returns.
         cause: String,
     },
-    /// The member's threads have not run for more than ten heartbeats.
+    /// The member's threads have not run for more than ten heartbeat intervals.
     Blocked {
         /// For how long the threads have not run.
         lasted: Duration,
     },
     /// The member knows no leader: an election is running, or the member cannot reach a majority.
     NoLeader,
-    /// A write to the log has waited for the disk for more than five heartbeats, or a write to the state's file for
-    /// more than fifty.
+    /// A write to the log has waited for the disk for more than five heartbeat intervals, or a write to the state's
+    /// file has waited for more than fifty.
     DiskStalled {
         /// For how long the write has waited.
         lasted: Duration,
@@ -104,12 +104,12 @@ pub enum Alarm {
     QuotasDiffer,
     /// This member's disk is nearly full.
     DiskNearlyFull,
-    /// Within the last ten seconds, a sync of this member's log has taken more than 2.5 heartbeats.
+    /// Within the last ten seconds, an fsync of this member's log has taken more than 2.5 heartbeat intervals.
     SlowDisk,
     /// The members have different states, and no majority has the same one: see
     /// [`Status::states_differ_at`](super::Status::states_differ_at).
     StatesDiffer,
-    /// Another member has a state that differs from that of a majority. That member stops when it notices this itself.
+    /// Another member's state differs from the majority's state. That member stops once it detects the difference.
     Diverged {
         /// The member with the wrong state.
         member: NodeId,

@@ -1,8 +1,8 @@
 //! The limits of keys, values and requests.
 //!
 //! Most limits are checked before a request reaches the log. Some depend on the stored data: how many keys a write
-//! deletes or reads, how many keys a lease has, how large an answer is, and how many clients the group remembers. All
-//! members check those in the same way when they apply the request, and a request that is over a limit changes nothing.
+//! deletes or reads, how many keys a lease has, how large an answer is, and how many clients the group tracks for
+//! deduplication. Every member checks these when it applies the request. A request over a limit changes nothing.
 //!
 //! ```
 //! use quorate::limits;
@@ -34,13 +34,13 @@ pub const TXN_OPERATIONS_ALL_MAX: usize = 4096;
 pub const TXN_DEPTH_MAX: usize = 8;
 /// The most writes, watches or leases that one batched request to another process may contain.
 pub const BATCH_MAX: usize = 4096;
-/// The most leases that one log entry expires.
+/// The maximum number of leases that one log entry can expire.
 pub const EXPIRE_LEASES_MAX: usize = 1000;
 /// The most keys that may be attached to one lease. When the lease ends, the group deletes them all in one revision.
 pub const LEASE_KEYS_MAX: u64 = 100 * THOUSAND as u64;
 /// The longest time to live of a lease: 100 years.
 pub const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-/// The longest timeout of one call, whatever the caller asks for.
+/// The maximum timeout of one call. A longer timeout is reduced to this value.
 pub const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The most bytes of keys and values in one page of a range read.
 pub const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -58,12 +58,12 @@ pub const DELETED_KEYS_MAX: u64 = 100 * THOUSAND as u64;
 pub const READ_KEYS_MAX: u64 = 1000 * THOUSAND as u64;
 /// No key may begin with this byte: the group uses such keys itself.
 pub const RESERVED_FIRST_BYTE: u8 = 0;
-/// The most clients for which the group deduplicates retried writes. Further clients do not retry a write whose answer
-/// is lost, because the group could apply it twice.
+/// The most clients for which the group deduplicates retried writes. Clients beyond this limit do not retry a write
+/// whose answer is lost, because the group could apply the write twice.
 pub const CLIENTS_MAX: usize = 100 * THOUSAND;
 /// The most writes that one client may have in flight. Further writes wait in the client.
 pub const OUTSTANDING_MAX: usize = 4096;
 /// How long the group keeps the deduplication state of a client after the client's last write. A change of leader can
-/// extend this time by up to a tenth, because the leader counts it in ten intervals, and a new leader restarts the
-/// current interval.
+/// extend this time by up to a tenth: the leader measures the time in ten equal intervals, and a new leader restarts
+/// the current interval.
 pub const CLIENT_IDLE: Duration = Duration::from_secs(3600);

@@ -10,7 +10,7 @@ macro_rules! number {
         pub struct $name(u64);
 
         impl $name {
-            /// The plain number.
+            /// Returns the wrapped `u64`.
             #[must_use]
             pub const fn get(self) -> u64 {
                 self.0

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// One operation of a transaction.
 ///
-/// Options are set by methods. An option that does not belong to the operation is ignored.
+/// Options are set with builder methods. An option that does not apply to the kind of operation is ignored.
 ///
 /// ```
 /// # use quorate::{KeyRange, LeaseId, Op};
@@ -58,7 +58,7 @@ pub(crate) struct DeleteOp {
 pub(crate) struct RangeOp {
     pub(crate) range: KeyRange,
     pub(crate) at: Option<Revision>,
-    /// 0 stands for no limit.
+    /// The maximum number of entries to return; 0 stands for no limit.
     pub(crate) limit: u32,
     pub(crate) keys_only: bool,
     pub(crate) shows: Shows,
@@ -161,7 +161,7 @@ impl Op {
         }))
     }
 
-    /// For a put: attaches the key to this lease. A put without this detaches the key from its lease.
+    /// For a put: attaches the key to `lease`. A put without this option detaches the key from its current lease.
     pub fn lease(self, lease: LeaseId) -> Self {
         self.edit_put(|put| put.lease = Some(lease))
     }
@@ -211,8 +211,8 @@ impl Op {
         self.edit_range(|range| range.shows = Shows::Count)
     }
 
-    /// For a range: does not count the keys, so [`Page::count`] is 0. A read in the order of keys then stops at its
-    /// [limit](Self::limit), however large the range is. Replaces [`count_only`](Self::count_only).
+    /// For a range: does not count the keys, so [`Page::count`] is 0. A read in key order then stops scanning at its
+    /// [limit](Self::limit), however large the range is. Overrides an earlier [`count_only`](Self::count_only).
     pub fn without_count(self) -> Self {
         self.edit_range(|range| range.shows = Shows::Entries)
     }

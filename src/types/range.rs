@@ -1,6 +1,6 @@
 //! Ranges of keys.
 //!
-//! Every request names its keys by a half-open interval, in the order of their bytes:
+//! Every request specifies its keys as a half-open interval. Keys are ordered byte by byte:
 //!
 //! ```text
 //! key "a"       a ≤ … < a\0          prefix "a"      a ≤ … < b          all       "" ≤ …
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::{Range, RangeFrom, RangeFull};
 
-/// A half-open range of keys, in the order of their bytes.
+/// A half-open range of keys. Keys are ordered byte by byte.
 ///
 /// A string or byte slice converts into the range of that one key. The Rust ranges `"a".."b"` and `"a"..` convert into
 /// key ranges with those bounds.
@@ -25,7 +25,7 @@ use std::ops::{Range, RangeFrom, RangeFull};
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyRange {
     pub(crate) start: Bytes,
-    /// Exclusive; `None` if the range has no upper end.
+    /// The exclusive upper bound; `None` if the range has no upper bound.
     pub(crate) end: Option<Bytes>,
 }
 
@@ -68,7 +68,7 @@ impl KeyRange {
         self.start <= key && self.end.as_ref().is_none_or(|end| key < end)
     }
 
-    /// The length of both bounds together.
+    /// The total length in bytes of the start key and the end key.
     pub(crate) fn bytes(&self) -> usize {
         self.start.len() + self.end.as_ref().map_or(0, Bytes::len)
     }

@@ -23,8 +23,8 @@ pub enum Consistency {
 
 /// The order of the entries of a range read.
 ///
-/// Entries that compare equal are in the order of their keys. [`descending`](crate::client::RangeRead::descending)
-/// reverses the whole order, that of equal entries included.
+/// Entries that compare equal are sorted by key. [`descending`](crate::client::RangeRead::descending) reverses the
+/// whole order, including the order of such equal entries.
 ///
 /// Only ascending order by key is cheap: the member can stop reading once it has `limit` entries. For any other order
 /// it reads the whole range for each page.
@@ -78,7 +78,7 @@ pub enum SortBy {
 pub struct Page {
     /// The entries, sorted as asked for; empty if only the count was asked for.
     pub entries: Vec<KeyValue>,
-    /// Whether there are more entries, which did not fit the limit or the size of a page
+    /// Whether more entries match than were returned, because of the read's limit or the maximum size of a page
     /// ([`limits::PAGE_BYTES_MAX`](super::limits::PAGE_BYTES_MAX)).
     pub more: bool,
     /// Whether requested entries are missing, because the page reached its maximum size before the read's `limit`.

@@ -26,7 +26,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LeaseStatus {
-    /// The lease.
+    /// The id of the lease.
     pub id: LeaseId,
     /// The time to live that the group granted. Each renewal resets `remaining` to this value.
     pub ttl: Duration,
@@ -89,8 +89,8 @@ pub struct Status {
     /// that does not support the new level. A member that runs quorate 0.1.0 always has level 1.
     #[serde(default = "first_level", deserialize_with = "form::format_level")]
     pub format_level: u16,
-    /// The version of quorate that the node runs. A node of version 0.1.0 does not report the fields below this one:
-    /// they are then `None`, 0 or empty.
+    /// The version of quorate that the node runs. A node of version 0.1.0 does not report the fields that follow
+    /// `version`: they are then `None`, 0 or empty.
     #[serde(default = "first_version", deserialize_with = "form::version")]
     pub version: String,
     /// The role of the node in Raft.
@@ -111,7 +111,7 @@ pub struct Status {
     /// The oldest revision that can be read and watched; 0 if the history was never compacted.
     #[serde(default = "no_revision", deserialize_with = "form::compact_revision")]
     pub compact_revision: Revision,
-    /// How many requests of clients this node has handled since its start, without watches and status requests.
+    /// How many client requests this node has handled since it started, not counting watches and status requests.
     #[serde(default, deserialize_with = "form::later")]
     pub requests: u64,
     /// The alarms that are raised on this node. The node updates the list once per heartbeat interval.
@@ -121,15 +121,15 @@ pub struct Status {
     #[serde(default, deserialize_with = "form::later")]
     pub health: Option<Health>,
     /// The names and client addresses of the members that have set any, in the order of their ids. Members exchange
-    /// these profiles when they start, and keep them only in memory. So a member is missing here if it has been down
-    /// since before each of the other members last started.
+    /// these profiles when they start, and keep them only in memory. So a member that is down disappears from this list
+    /// once all the other members have restarted.
     #[serde(default, deserialize_with = "form::later")]
     pub profiles: Vec<MemberProfile>,
 }
 
 impl Status {
-    /// An empty status of a node that runs quorate 0.1.0. The fields that this version does not send have their
-    /// defaults, and the other fields are 0 or empty.
+    /// An empty status of a node that runs quorate 0.1.0. The fields that 0.1.0 does not send have their defaults, and
+    /// the other fields are 0 or empty.
     pub(crate) fn of_first_version() -> Self {
         Self {
             id: NodeId::from(0),
@@ -209,7 +209,7 @@ impl std::fmt::Display for Role {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum SessionOwner {
-    /// The process of this member.
+    /// The process in which the given member runs.
     Member(NodeId),
     /// A client in another process.
     RemoteClient,

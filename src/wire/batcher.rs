@@ -1,7 +1,7 @@
-//! Joins the small requests of concurrent callers into one call.
+//! Combines the small requests of concurrent callers into one call.
 //!
-//! A call costs far more than a small request in it: futures, timers and bookkeeping in each layer, and a frame and a
-//! task if it leaves the process. So a batcher has only a few calls in flight, and requests queue meanwhile.
+//! A call costs far more than a small request in it: futures, timers and bookkeeping in each layer, plus a frame and a
+//! task if the call is remote. So a batcher keeps only a few calls in flight, and queues further requests meanwhile.
 //!
 //! ```text
 //!                 ┌─ no other request is in flight ──▶ the caller sends it alone
@@ -9,9 +9,9 @@
 //!                 └─ else ──▶ queue ──▶ background task: one call with all queued requests ──▶ each caller gets its answer
 //! ```
 //!
-//! A client has one batcher for its writes. An [`RpcClient`](super::RpcClient) has one for each kind of read, lease
-//! renewal, and request that a follower forwards. A batcher never retries. If a batch was not sent, or the receiver has
-//! refused all of it, each caller sends its request *alone*: in a call of its own.
+//! A client has one batcher for its writes. An [`RpcClient`](super::RpcClient) has a batcher for each kind of read,
+//! lease renewal, and request that a follower forwards. A batcher never retries. If a batch was not sent, or the
+//! receiver has refused the whole batch, each caller sends its request *alone*, which means in a call of its own.
 //!
 //! Invariants
 //! - A request is never sent after its deadline, or after its caller has dropped the future. A call is cancelled when
@@ -41,11 +41,11 @@ use tokio::task::coop::{Unconstrained, unconstrained};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 
-/// The largest sum of the sizes of the requests in one call. A larger request gets a call of its own.
+/// The maximum total size in bytes of the requests in one call. A larger request gets a call of its own.
 const CALL_BYTES: usize = 1 << 20;
-/// The longest time that the next call waits for the previous callers to take their answers and queue new requests.
+/// After a call ends, the next call waits at most this long for its callers to receive their answers and queue more.
 const TAKEN_WITHIN: Duration = Duration::from_millis(1);
-/// The longest wait of [`Batcher::drain`].
+/// The timeout of [`Batcher::drain`].
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 /// The result of a request in a batch. `None` if the request had no effect, and the caller has to send it alone.
@@ -72,17 +72,17 @@ pub(crate) trait BatchSender: Send + Sync + 'static {
         deadlines: RangeInclusive<Instant>,
     ) -> BoxFuture<'_, Vec<BatchOutcome<Self::Answer>>>;
 
-    /// The error of a request whose call was in flight when the runtime ended.
+    /// Returns the error to report for a request whose call was in flight when the runtime shut down.
     fn closed(&self) -> Error;
 }
 
 /// How many calls a [`Batcher`] has in flight, and how large they are.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchLimits {
-    /// How many calls may be in flight, not counting the slow ones. Few calls make large batches. If the queue has
-    /// enough requests to fill a call, one more is allowed.
+    /// How many calls may be in flight, not counting calls that exceed `slow`. Fewer calls lead to larger batches. If
+    /// the queue has enough requests to fill a call, one extra call is allowed.
     pub(crate) calls: usize,
-    /// A call that takes longer than this is slow: the queued requests no longer wait for it.
+    /// A call that takes longer than this no longer counts towards `calls`, so queued requests stop waiting for it.
     pub(crate) slow: Duration,
     /// If this many calls are in flight, the member or the connection probably hangs. Each caller then sends its queued
     /// request alone, because a caller can cancel its own call, but not its part of a batch.
@@ -101,7 +101,7 @@ pub(crate) struct Batcher<S: BatchSender> {
     task: OnceLock<JoinSet<()>>,
 }
 
-/// What the callers and the task share.
+/// The state that the callers share with the background task.
 struct Shared<S: BatchSender> {
     sender: S,
     limits: BatchLimits,
@@ -118,7 +118,7 @@ struct Queue<S: BatchSender> {
     is_closed: bool,
 }
 
-/// A queued request. Dropping it tells its caller to send the request alone.
+/// A queued request. Dropping it tells its caller to send the request alone, outside of any batch.
 struct Queued<S: BatchSender> {
     request: Unsent<S::Request>,
     size: (usize, usize),
@@ -128,15 +128,15 @@ struct Queued<S: BatchSender> {
 
 struct Answer<S: BatchSender> {
     outcome: BatchOutcome<S::Answer>,
-    /// Shared by all answers of a call. Its channel closes when the last caller has taken its answer.
+    /// Shared by all answers of a call. The channel closes once every caller has received its answer.
     _untaken: Arc<oneshot::Sender<Infallible>>,
 }
 
-/// The future outcome of a queued request. It works on any executor.
+/// The future that yields the outcome of a queued request. It works on any executor.
 pub(crate) struct Submitted<'a, S: BatchSender> {
     sender: &'a S,
     request: CancelGuard<S::Request>,
-    /// Exempt from tokio's cooperative budget: another executor inside a tokio task never refills it, and would hang.
+    /// Exempt from tokio's coop budget: another executor nested in a tokio task never resets it, and would hang.
     answer: Unconstrained<oneshot::Receiver<Answer<S>>>,
 }
 
@@ -188,7 +188,7 @@ impl<S: BatchSender> Batcher<S> {
         Self { shared, runtime, in_flight: AtomicUsize::new(0), task: OnceLock::new() }
     }
 
-    /// Counts a request as in flight. Also returns whether others are in flight, so that a batch is worthwhile.
+    /// Counts a request as in flight. Also returns whether other requests are in flight, which makes batching useful.
     pub(crate) fn begin(&self) -> (Counted<'_>, bool) {
         let (counted, others) = Counted::new(&self.in_flight);
         (counted, others > 0)
@@ -230,7 +230,7 @@ impl<S: BatchSender> Batcher<S> {
     }
 }
 
-/// The background task's handle to the queue. Dropping it closes the queue, and each waiting caller then sends alone.
+/// The background task's handle to the queue. Dropping it closes the queue, so each caller sends its request alone.
 struct CloseOnDrop<S: BatchSender>(Arc<Shared<S>>);
 
 impl<S: BatchSender> Drop for CloseOnDrop<S> {
@@ -270,7 +270,7 @@ impl<S: BatchSender> Shared<S> {
         self.queue.lock().ignore_poison()
     }
 
-    /// Ready if another call is allowed, and a request waits for it.
+    /// Returns `Ready` if the limits allow another call and the queue has a request.
     fn poll_due(&self, fast_calls: usize, context: &Context<'_>) -> Poll<()> {
         let (mut queue, limits) = (self.queue(), self.limits);
         if fast_calls >= limits.calls + usize::from(queue.requests.len() >= limits.parts) {
@@ -283,7 +283,7 @@ impl<S: BatchSender> Shared<S> {
         Poll::Ready(())
     }
 
-    /// Takes as many requests as fit into one call, without those whose futures were dropped.
+    /// Removes as many requests from the queue as fit into one call. Discards requests whose futures were dropped.
     fn take_batch(&self) -> Vec<Queued<S>> {
         let (mut queue, limits) = (self.queue(), self.limits);
         let mut batch = Vec::with_capacity(queue.requests.len().min(limits.parts));
@@ -302,7 +302,7 @@ impl<S: BatchSender> Shared<S> {
         batch
     }
 
-    /// Sends one batch, and passes each caller its answer. `fast` counts the call until it ends or becomes slow.
+    /// Sends one batch, and passes each caller its answer. Holds the guard `fast` until the call ends or becomes slow.
     async fn call(&self, batch: Vec<Queued<S>>, fast: Counted<'_>, untaken_calls: &AtomicUsize) {
         let mut exchange = pin!(self.exchange(batch).fuse());
         let early = select_biased! {
@@ -324,8 +324,8 @@ impl<S: BatchSender> Shared<S> {
         let _ = timeout(TAKEN_WITHIN, all_taken).await;
     }
 
-    /// Sends the requests that are still wanted, and returns their callers with the outcomes. `None` if all callers
-    /// have stopped waiting.
+    /// Sends the requests that are neither cancelled nor past their deadline. Returns each caller's answer channel with
+    /// its outcome, or `None` if all callers have stopped waiting.
     async fn exchange(
         &self,
         mut batch: Vec<Queued<S>>,

@@ -126,7 +126,7 @@ async fn a_session_survives_the_exit_of_another_client_that_has_renewed_its_leas
 
 /// The client reaches the member only through a load balancer: the advertised address never answers.
 #[tokio::test]
-async fn behind_a_load_balancer_a_session_survives_resets_and_is_lost_before_its_lease_ends() {
+async fn a_session_survives_a_load_balancer_reset_but_is_lost_once_connections_are_refused() {
     let (folder, port) = (tempfile::tempdir().unwrap(), addresses(1).remove(0));
     let (advertised, balancer) = (Proxy::to(&port).await, Proxy::to(&port).await);
     let builder = Node::builder(folder.path()).listen(&port).advertise(&advertised.address);

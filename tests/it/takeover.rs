@@ -81,7 +81,7 @@ async fn shutting_down_or_dropping_a_node_releases_the_locks_of_its_sessions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shutdown_that_is_cancelled_still_ends_the_sessions() {
+async fn a_cancelled_node_shutdown_still_revokes_the_leases_of_its_sessions() {
     let mut group = Trio::calm().await;
     let session = group.client(0).session(TTL).await.unwrap();
     let shutdown = Box::pin(group.nodes[0].take().unwrap().shutdown());
@@ -155,7 +155,7 @@ async fn until_no_lease_is_left(client: &Client) {
 /// The revocations fit into one call. A second call follows only after the answer to the first, and on a busy machine
 /// that can take longer than the half second for which destructors wait.
 #[tokio::test]
-async fn the_sessions_of_many_tasks_end_with_the_runtime_of_their_client() {
+async fn dropping_the_runtime_of_a_client_revokes_the_sessions_of_all_its_tasks() {
     let group = Trio::calm().await;
     let endpoints = group.addresses.clone();
     let main = async move || {

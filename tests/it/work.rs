@@ -69,7 +69,7 @@ async fn run_as_leader_accepts_borrowing_moving_and_mutating_work() -> Result<()
 }
 
 #[tokio::test]
-async fn the_error_of_the_work_is_returned_and_the_leader_resigns() {
+async fn run_as_leader_resigns_and_returns_the_error_when_its_work_fails() {
     let (_folder, _node, session) = solo().await;
     let election = session.election("e");
     let error = election.run_as_leader("a", failing).await.unwrap_err();
@@ -85,7 +85,7 @@ async fn the_error_of_the_work_is_returned_and_the_leader_resigns() {
 
 /// The boxed error has a lifetime, which makes it harder for the compiler to prove that a task is `Send`.
 #[tokio::test]
-async fn work_without_an_error_type_runs_in_a_spawned_task() {
+async fn work_without_an_error_type_annotation_compiles_and_runs_in_a_spawned_task() {
     let (_folder, _node, session) = solo().await;
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {

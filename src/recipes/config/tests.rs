@@ -87,7 +87,7 @@ async fn set_if_does_not_overwrite_a_newer_value() {
 /// Another client may write between a read and `set_if`, or between `get` and `revision`. `current` returns a value and
 /// a revision that belong together, so `set_if` detects that write.
 #[tokio::test(start_paused = true)]
-async fn set_if_with_the_revision_of_current_loses_no_update() {
+async fn set_if_detects_a_write_made_after_current_returned_the_revision() {
     let fake = Fake::new();
     let mut config = fake.client().config("limits", DEFAULT).await.unwrap();
     let (seen, revision) = config.current();
@@ -172,7 +172,7 @@ async fn a_default_that_would_not_decode_again_is_used_but_not_stored() {
 /// JSON that an operator has written may begin with a byte order mark (from PowerShell or a Windows editor), or with a
 /// comment.
 #[tokio::test(start_paused = true)]
-async fn a_byte_order_mark_is_accepted_and_a_comment_is_an_error() {
+async fn stored_json_may_begin_with_a_byte_order_mark_but_not_with_a_comment() {
     let fake = Fake::new();
     fake.put("limits", "\u{feff}{\r\n  \"rate\": 7\r\n}\r\n");
     let config = fake.client().config("limits", DEFAULT).await.unwrap();

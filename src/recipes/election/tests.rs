@@ -189,7 +189,7 @@ async fn after_a_lost_session_lead_does_not_wait_for_its_old_key_to_expire() {
 
 /// A lack of space is transient, and must not end the campaign.
 #[tokio::test(start_paused = true)]
-async fn lead_waits_until_the_group_has_space_again() {
+async fn lead_retries_its_campaign_while_the_group_is_out_of_space() {
     let fake = Fake::new();
     let session = open(&fake.client()).await;
     for _ in 0..5 {
@@ -198,8 +198,8 @@ async fn lead_waits_until_the_group_has_space_again() {
     session.election("e").lead("me", async |_| Ok(())).await.unwrap();
 }
 
-/// After the first session is lost, `lead` opens a new one. The test delays the grant of its lease by a whole time to
-/// live, as an outage may, so the new session is lost before it is used.
+/// After the first session is lost, `lead` opens a new session. The test delays the answer to its lease grant by a
+/// whole time to live, as an outage might, so the new session is lost before it is used.
 #[tokio::test(start_paused = true)]
 async fn lead_opens_another_session_if_the_new_one_is_lost_at_once() {
     let fake = Fake::new();

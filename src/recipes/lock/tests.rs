@@ -125,10 +125,10 @@ async fn the_release_of_a_dropped_guard_is_repeated_until_it_succeeds() {
     assert!(fake.keys().is_empty(), "otherwise no other contender gets the lock");
 }
 
-/// At whatever point the future of `lock` is dropped, its entry must be deleted, or the next contender would wait for
-/// it.
+/// No matter when the future of `lock` is dropped, the contender's entry must be deleted. Otherwise the next contender
+/// would wait for that entry.
 #[tokio::test(start_paused = true)]
-async fn a_dropped_request_leaves_the_queue() {
+async fn a_cancelled_lock_call_removes_its_entry_from_the_queue() {
     let faults = [
         None,
         Some((Kind::Propose, Fault::Hang)),
@@ -157,7 +157,7 @@ async fn a_dropped_request_leaves_the_queue() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_does_not_create_a_second_entry() {
+async fn a_lock_request_retried_after_a_lost_answer_creates_only_one_entry() {
     for fault in [Fault::LoseAnswer, Fault::DelayAnswer(Duration::from_secs(11)), Fault::Hang] {
         let fake = Fake::new();
         let session = fake.client().session(TTL * 10).await.unwrap();
@@ -248,7 +248,7 @@ async fn a_contender_whose_session_expires_gets_an_error() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_contender_goes_on_waiting_when_the_one_before_it_leaves() {
+async fn a_contender_keeps_waiting_for_the_holder_when_its_predecessor_cancels() {
     let fake = Fake::new();
     let client = fake.client();
     let sessions = [open(&client).await, open(&client).await, open(&client).await];
@@ -285,7 +285,7 @@ async fn a_failed_try_lock_leaves_no_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_contender_waits_through_an_outage_and_a_compaction() {
+async fn a_waiting_contender_still_gets_the_lock_after_an_outage_and_a_compaction() {
     let fake = Fake::new();
     let client = fake.client();
     let (one, other) = (open(&client).await, open(&client).await);
@@ -315,7 +315,7 @@ async fn an_overlong_lock_name_is_refused_and_the_client_sends_no_deletion() {
     assert!(session.is_alive());
 }
 
-/// Ten contenders each add to a sum while they hold the lock.
+/// Ten contenders each increment a counter with a separate read and write while they hold the lock.
 #[tokio::test(start_paused = true)]
 async fn updates_under_a_lock_are_not_lost() {
     let fake = Fake::new();
@@ -351,7 +351,7 @@ async fn work_that_ends_after_the_lock_was_lost_returns_session_lost() {
 }
 
 #[test]
-fn guards_are_send_and_sync() {
+fn recipe_types_are_send_and_sync_and_their_futures_are_send() {
     fn check<T: Send + Sync + 'static>() {}
     check::<LockGuard>();
     check::<crate::recipes::Leadership>();
@@ -370,7 +370,7 @@ fn guards_are_send_and_sync() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_key_of_a_lock_names_its_holder() {
+async fn a_lock_key_stores_the_given_holder_name_or_else_the_host_and_pid() {
     let fake = Fake::new();
     let session = open(&fake.client()).await;
     let _locks = (session.lock("a").await, session.lock_as("b", "backup").await);

@@ -24,7 +24,7 @@ fn a_mirror_is_unwind_safe() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mirror_follows_every_change() {
+async fn a_mirror_applies_puts_and_deletes_and_leaves_earlier_snapshots_unchanged() {
     let fake = Fake::new();
     fake.put("n/a", "1");
     fake.put("other", "x");
@@ -98,7 +98,7 @@ async fn a_new_clone_does_not_report_old_changes() {
     assert_eq!(shown(&clone), entries(&[("a", 2)]));
 }
 
-/// The test lets the group refuse the client for an hour, as if its certificate had expired and was then renewed.
+/// The group refuses the client for an hour, as if a certificate had expired and was renewed afterwards.
 #[tokio::test(start_paused = true)]
 async fn a_mirror_resumes_after_a_temporary_refusal_but_ends_on_a_group_mismatch() {
     let fake = Fake::new();
@@ -126,7 +126,7 @@ async fn a_mirror_ends_when_the_member_in_its_process_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mirror_ends_with_its_node_and_its_task_ends_with_the_last_clone() {
+async fn a_shutdown_ends_a_mirror_and_no_task_remains_after_its_last_clone_is_dropped() {
     let fake = Fake::new();
     fake.put("n/a", "1");
     let mirror = fake.client().mirror::<u64>("n/").await.unwrap();

@@ -23,7 +23,7 @@ async fn register(session: &Session, address: &str) -> Registration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn instances_are_listed_updated_and_removed() {
+async fn discover_reflects_the_registration_update_and_removal_of_instances() {
     let fake = Fake::new();
     let client = fake.client();
     let (first, second) = (session(&client).await, session(&client).await);
@@ -44,7 +44,7 @@ async fn instances_are_listed_updated_and_removed() {
     drop(two);
     found.changed().await.unwrap();
     assert!(shown(&found).is_empty());
-    // An instance that cannot reach the group is removed with its session, and a late update does not bring it back.
+    // An instance is removed when its lease expires, and a later `update` does not recreate its key.
     let three = register(&first, "d").await;
     found.changed().await.unwrap();
     fake.expire(first.lease_id());
@@ -70,7 +70,7 @@ async fn a_registration_that_is_dropped_before_it_completes_leaves_no_key() {
     assert!(fake.keys().is_empty(), "{:?}", fake.keys());
 }
 
-/// Ends the lease of a session in the group, and waits until the client knows that.
+/// Expires the session's lease in the group, and waits until the client notices that the session is lost.
 async fn lose(fake: &Fake, session: &Session) {
     fake.expire(session.lease_id());
     session.lost().await;
@@ -118,7 +118,7 @@ async fn after_its_lease_expires_an_instance_is_registered_again_with_its_latest
 /// The client cannot renew its lease, and treats its session as lost. The lease still exists in the group, because each
 /// change of leader restarts its time to live.
 #[tokio::test(start_paused = true)]
-async fn an_instance_moves_to_the_new_lease_while_the_old_one_still_exists() {
+async fn an_instance_stays_listed_while_it_moves_from_a_lost_session_to_a_new_lease() {
     let fake = Fake::new();
     let client = fake.client();
     let session = session(&client).await;
@@ -250,7 +250,7 @@ async fn a_registration_ends_when_another_group_answers_at_the_endpoints() {
 }
 
 #[test]
-fn a_registration_ends_with_the_runtime_of_its_client() {
+fn a_registration_ends_when_the_runtime_of_its_client_is_dropped() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let registration = runtime.block_on(async {
         let session = session(&Fake::new().remote_client()).await;
@@ -264,7 +264,7 @@ fn a_registration_ends_with_the_runtime_of_its_client() {
 /// All instances register on one session. After that session is lost, each registration opens a session of its own.
 /// Closing the original session must still remove them all.
 #[tokio::test(start_paused = true)]
-async fn a_thousand_instances_of_one_session_are_registered_again_and_removed_with_it() {
+async fn a_thousand_instances_survive_a_lost_session_and_are_removed_when_it_is_closed() {
     const INSTANCES: usize = 1000;
     let fake = Fake::new();
     let client = fake.client();

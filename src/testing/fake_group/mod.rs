@@ -1,9 +1,9 @@
 //! A fake group for unit tests of the client and the recipes. It answers the same requests as a real group, from a map
 //! in memory.
 //!
-//! It follows the rules that the client relies on: revisions, transactions, history, leases by tokio's clock, and watch
-//! streams. A *stream* carries several watches, each with a *cursor* that holds its position. A *step* is one numbered
-//! answer of a stream, and is repeated if it was lost. A test can inject every failure that a network can cause.
+//! The fake implements what the client relies on: revisions, transactions, history, leases timed by tokio's clock, and
+//! watch streams. A *stream* carries several watches, each with a *cursor* that holds its position. A *step* is one
+//! numbered answer of a stream, and is repeated if it was lost. A test can inject every kind of network failure.
 
 mod streams;
 
@@ -45,7 +45,7 @@ pub(crate) enum Kind {
 /// A fault to inject into one call.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
-    /// The call fails, and nothing is carried out.
+    /// The call fails with this reason, and has no effect.
     Refuse(Reason),
     /// Every proposal in the call fails with this reason, but the call itself succeeds.
     RefuseEach(Reason),
@@ -83,8 +83,8 @@ pub(crate) struct World {
     client_ids: u64,
     /// The stored answers for retried writes, by client id and sequence number.
     answers: HashMap<(u64, u64), Result<Applied, Reason>>,
-    /// The group has forgotten all client ids up to and including this one. Writes with such an id fail with
-    /// `ClientForgotten`.
+    /// The group has dropped its records of all clients with an id up to and including this value. Their writes fail
+    /// with `ClientForgotten`.
     pub(crate) forgotten: u64,
     pub(crate) streams: HashMap<u64, Stream>,
     faults: VecDeque<(Kind, Fault)>,
@@ -97,7 +97,7 @@ pub(crate) struct World {
     pub(crate) byte_takes: Duration,
     /// The size limit for the answer (`bytes_max`) in the latest `Watch` call.
     pub(crate) asked_bytes: u32,
-    /// Makes watches deliver duplicates: the group starts this many revisions before the position of each watch.
+    /// Makes watches deliver duplicates: the group starts reading this many revisions before each cursor's position.
     pub(crate) stale: u64,
     /// The maximum number of entries in one page of a range.
     pub(crate) page: usize,
@@ -118,7 +118,7 @@ pub(crate) struct Stream {
     number: u64,
     /// The number of the latest call.
     call: u64,
-    /// The cursors before the latest answer, to repeat that answer if it was lost. `after` holds the cursors after it.
+    /// The cursors as they were before the latest answer, to repeat it if it was lost. `after` has their current state.
     before: BTreeMap<CursorId, Cursor>,
     after: BTreeMap<CursorId, Cursor>,
     used: HashSet<CursorId>,
@@ -138,7 +138,7 @@ impl Fake {
         Self { world: Arc::new(Mutex::new(world)), committed: Arc::new(Notify::new()) }
     }
 
-    /// A client in the same process, with the default timeout.
+    /// Creates a client that behaves as if the group ran in the same process. It has the default timeout.
     pub(crate) fn client(&self) -> Client {
         self.client_within(Duration::from_secs(10))
     }
@@ -197,7 +197,7 @@ impl Fake {
         self.world().faults.push_back((kind, fault));
     }
 
-    /// `Some` makes all calls fail with the given reason. `None` ends the outage.
+    /// Starts or ends an outage. With `Some(reason)` all calls fail with that reason, until this is called with `None`.
     pub(crate) fn outage(&self, reason: Option<Reason>) {
         self.world().outage = reason;
         self.committed.notify_waiters();
@@ -262,7 +262,7 @@ impl Fake {
         let _ = tokio::time::advance(duration).now_or_never();
     }
 
-    /// Yields often enough for all other tasks to run until they wait. Does not advance the clock.
+    /// Yields often enough for all other tasks to run until they are idle. Does not advance the clock.
     pub(crate) async fn settle(&self) {
         for _ in 0..200 {
             tokio::task::yield_now().await;

@@ -14,8 +14,8 @@ impl World {
             return Some(WatchResponse::UnknownStream);
         }
         assert!(watch.call > 0, "calls are numbered from 1");
-        // Refuse an outdated call. Call numbers keep rising even when the client restarts a stream, so a lower number
-        // is always outdated.
+        // Refuse an outdated call: a call with a lower number than the stream's newest call. Call numbers keep rising
+        // even when the client restarts a stream, so this check is always valid.
         let newest = self.streams.get(&watch.stream).map_or(0, |stream| stream.call);
         if watch.call < newest {
             return Some(WatchResponse::UnknownStream);
@@ -29,7 +29,7 @@ impl World {
         stream.call = watch.call;
         let before = match watch.after {
             after if after == stream.number => stream.after.clone(),
-            // The answer was lost, so the step is repeated.
+            // The client has not received the previous answer, so compute it again from the earlier cursors.
             after if after + 1 == stream.number => stream.before.clone(),
             _ => return Some(WatchResponse::UnknownStream),
         };
@@ -58,7 +58,7 @@ impl World {
         Some(WatchResponse::Step { number, progress: Revision::from(progress), updates })
     }
 
-    /// Reads the changes from the position of a cursor on, and advances the cursor.
+    /// Reads the changes that start at the cursor's position, and advances the cursor past them.
     fn read(&self, cursor: &mut Cursor) -> Option<CursorUpdate> {
         if cursor.next.revision.get() < self.compacted {
             return Some(CursorUpdate::Ended(Reason::Compacted {

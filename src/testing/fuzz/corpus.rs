@@ -1,4 +1,4 @@
-//! Replays the stored fuzz inputs in `tests/corpus`, and generates the seed inputs with which the corpus begins.
+//! Replays the stored fuzz inputs (the *corpus*) in `tests/corpus`, and generates the initial inputs (the *seeds*).
 
 use super::{Codec, Heap, MIB, TARGETS, Target, target};
 use crate::api::level::Level;
@@ -98,7 +98,7 @@ fn the_stored_seed_inputs_equal_those_that_the_current_code_generates() {
 }
 
 #[test]
-fn each_folder_of_the_corpus_has_a_target() {
+fn each_corpus_folder_belongs_to_exactly_one_fuzz_target() {
     if is_package() {
         return;
     }
@@ -111,7 +111,7 @@ fn each_folder_of_the_corpus_has_a_target() {
 }
 
 #[test]
-fn each_target_has_a_fuzzer() {
+fn each_fuzz_target_has_a_binary_in_the_fuzz_crate() {
     if is_package() {
         return;
     }
@@ -142,7 +142,7 @@ fn a_decoder_that_allocates_for_an_unchecked_length_fails_the_heap_check() {
     check(&target, &(MIB as u32).to_be_bytes());
 }
 
-/// Generates the initial inputs after a change of a format: `cargo test --lib fuzz -- --ignored`.
+/// Regenerates the seed inputs. Run it after changing a format: `cargo test --lib fuzz -- --ignored`.
 #[test]
 #[ignore = "writes the corpus"]
 fn generate_the_initial_inputs() {
@@ -309,7 +309,7 @@ fn requests() -> Seeds {
     let mut seeds: Seeds = all.iter().map(|(name, it)| seed(name, body(it))).collect();
     seeds.push(seed("an-unknown-method", [9]));
     seeds.push(seed("a-wild-count", [4, 0, 0, 16, 1, 0, 0]));
-    // The input that takes the most memory per byte when it is decoded.
+    // The worst case for the heap limit: this input needs the most memory per byte when it is decoded.
     let empty = [5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0].repeat(500);
     let many = [&[2, 0, 0, 0, 0, 0, 0, 1, 244][..], &empty, &[0, 0, 0, 0, 1, 0]].concat();
     seeds.push(seed("many-empty-transactions", many));
@@ -419,8 +419,8 @@ fn responses() -> Seeds {
         ("unknown", Err(Error::from(Reason::ConnectionLost).unknown_outcome())),
     ];
     let mut seeds: Seeds = all.iter().map(|(name, it)| seed(name, it.to_bytes())).collect();
-    // One error response for each `Reason` with a number up to 64. The size of its fields is found by trying lengths
-    // until one decodes.
+    // Add an error response for each `Reason` whose wire number is at most 64. The size of a reason's fields is unknown
+    // here, so try several lengths until the response decodes.
     for number in 1..=64 {
         let fields = [&[0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2][..], &[0; 24]].concat();
         for length in [0, 1, 4, 8, 12, 16, 40] {
@@ -435,7 +435,7 @@ fn responses() -> Seeds {
             }
         }
     }
-    // The input that takes the most memory per byte when it is decoded.
+    // The worst case for the heap limit: this input needs the most memory per byte when it is decoded.
     let many = [&[1, 5, 0, 0, 16, 0][..], &[0; 4096]].concat();
     seeds.push(seed("many-unknown-leases", many));
     seeds.push(seed("a-wild-count", [1, 5, 255, 255, 255, 255, 0]));

@@ -31,7 +31,7 @@ const SEGMENT_BYTES: u64 = 16 << 10;
 /// The maximum number of items that `log` reads from one input. Longer inputs would find no further bugs.
 const ITEMS_MAX: usize = 64;
 
-/// Parses the records of one batch, and checks that each is written back as the same bytes.
+/// Parses the records of one batch, and checks that encoding each record again gives the same bytes.
 pub(crate) fn record(input: &[u8]) {
     let (content, mut at) = (Bytes::copy_from_slice(input), 0);
     while at < content.len() {

@@ -1,4 +1,4 @@
-//! The fuzz targets: one function for each decoder that reads bytes from outside.
+//! The fuzz targets: one function for each decoder that reads untrusted bytes.
 //!
 //! This module needs the feature `fuzz`, is hidden, and is no part of the API. The bytes may come from an unknown
 //! client, from a faulty member, or from a damaged disk. A [`Target`] processes them like a member or a client would,
@@ -22,7 +22,7 @@ use folder::in_folder;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A function that decodes bytes from outside.
+/// A fuzz target: a function that decodes untrusted bytes, with a limit on its heap use.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
     /// The name of the target, and of its folder in the corpus.
@@ -45,7 +45,7 @@ const MIB: u64 = 1024 * KIB;
 /// memory than in the input, and a growing list briefly holds both its old and its new buffer.
 const RECORDS: Heap = Heap { for_each_byte: 64, constant: 64 * KIB };
 /// The heap limit for decoders of responses. It is higher than `RECORDS`, because a response can list any number of
-/// items that grow a lot: the status of an unknown lease takes one byte in the response, and 64 bytes in memory.
+/// items that expand greatly when decoded: the status of an unknown lease is one byte on the wire, and 64 in memory.
 const ANSWERS: Heap = Heap { for_each_byte: 256, constant: 64 * KIB };
 /// The heap limit for structs that serde decodes. It allows 2 MiB, because a false length in the input can make the
 /// decoder reserve 1 MiB for a list, and another 1 MiB for an item of that list.
@@ -146,8 +146,8 @@ fn response(input: &[u8]) {
     if let Err(error) = &answer {
         let _ = (error.to_string(), error.kind(), error.is_retryable());
     }
-    // Check that a further decoding and encoding gives the same bytes. A comparison with the input would fail, because
-    // decoding drops the message of an error with a known `Reason`.
+    // Check that the encoded response survives a round trip unchanged. It cannot be compared with the input itself,
+    // because decoding drops the message of an error with a known `Reason`.
     let written = answer.to_bytes();
     let again = Answer::from_bytes(written.clone()).expect("what was written can be read");
     assert_eq!(again.to_bytes(), written, "the encoded response differs: {answer:?}");

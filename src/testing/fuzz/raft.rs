@@ -46,7 +46,7 @@ pub(crate) fn entry(input: &[u8]) {
     }
 }
 
-/// Decodes a request of another member, or its response.
+/// Decodes a request or a response of the protocol between members. The first byte selects the method and direction.
 pub(crate) fn peer_call(input: &[u8]) {
     let Some((number, body)) = input.split_first() else { return };
     let (is_answer, number) = (number & 128 != 0, u16::from(number & 127));

@@ -25,7 +25,7 @@ const STRICT: FrameLimits = FrameLimits { payload_max: RAFT_BYTES_MAX + 1, crc_r
 const LENIENT: FrameLimits =
     FrameLimits { payload_max: RPC_REQUEST_BYTES_MAX, crc_required: false };
 
-/// Decodes the first messages of a connection.
+/// Decodes the handshake messages of a connection: the preamble, the hello, or the reply to either.
 pub(crate) fn preamble(input: &[u8]) {
     match input.split_first() {
         Some((0, bytes)) => greeting(bytes),

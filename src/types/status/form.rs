@@ -5,9 +5,9 @@
 //! fields), because one version wrote them. So [`read_in_any_form`] tries each form in turn on the whole input.
 //!
 //! Invariants
-//! - A status of 0.1.0 is not mistaken for a later one: the field `version` must look like a version number, unless
-//!   reading the input in the form of 0.1.0 has already failed.
-//! - The 25 fields are final. A new field must write no bytes in these formats, or readers could not find the end.
+//! - A status of 0.1.0 is not mistaken for a later status: the field `version` must look like a version number. This
+//!   check is skipped only after reading the input in the form of 0.1.0 has failed too.
+//! - The 25 fields are final. A new field must add no bytes in such formats, or readers could not find a status's end.
 
 use crate::types::Revision;
 use serde::de::{Deserialize, Deserializer, Error};
@@ -26,11 +26,11 @@ enum Form {
 // These are thread-local because serde offers no way to pass the form as an argument to a `Deserialize` impl.
 thread_local! {
     static FORM: Cell<Form> = const { Cell::new(Form::Checked) };
-    /// Counts the statuses whose first 13 fields this thread has read. Shows whether a failed read has met a status.
+    /// Counts the statuses whose first 13 fields this thread has read, to tell whether a failed read involved a status.
     static STATUSES: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Calls `read`, which must fail if input is left over. If it fails after meeting a status, retries in the other forms.
+/// Calls `read`, which must fail on leftover input. If it fails after reaching a `Status`, retries in the other forms.
 pub(crate) fn read_in_any_form<T, E>(read: impl Fn() -> Result<T, E>) -> Result<T, E> {
     let read_in = |form| {
         let _outer = OuterForm(FORM.replace(form));

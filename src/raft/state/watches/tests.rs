@@ -1,4 +1,4 @@
-//! Tests calls of watch streams against a real state: no event is lost, however callers and commits interleave.
+//! Tests watch streams against a real `State`: no event is lost, however the calls and the commits interleave.
 //!
 //! A cursor is the key range of one watch, with a position in the history. A stream is one caller's set of cursors. The
 //! caller polls the stream with numbered calls, and a call is outdated once a later call has arrived.
@@ -31,7 +31,7 @@ fn cursor(range: impl Into<KeyRange>, next: u64) -> Cursor {
     Cursor { range: range.into(), next, puts: true, deletes: true, prev: false }
 }
 
-/// Builds a call for stream 1, with the next call number. `after` is the number of the last answer received.
+/// Builds the next call for stream 1. `after` is the number of the last answer that the caller has received.
 fn step(after: u64, added: Vec<(CursorId, Cursor)>, wait: Duration) -> WatchRequest {
     static CALLS: AtomicU64 = AtomicU64::new(1);
     let call = CALLS.fetch_add(1, Ordering::Relaxed);
@@ -85,9 +85,9 @@ fn no_event_is_lost_or_repeated_under_concurrent_commits() {
     follower.join().unwrap();
 }
 
-/// The member limits the memory for the key ranges of a caller. The ranges of removed cursors no longer count.
+/// The member limits the memory that one caller's key ranges use. Removing a cursor frees its share of the limit.
 #[tokio::test]
-async fn the_memory_for_the_ranges_of_a_caller_is_limited() {
+async fn adding_cursors_beyond_the_memory_limit_for_key_ranges_is_refused() {
     let (_folder, _state, watch_streams) = open();
     let long = |number: u64| (CursorId(number), cursor(KeyRange::prefix([7; 1000]), 2));
     let few = |first: u64| (first..first + 500).map(long).collect();
@@ -138,7 +138,7 @@ async fn a_cursor_receives_events_before_the_state_is_flushed() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_repeated() {
+async fn a_lost_answer_is_sent_again_when_the_caller_retries() {
     let (_folder, state, watch_streams) = open();
     commit(&state, 0..3, |_| "k".into());
     let first = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
@@ -146,7 +146,7 @@ async fn a_lost_answer_is_repeated() {
     commit(&state, 3..5, |_| "k".into());
     let answer = taken(watch_streams.follow(step(1, vec![], NOW)).await.unwrap());
     assert_eq!(answer, (2, 6, vec![5, 6]));
-    // Act as if answer 2 was lost: the caller names answer 1 again as the last that it has received.
+    // Simulate the loss of answer 2: the caller again reports answer 1 as the last answer that it has received.
     assert_eq!(taken(watch_streams.follow(step(1, vec![], NOW)).await.unwrap()), answer);
     assert_eq!(taken(watch_streams.follow(step(2, vec![], NOW)).await.unwrap()), (3, 6, vec![]));
     // A caller that is two answers behind cannot be served.
@@ -156,8 +156,8 @@ async fn a_lost_answer_is_repeated() {
     );
 }
 
-/// The member can run calls out of order. Here the caller gives up the call `late`, repeats it, and receives answer 2.
-/// Only then does `late` run. It names answer 1 as the last one received, as if answer 2 had been lost. The member must
+/// The member can run calls out of order. Here the caller cancels the call `late`, retries, and receives answer 2. Only
+/// then does `late` run. It reports answer 1 as the last answer received, as if answer 2 had been lost. The member must
 /// refuse `late`. If it sent a new answer 2 with more events, the caller would never see those events.
 #[tokio::test]
 async fn an_outdated_call_is_refused_and_does_not_replace_a_received_answer() {
@@ -172,8 +172,8 @@ async fn an_outdated_call_is_refused_and_does_not_replace_a_received_answer() {
     assert_eq!(taken(watch_streams.follow(step(2, vec![], NOW)).await.unwrap()), (3, 3, vec![3]));
 }
 
-/// A call with `after` = 0 creates the stream anew. An outdated call must not do so: it would replace the caller's
-/// current cursors with its own.
+/// A call with `after` = 0 resets the stream. An outdated call must not do so: the caller's current cursors would be
+/// replaced by the cursors in that call.
 #[tokio::test]
 async fn an_outdated_first_call_does_not_reset_the_cursors_of_the_stream() {
     let (_folder, state, watch_streams) = open();
@@ -205,10 +205,10 @@ async fn an_outdated_call_that_is_woken_wakes_the_current_call() {
     assert_eq!(taken(new.expect("woken at once").unwrap()), (2, 2, vec![2]));
 }
 
-/// A caller begins a new stream if it cannot tell whether the member still knows the old one. The old streams must be
-/// removed.
+/// A caller begins a new stream if it cannot tell whether the member still knows the old stream. The member must remove
+/// such abandoned streams.
 #[tokio::test]
-async fn old_streams_of_a_caller_are_removed() {
+async fn abandoned_streams_are_removed_when_a_caller_opens_new_ones() {
     let (_folder, state, watch_streams) = open();
     for stream in 0..1000 {
         let mut follow = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
@@ -220,7 +220,7 @@ async fn old_streams_of_a_caller_are_removed() {
         (ranges.streams.len(), ranges.index.largest())
     };
     assert!(held().0 < 10 && held().1 < 10, "{:?}", held());
-    // A caller that continues with a stream no longer uses the earlier ones.
+    // A second call on a stream shows that the caller no longer uses its earlier streams, so they are removed.
     let mut follow = step(1, vec![], NOW);
     follow.stream = 999;
     taken(watch_streams.follow(follow).await.unwrap());
@@ -230,7 +230,7 @@ async fn old_streams_of_a_caller_are_removed() {
 /// One commit can wake all cursors. A call takes only some of them at a time, so that it does not delay the next
 /// commit. Every cursor must still be read in the end.
 #[tokio::test]
-async fn many_woken_cursors_are_read_in_parts() {
+async fn cursors_woken_by_one_commit_are_read_in_batches_and_all_get_the_event() {
     const CURSORS: u64 = 3 * CURSORS_AT_ONCE as u64;
     let (_folder, state, watch_streams) = open();
     commit(&state, 0..1, |_| "k".into());
@@ -334,7 +334,7 @@ async fn reading_a_long_history_yields_to_other_tasks() {
 }
 
 #[tokio::test]
-async fn shutdown_ends_waiting_calls() {
+async fn a_shutdown_fails_waiting_and_new_watch_calls_with_closed() {
     let (_folder, state, watch_streams) = open();
     taken(watch_streams.follow(step(0, vec![(CursorId(1), cursor("k", 2))], NOW)).await.unwrap());
     let mut waiting = std::pin::pin!(watch_streams.follow(step(1, vec![], LONG)));
@@ -373,8 +373,8 @@ async fn a_failed_member_delivers_the_remaining_events_and_then_returns_its_erro
     assert_eq!(*ended.reason(), cause, "the first cause is kept after a shutdown");
 }
 
-/// Many cursors can end at once, for example if a snapshot lacks the history that they need. Each end is reported in an
-/// update. These updates must be spread over several answers if they exceed the size limit of one.
+/// Many cursors can end at once, for example if a snapshot lacks the history that they need. An update reports each
+/// ended cursor. If these updates exceed an answer's size limit, they must be spread over several answers.
 #[tokio::test]
 async fn reports_of_ended_cursors_count_towards_the_size_limit_of_an_answer() {
     let (_folder, state, watch_streams) = open();

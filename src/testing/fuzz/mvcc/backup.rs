@@ -14,8 +14,8 @@ use crate::error::{Fault, Reason};
 use crate::lmdb::Sync;
 use std::path::Path;
 
-/// Verifies and restores a backup. The first input byte says whether to correct its checksums, and into how many pieces
-/// to split it.
+/// Verifies and restores the input as a backup file. The first input byte selects whether to correct the backup's
+/// checksums first, and into how many pieces to split the backup.
 pub(crate) fn backup(folder: &Path, input: &[u8]) {
     let Some((how, bytes)) = input.split_first() else { return };
     let bytes = if how & 1 == 1 { repaired_backup(bytes) } else { bytes.to_vec() };

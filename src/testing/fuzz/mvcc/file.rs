@@ -1,6 +1,6 @@
-//! Fuzzes the file of LMDB.
+//! Fuzzes the LMDB data file in which a member stores its state.
 //!
-//! LMDB trusts all numbers in its file, so the store checks the file before opening it. A file that passes this check
+//! LMDB trusts all sizes and offsets in its file, so the store validates the file before opening it. A file that passes
 //! must not crash the process. Reads may report damaged rows, but after a successful write the file must open again.
 
 use super::super::{CommittedEntry, EntryBody, LogPosition, SnapshotReader, Store};
@@ -108,7 +108,7 @@ fn patched(image: &[u8], patches: &[u8]) -> Vec<u8> {
     file
 }
 
-/// Two valid files: a small one, and one with branch pages, long values and lists of free pages.
+/// Returns the two valid LMDB files to patch: a small file, and a file with branch pages, long values and free lists.
 fn images(folder: &Path) -> &'static [Vec<u8>; 2] {
     static IMAGES: OnceLock<[Vec<u8>; 2]> = OnceLock::new();
     IMAGES.get_or_init(|| [image(folder, 3), image(folder, 24)])

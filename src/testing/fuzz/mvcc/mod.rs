@@ -9,7 +9,7 @@
 //! lmdb_file   base file: u8 ++ patches, each: how: u8 ++ offset: u24 ++ bytes               a damaged file
 //! ```
 //!
-//! All targets use the same folder and empty it first.
+//! The targets that need a disk share one folder, and delete the previous run's state first.
 
 mod apply;
 mod backup;

@@ -18,8 +18,8 @@ use crate::types::{KeyRange, Op, TxnOp};
 use bytes::Bytes;
 use std::path::Path;
 
-/// Loads a snapshot stream. The first input byte says whether to correct its checksums, and into how many pieces to
-/// split it.
+/// Loads the input as a snapshot stream. The first input byte selects whether to correct the stream's checksums first,
+/// and into how many pieces to split the stream.
 pub(crate) fn snapshot(folder: &Path, input: &[u8]) {
     let Some((how, stream)) = input.split_first() else { return };
     let stream = if how & 1 == 1 { repaired(stream) } else { stream.to_vec() };
@@ -67,7 +67,7 @@ pub(super) fn check(store: &Store) {
     view.leases().expect("each lease can be read");
 }
 
-/// Applies typical commands to a loaded state.
+/// Applies typical commands to a loaded state, and checks that the state is still valid afterwards.
 pub(super) fn apply_more(store: &Store) {
     let last = view(store).applied();
     let revision = view(store).revision();
@@ -176,7 +176,7 @@ pub(in crate::mvcc) fn written(rows: &[(u8, Vec<u8>, Vec<u8>)]) -> Vec<u8> {
     stream
 }
 
-/// The stream of a state with small and large values, a deleted key, a lease, members, and a partly compacted history.
+/// A snapshot stream of a state with small and large values, a deleted key, a lease, members and compacted history.
 #[cfg(test)]
 pub(super) fn stream_of_everything() -> Vec<u8> {
     let mut lab = crate::mvcc::tests::kit::Lab::with_all_kinds_of_rows(300);

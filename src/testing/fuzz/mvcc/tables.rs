@@ -1,4 +1,4 @@
-//! Fuzzes single rows of all tables.
+//! Fuzzes the decoding of single rows, for each table of the state machine.
 
 use super::super::dedup::ClientRow;
 use super::super::head::Head;
@@ -8,7 +8,7 @@ use super::super::records::{
 };
 use super::super::tables::{self, check_row};
 
-/// Decodes the input as one key and row of a state table, and checks that valid ones encode back to the same bytes.
+/// Decodes the input as one key and row of a table. Checks that a valid key or row encodes back to the same bytes.
 pub(crate) fn tables(input: &[u8]) {
     let Some((&[table, how, high, low], rest)) = input.split_first_chunk() else { return };
     let Some(table) = Table::ALL.into_iter().find(|it| *it as u8 == table) else { return };

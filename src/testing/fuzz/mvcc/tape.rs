@@ -1,8 +1,8 @@
 //! Generates random commands from random bytes.
 //!
 //! proptest and the fuzzer generate the bytes and shrink them. Any byte string yields commands, and fewer or smaller
-//! bytes give fewer or simpler commands. A `Tape` consumes the bytes one by one. It knows the revisions and leases of
-//! the state, so that most commands are accepted.
+//! bytes give fewer or simpler commands. A `Tape` consumes the bytes one by one. The `Tape` also knows the revisions
+//! and leases of the state under test, so that the state accepts most of the commands.
 
 use crate::api::{Command, Cursor, Position, Proposal, RequestOrigin};
 use crate::types::{
@@ -204,7 +204,7 @@ impl<'bytes> Tape<'bytes> {
         Proposal { origin, command: self.command() }
     }
 
-    /// Generates a request id. It draws from few client ids and sequence numbers, so that many requests are retries.
+    /// Generates a request id from a small set of client ids and sequence numbers, so that many requests are retries.
     fn origin(&mut self) -> RequestOrigin {
         let client = self.below(self.clients.clamp(1, 3) as usize + 1) as u64;
         let sequence = 1 + self.below(6) as u64;

@@ -4,7 +4,7 @@
 
 use std::sync::{LockResult, PoisonError};
 
-/// The result of a call on a lock or a condition variable of the standard library.
+/// Extends the `LockResult` that the standard library's locks and condition variables return.
 pub(crate) trait IgnorePoison<T> {
     /// Returns the guard or the value, whether or not the lock is poisoned.
     fn ignore_poison(self) -> T;

@@ -45,8 +45,8 @@ impl std::fmt::Debug for View {
 }
 
 impl View {
-    /// Opens a view of the version that `newest` returns, or of a later one. If there are too many views, the fault has
-    /// [`Reason::TooManyRequests`] and does not mean damage.
+    /// Opens a view of the version that `newest` returns, or of a later version. If too many views are open, fails with
+    /// [`Reason::TooManyRequests`], which does not mean that the data is damaged.
     pub(crate) fn open(
         mut newest: impl FnMut() -> Result<Arc<StateVersion>, Fault>,
     ) -> Result<Self, Fault> {
@@ -98,7 +98,7 @@ impl View {
         self.head().applied
     }
 
-    /// The members of the group, and the log entry that contained them.
+    /// The encoded membership of the group, and the position of the log entry that set it.
     pub(crate) fn membership(&self) -> Option<(LogPosition, Bytes)> {
         self.version.membership()
     }
@@ -162,7 +162,7 @@ impl View {
         self.reader().leases()
     }
 
-    /// The hash of the state.
+    /// The hash of the whole state, which members compare to detect that their states have diverged.
     pub(crate) fn hash(&self) -> u128 {
         self.head().state_hash()
     }
@@ -184,8 +184,8 @@ impl View {
     }
 }
 
-/// Carries out a read-only transaction on the version that `newest` returns, or on a later one. A read of a single key
-/// often needs no access to the tables.
+/// Runs a read-only transaction on the version that `newest` returns, or on a later version. A read of a single key is
+/// answered from memory if possible, without opening an LMDB transaction.
 pub(crate) fn read(
     mut newest: impl FnMut() -> Result<Arc<StateVersion>, Fault>,
     txn: &TxnOp,
@@ -196,7 +196,7 @@ pub(crate) fn read(
     }
 }
 
-/// The `Get` of a transaction that has no conditions and only reads the current value of one key.
+/// If `txn` has no conditions and only reads the current value of one key, returns that `Get` operation.
 fn single_get(txn: &TxnOp) -> Option<&GetOp> {
     match (&txn.when[..], &txn.then[..]) {
         ([], [Op(OpKind::Get(get))]) if get.at.is_none() => Some(get),
@@ -215,7 +215,7 @@ impl StateVersion {
         Some(TxnOutcome { succeeded: true, revision: self.revision(), results })
     }
 
-    /// The tables of this version.
+    /// The LMDB tables that hold the flushed data of this version.
     pub(crate) fn store(&self) -> Store {
         self.store.clone()
     }
@@ -230,7 +230,7 @@ impl StateVersion {
         self.head.compact_revision
     }
 
-    /// The members of the group, and the log entry that contained them.
+    /// The encoded membership of the group, and the position of the log entry that set it.
     pub(crate) fn membership(&self) -> Option<(LogPosition, Bytes)> {
         self.membership.as_ref().map(|row| (row.position, row.members.clone()))
     }
@@ -240,7 +240,7 @@ impl StateVersion {
         self.memtables().bytes() as u64
     }
 
-    /// The format level of the group: which log entries, rows and messages its members may use.
+    /// The group's format level: a number that says which formats of log entries, rows and messages members may use.
     pub(crate) fn level(&self) -> Level {
         self.head.level
     }
@@ -250,8 +250,8 @@ impl StateVersion {
         self.head.is_short_of_room
     }
 
-    /// Whether there is history that must be compacted once it is old enough. Its age is counted in `HistoryTick`
-    /// commands, which the leader proposes at regular intervals while this is true.
+    /// Whether there is history that must be compacted once it is old enough. The age of history is counted in
+    /// `HistoryTick` commands, which the leader proposes at regular intervals while this function returns `true`.
     pub(crate) fn has_aging_history(&self) -> bool {
         let Head { revision, compact_revision, history_ticks, .. } = &self.head;
         let is_compacted = compact_revision == revision && history_ticks.are_all(*revision);
@@ -280,7 +280,7 @@ impl StateVersion {
         self.head.applied
     }
 
-    /// The hash of the state.
+    /// The hash of the whole state, which members compare to detect that their states have diverged.
     pub(crate) fn hash(&self) -> u128 {
         self.head.state_hash()
     }

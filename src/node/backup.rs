@@ -7,8 +7,8 @@
 //!                                └─▶  Backup::restore(file, folder)  on each founder  ─▶  Node::builder(folder).form(…)
 //! ```
 //!
-//! Disks are never read on the caller's executor. A node reads on its own runtime. `from_folder`, `inspect` and
-//! `restore` start a thread of their own, and so work with any executor.
+//! The disk is never read on the caller's executor. `Node::backup` reads on the node's own runtime. `from_folder`,
+//! `inspect` and `restore` each start their own thread, so they work with any executor.
 
 use super::{Node, map_size, unless_failed};
 use crate::error::{Error, Fault, Result};
@@ -51,7 +51,7 @@ impl Node {
     /// # Errors
     ///
     /// - If `writer` fails. Its error is the source of the returned error.
-    /// - If the writer takes more than a minute for half a mebibyte.
+    /// - If `writer` takes more than a minute to accept one chunk of half a mebibyte.
     /// - If the state's file has grown by a quarter of the free disk space since the backup began.
     /// - If this member has failed, or fails now.
     /// - [`ErrorKind::Overloaded`](crate::ErrorKind::Overloaded) if a thousand read transactions are already open on
@@ -110,7 +110,7 @@ impl Node {
         patience: Duration,
         writing: impl Future<Output = io::Result<()>>,
     ) -> Result<()> {
-        // The timer runs on the node's runtime, because the caller's executor may have none.
+        // Run the timer on the node's runtime, because the caller's executor may not support tokio's timers.
         let late = self.runtime.run(async move {
             sleep(patience).await;
             Ok(())
@@ -173,11 +173,11 @@ fn not_written(error: io::Error) -> Error {
 pub struct Backup;
 
 impl Backup {
-    /// The default distance between the last revision in the backup and the first one of the new group.
+    /// The default gap between the last revision in the backup and the first revision of the new group.
     ///
-    /// The distance has to be larger than the number of revisions that the old group has made since the backup.
-    /// Otherwise a watch position or fencing token of the old group could be confused with one of the new group. A
-    /// billion is enough for a thousand writes a second for eleven days.
+    /// The gap has to be larger than the number of revisions that the old group has created since the backup. Otherwise
+    /// a watch position or fencing token from the old group could be mistaken for one from the new group. A billion is
+    /// enough for a thousand writes a second for eleven days.
     ///
     /// ```
     /// assert_eq!(quorate::Backup::REVISION_BUMP, 1_000_000_000);
@@ -188,9 +188,9 @@ impl Backup {
     /// group that has lost its majority for good. It needs no network, and no option of the member except its
     /// [`log_dir`](crate::NodeBuilder::log_dir), if it has one.
     ///
-    /// The backup has every write in the member's log, also those that the member does not know to be committed: the
-    /// lost leader may have acknowledged them. So a write whose [outcome was unknown](Error::may_have_applied) can take
-    /// effect in the new group.
+    /// The backup contains every write in the member's log, including writes that the member does not know to be
+    /// committed, because the lost leader may have acknowledged them. So a write whose [outcome was
+    /// unknown](Error::may_have_applied) can take effect in the new group.
     ///
     /// The member can still start in its old group afterwards, because the uncommitted writes are not applied to its
     /// own state. They are applied to a temporary copy in the data folder, which can need as much disk space as the
@@ -304,13 +304,13 @@ impl Backup {
     /// The folder must not contain data of a member. It is created if it does not exist. Other files in it, such as the
     /// `lost+found` of a new volume, stay as they are.
     ///
-    /// When this returns, the restored data survives a loss of power. If it is interrupted before that, no node starts
-    /// on the folder, and you can restore into it again.
+    /// When this call returns, the restored data survives a loss of power. If the restore is interrupted, a node
+    /// refuses to start on the folder, and you can restore into the same folder again.
     ///
     /// # Errors
     ///
-    /// - [`Reason::FolderNotEmpty`](crate::Reason::FolderNotEmpty) if the folder has data of a member. The text names
-    ///   the file.
+    /// - [`Reason::FolderNotEmpty`](crate::Reason::FolderNotEmpty) if the folder contains a member's data. The error
+    ///   message names the file.
     /// - [`Reason::BackupDamaged`](crate::Reason::BackupDamaged) or
     ///   [`Reason::UnreadableFormat`](crate::Reason::UnreadableFormat), as for [`inspect`](Self::inspect).
     /// - [`Reason::AlreadyOpen`](crate::Reason::AlreadyOpen) if a node or another restore uses the folder.
@@ -343,8 +343,8 @@ impl Backup {
         Self::restore_with(path, folder, Self::REVISION_BUMP).await
     }
 
-    /// Like [`restore`](Self::restore), with `bump` as the distance between the old and new revisions. `bump` has to be
-    /// the same on all founders, and at least 1.
+    /// Like [`restore`](Self::restore), but the new group's revisions begin `bump` above those of the backup. `bump`
+    /// has to be the same on all founders, and at least 1.
     ///
     /// # Errors
     ///

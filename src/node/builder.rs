@@ -76,8 +76,8 @@ pub struct NodeBuilder {
 }
 
 impl Node {
-    /// Sets options for a node with its data in the folder `data_dir`. A folder holds one member, and stores its
-    /// identity: a node that is started again on the same folder is the same member.
+    /// Returns a builder for a node that keeps its data in the folder `data_dir`. A folder holds one member, and stores
+    /// its identity: a node that is restarted on the same folder is the same member.
     ///
     /// ```
     /// use quorate::Node;
@@ -144,8 +144,8 @@ impl NodeBuilder {
         self
     }
 
-    /// The address at which other members reach this node, if it is not the one on which it listens. It has to name one
-    /// address and port: `0.0.0.0` and port 0 are refused.
+    /// The address at which other members reach this node, if it differs from the `listen` address. It must be a
+    /// specific host and port: `0.0.0.0` and port 0 are refused.
     ///
     /// ```
     /// // The port is mapped: the node listens on one address, and the others connect to another.
@@ -185,8 +185,8 @@ impl NodeBuilder {
         self
     }
 
-    /// The name of the group. Nodes with different names refuse each other, for example when two groups were given the
-    /// same addresses by mistake.
+    /// The name of the group. Nodes with different group names refuse to work together, which protects two groups that
+    /// were given the same addresses by mistake.
     pub fn group_name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
         self
@@ -214,8 +214,8 @@ impl NodeBuilder {
         self
     }
 
-    /// The number of entries after which the log is compacted: 20,000 by default. Half as many entries are kept, so
-    /// that a member that was away for a short time can catch up from the log.
+    /// The number of new entries after which the log is compacted: 20,000 by default. A compaction keeps half that
+    /// number of entries, so that a member that was briefly down can catch up from the log.
     pub fn snapshot_every(mut self, entries: u64) -> Self {
         self.retention.snapshot_every = entries;
         self.retention.kept = entries / 2;
@@ -234,8 +234,8 @@ impl NodeBuilder {
     /// The file of the sender's state grows while a transfer runs. So in two cases the sender aborts the transfer with
     /// a warning and [`Reason::TransferTooSlow`], and starts it again:
     ///
-    /// - If after ten minutes the transfer runs at less than an eighth of its share of the rate (concurrent transfers
-    ///   share the rate), the connection is too slow for the rate: lower the rate.
+    /// - If, after ten minutes, the transfer runs at less than an eighth of its allowed rate, the connection is too
+    ///   slow: lower the rate. (Concurrent transfers divide the rate among themselves.)
     /// - If the sender's file has grown by a quarter of the free space, the group writes too much during the transfer:
     ///   raise the rate, or give the file more space.
     ///
@@ -315,9 +315,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Lets the group end the [sessions](crate::Client::session) of a process two heartbeats after its port has begun
-    /// to refuse connections, and the sessions of a remote client that opts in soon after its connection has closed.
-    /// Set this on all members. The default is `false`.
+    /// Lets the group end [sessions](crate::Client::session) early if their process seems to have exited. A member's
+    /// sessions end two heartbeats after its port starts to refuse connections. A remote client's sessions end soon
+    /// after its connection closes, if the client opts in. Set this on all members. The default is `false`.
     ///
     /// **On some networks two processes can then hold one lock.** Read [Guarantees](crate::_docs::guarantees) first.
     ///
@@ -330,15 +330,15 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets a name for people to recognize this member by: see [`MemberProfile`]. It may change at each start, and has at
-    /// most 300 bytes.
+    /// Sets a human-readable name for this member: see [`MemberProfile`]. The name may change at each start, and is
+    /// limited to 300 bytes.
     pub fn display_name(mut self, name: impl Into<String>) -> Self {
         self.profile.name = name.into();
         self
     }
 
     /// Sets the addresses at which the application serves its own clients: see [`MemberProfile`]. They may change at
-    /// each start. There are at most 16, with at most 300 bytes each.
+    /// each start. The limit is 16 addresses of at most 300 bytes each.
     pub fn client_addresses<A: Into<String>>(
         mut self,
         addresses: impl IntoIterator<Item = A>,
@@ -414,9 +414,8 @@ impl NodeBuilder {
 
     /// Founds a group together with other nodes, or starts a member of that group again.
     ///
-    /// Pass the same addresses on every founder and at every start, that of this node included. The first start waits
-    /// until all founders are there. Later each founder starts without waiting, and the group works as soon as a
-    /// majority is there.
+    /// Pass the same addresses, including this node's own, on every founder and at every start. The first start waits
+    /// until all founders are running. Later starts do not wait, and the group works as soon as a majority is running.
     ///
     /// The addresses may also be in one string, separated by commas or spaces, as in an environment variable. Different
     /// spellings are recognized: `http://A:7401/` is `a:7401`, and `localhost` is 127.0.0.1.
@@ -432,13 +431,13 @@ impl NodeBuilder {
     /// - [`Reason::BadMembers`] if an address is in the list twice, or that of this node is missing.
     /// - [`Reason::FoundersDiffer`] if another founder has another list, or the group was founded with another one.
     ///   Also if not all founders have [restored](crate::Backup::restore) the same backup.
-    /// - [`Reason::IncarnationRefused`] if the group exists, and this folder is not the one with which the member has
-    ///   founded it. The votes of the member are lost with its data, so it must not come back under the same id.
+    /// - [`Reason::IncarnationRefused`] if the group exists, but this member founded it with a different data folder.
+    ///   A member that has lost its data has also lost its votes, so it must not come back under the same id.
     /// - [`Reason::Unreachable`], with the addresses, if the other founders do not answer within
-    ///   [`patience`](Self::patience). Also if this member needs the state of another one for repair, and none sends it
-    ///   in that time.
-    /// - [`Reason::Corrupt`] if the data in the folder is damaged. If only the state is damaged, the text says so, and
-    ///   the next start gets it from another member.
+    ///   [`patience`](Self::patience). Also if this member needs a copy of the state for a repair, and no other member
+    ///   sends a copy in that time.
+    /// - [`Reason::Corrupt`] if the data in the folder is damaged. If only the state is damaged, the error message says
+    ///   so, and the next start copies the state from another member.
     /// - If the folder is in use or has another format, or the node cannot listen on its address.
     ///
     /// # Cancel safety

@@ -40,7 +40,7 @@ impl Node {
         }
     }
 
-    /// Subscribes to the changes of the group, as this member sees them: of the leader, the members and the alarms.
+    /// Subscribes to changes of the group's leader, members and alarms, as this member sees them.
     ///
     /// The first events describe the current situation: a `LeaderFound` if a leader is known, and an `AlarmRaised` for
     /// each alarm. The stream ends after the node was shut down or dropped.

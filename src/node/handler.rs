@@ -25,7 +25,7 @@ use futures::future::{BoxFuture, ready};
 use std::sync::{Arc, OnceLock, RwLock};
 use std::task::{Context, Poll};
 
-/// The handler of a node's port. All clones share one phase.
+/// Handles the connections to a node's port. All clones share the same `Phase`.
 #[derive(Clone, Debug)]
 pub(super) struct NodeHandler {
     phase: Arc<RwLock<Phase>>,
@@ -100,8 +100,8 @@ impl Handler for NodeHandler {
                     }
                     status => status,
                 };
-                // Require the group's current data formats only from another member, which has to read all log entries
-                // and messages. A client may run an older version.
+                // Require support for the group's current data formats only from other members, which have to read all
+                // log entries and messages. A client may run an older version.
                 let callee = match preamble.kind {
                     ConnectionKind::Rpc => Endpoint::new(own.group, own.node),
                     ConnectionKind::Peer(_) => shared.level.endpoint(own),
@@ -158,8 +158,8 @@ impl Handler for NodeHandler {
     }
 }
 
-/// Handles the calls of one connection. The connection may have been made before the node served its group, so each
-/// call looks up the current phase.
+/// Handles the calls of one connection. The connection may have been opened before the node reached the phase
+/// `Serving`, so each call looks up the current phase.
 #[derive(Clone)]
 struct ConnectionService {
     handler: NodeHandler,
@@ -168,7 +168,7 @@ struct ConnectionService {
     /// Whether the caller has authenticated as a member, which some requests need.
     is_member: bool,
     end: SilentEnd,
-    /// Carries out the requests of this connection, and holds its watches. The first call in `Serving` creates it.
+    /// Runs this connection's requests and holds its watches. It is created by the first call in the phase `Serving`.
     gateway: Arc<OnceLock<Gateway>>,
 }
 

@@ -7,7 +7,7 @@
 //!       └─ data folder: LOCK · raft/ (log, vote, identity; or in `log_dir`) · state-000001/ · CURRENT
 //! ```
 //!
-//! With a runtime of its own a member still answers heartbeats while the application blocks its executor.
+//! A member has its own runtime, so it still answers heartbeats while the application blocks its own executor.
 //!
 //! [`Node::builder`] starts a node. The data folder holds the identity of the member, so a node that is started again
 //! on the same folder is the same member. [`Node::shutdown`] transfers the leadership, and ends all threads, tasks and
@@ -71,10 +71,10 @@ const THREADS_STAY_FOR: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// A member of a group, running inside this process.
 ///
-/// Dropping a node ends the sessions of its clients, so that other processes get their locks at once. If there are any,
-/// the destructor blocks until the group has confirmed that, for at most half a second. [`shutdown`](Self::shutdown)
-/// does the same without blocking. Prefer it on a runtime with one thread, where a task that holds a lock could not
-/// react to the loss until the destructor has returned.
+/// Dropping a node ends the sessions of its clients, so that other processes can take their locks at once. If there are
+/// sessions, the destructor blocks for up to half a second, until the group confirms that they have ended.
+/// [`shutdown`](Self::shutdown) does the same without blocking. Prefer `shutdown` on a single-threaded runtime, where a
+/// task that holds a lock cannot react to losing the lock until the destructor has returned.
 ///
 /// ```
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -108,16 +108,16 @@ struct RunningNode {
     server: Option<Server>,
     handler: NodeHandler,
     lock: Arc<FolderLock>,
-    /// The tasks that end sessions when their process exits: see [`sessions`]. One more task logs a long wait for the
-    /// first leader.
+    /// The background tasks that end sessions when their process exits (see [`sessions`]), and a task that logs a
+    /// warning if the node waits a long time for its first leader.
     session_tasks: JoinSet<()>,
 }
 
 impl Node {
-    /// A client that reaches this node without a socket.
+    /// Returns a client that calls this node directly, without a socket.
     ///
-    /// Its watches and sessions run on the node's own threads. After the end of the node its calls fail with
-    /// [`ErrorKind::Closed`](crate::ErrorKind::Closed).
+    /// The client's watches and sessions run on the node's own threads. After the node is shut down or dropped, the
+    /// client's calls fail with [`ErrorKind::Closed`](crate::ErrorKind::Closed).
     ///
     /// ```
     /// # #[tokio::main]
@@ -201,9 +201,9 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// - The cause, if the node fails meanwhile.
-    /// - If so many voters refuse this node that the rest are no majority, their error. For example, its folder belongs
-    ///   to another group, or its [`heartbeat`](NodeBuilder::heartbeat) is different.
+    /// - If the node fails during the wait, the cause of that failure.
+    /// - If so many voters refuse this node that the others cannot form a majority, the error that they return. Voters
+    ///   refuse a node whose folder belongs to another group, or whose [`heartbeat`](NodeBuilder::heartbeat) differs.
     ///
     /// The call has no time limit. If the group has lost its majority, the call waits until a majority is back. A
     /// member that is not ready five seconds after its start logs what it is waiting for.
@@ -256,9 +256,9 @@ impl Node {
     /// Completes when the node has failed, and returns the cause: its disk has failed, its data is damaged or was
     /// deleted, or its state [differs](Reason::StateDiffers) from that of the group.
     ///
-    /// A failed node takes no part in the group any more, while the application goes on. Shut the node down and start
-    /// it again. If its state was damaged or different, it then gets the state of another member first. If it fails
-    /// again, replace its folder, and let it join as a new member.
+    /// A failed node no longer takes part in the group, but the application keeps running. Shut the node down and
+    /// restart it. If its state was damaged or had diverged, the restart first copies the state from another member. If
+    /// the node fails again, replace its folder, and let it join as a new member.
     ///
     /// # Cancel safety
     ///
@@ -280,9 +280,9 @@ impl Node {
     /// Shuts the node down: finishes the writes that are under way, transfers the leadership to another member, and
     /// closes all sockets and files.
     ///
-    /// The shutdown first ends all sessions of this node's clients, and with them their locks and registrations. A
-    /// session that the application still holds is reported as lost, and its work has 100 ms to stop before another
-    /// process can take its locks. The shutdown stops waiting for the group if no release completes for ten heartbeats.
+    /// The shutdown first ends all sessions of this node's clients, which releases their locks and registrations. A
+    /// session that the application still holds is reported as lost, and work under its locks has 100 ms to stop before
+    /// another process can take them. If the releases make no progress for ten heartbeats, the shutdown stops waiting.
     ///
     /// # Errors
     ///
@@ -335,7 +335,7 @@ impl Node {
         done
     }
 
-    /// The state of this member, for a simulation.
+    /// Gives a simulation test access to the internal state of this member.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     #[must_use]
@@ -533,7 +533,7 @@ async fn unless_failed<T>(
     }
 }
 
-/// The folder of the Raft log.
+/// The folder of the Raft log inside the data folder `data`. It is used unless `log_dir` is set.
 fn log_folder(data: &Path) -> PathBuf {
     data.join("raft")
 }

@@ -13,7 +13,7 @@
 //! - An error names the option as the user has written it: as a variable, or as a field.
 //! - Reading refuses a wrong value and options that exclude each other. A missing option is refused only by `builder`
 //!   and `start`, because the program may set it after reading.
-//! - A comment or a variable that was left in a path never becomes a new folder (`leftovers.rs`).
+//! - A path that still contains a comment or an unexpanded variable never creates a new folder (`leftovers.rs`).
 //! - An option that asks for encryption is never ignored: if the program cannot encrypt, it gets an error.
 
 mod check;
@@ -33,9 +33,9 @@ use std::time::Duration;
 /// All options of a member, read from the environment or with serde. [Options](crate::_docs::options) has a table of
 /// them, and says how values are written.
 ///
-/// A field that is `None`, empty or `false` leaves the default of [`NodeBuilder`]. The environment variable for a field
-/// is `QUORATE_` followed by the field's name in upper case. With serde an unknown field is refused, and the format has
-/// to be self-describing, like JSON, TOML and YAML.
+/// If a field is `None`, empty or `false`, the default of [`NodeBuilder`] applies. The environment variable for a field
+/// is `QUORATE_` followed by the field's name in upper case. Deserialization rejects unknown fields, and needs a
+/// self-describing format such as JSON, TOML or YAML.
 ///
 /// ```
 /// # #[tokio::main]
@@ -71,7 +71,7 @@ pub struct NodeOptions {
     pub join: Vec<String>,
     /// The name of the group: [`NodeBuilder::group_name`].
     pub group_name: Option<String>,
-    /// The name of this member, for people: [`NodeBuilder::display_name`].
+    /// A human-readable name for this member: [`NodeBuilder::display_name`].
     pub display_name: Option<String>,
     /// The addresses at which this process serves the application's clients: [`NodeBuilder::client_addresses`].
     pub client_addresses: Vec<String>,
@@ -83,7 +83,7 @@ pub struct NodeOptions {
     pub cert: Option<PathBuf>,
     /// The PEM file of this member's private key.
     pub key: Option<PathBuf>,
-    /// The names that mark a certificate as that of a member, as for `Tls::member_names`.
+    /// The names that identify a certificate as a member's certificate, as for `Tls::member_names`.
     pub member_names: Vec<String>,
     /// Accepts clients without a certificate, as `Tls::anonymous_clients` does.
     pub anonymous_clients: bool,
@@ -114,8 +114,8 @@ pub struct NodeOptions {
     naming: Naming,
 }
 
-/// How error messages name an option. With `Some(prefix)` they name the environment variable with that prefix, and with
-/// `None` the field.
+/// How error messages refer to an option: with `Some(prefix)` by its environment variable, which has that prefix, and
+/// with `None` by its field name.
 #[derive(Clone, Debug, Default, Eq)]
 struct Naming(Option<String>);
 

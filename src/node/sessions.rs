@@ -7,12 +7,12 @@
 //! this node starts ─▶ revoke the leases of earlier processes on this folder
 //! ```
 //!
-//! Ending the earlier sessions is safe: this process holds the lock of the folder, so each earlier process on this
-//! folder has ended.
+//! It is safe to end the sessions of earlier processes: this process holds the lock on the data folder, so every
+//! earlier process that used the folder has exited.
 //!
-//! With `detect_exits(true)` the leader also ends the sessions of a process that only seems to have ended. To keep its
+//! With `detect_exits(true)` the leader also ends the sessions of a process that only seems to have exited. To keep its
 //! sessions, a running process connects to all members whenever the leader could suspect an exit: when the leader's
-//! last connection to it closes, when the leader changes, and when the leader is silent.
+//! last connection to this process closes, when the leader changes, and when the leader sends nothing.
 
 use super::Node;
 use crate::client::Client;
@@ -30,8 +30,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// The leader counts as silent after `SILENT_HALVES / 2` heartbeat intervals without a message, that is, after one and
-/// a half.
+/// How long the leader may send nothing before it counts as silent, in half heartbeat intervals (3 means 1.5
+/// intervals).
 const SILENT_HALVES: u32 = 3;
 /// The maximum number of revocations that are in flight at the same time.
 const REVOKED_AT_ONCE: usize = 64;
@@ -52,7 +52,7 @@ impl Node {
     /// For the destructor: ends the sessions of this node's clients, and blocks until the group has confirmed that. The
     /// wait is needed because the process may exit right after the destructor.
     pub(super) fn end_sessions_blocking(&self) {
-        // In a simulation the node has no threads of its own, which could do the work.
+        // In a simulation the node has no threads of its own, so nothing could end the sessions while this call blocks.
         let has_threads = self.runtime.own.is_some();
         if !has_threads || self.running.is_none() || !self.client_runtime.has_sessions_or_cleanups()
         {
@@ -81,9 +81,9 @@ async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle)
         let now = leadership.borrow_and_update().clone();
         one_has_left |= left.has_changed().unwrap_or(false);
         let has_leader_left = one_has_left && now.leader == Some(*left.borrow_and_update());
-        // Also give a sign of life if the leader is silent. The connection may have been reset on the leader's side
-        // only: the leader then suspects an exit, while this member sees no closed connection.
-        // If this member leads, do so when no majority answers it: the followers may have elected a new leader.
+        // Also connect to all members if the leader is silent. The connection may have been reset on the leader's side
+        // only: the leader then suspects an exit, while this member sees no closed connection. If this member is the
+        // leader, connect when no majority answers, because the followers may have elected a new leader.
         let silent_for = match now.is_me {
             true if bug(Bug::LeaderGivesNoSignOfLife) => Duration::ZERO,
             true => context.leader.unanswered_for(&context.raft),
@@ -120,7 +120,7 @@ fn connect_to_all(context: &Arc<MemberContext>, connections: &mut JoinSet<()>) {
     }
 }
 
-/// Revokes the leases of the sessions that earlier processes of this member have left.
+/// Revokes the leases of the sessions that earlier processes of this member have left behind. Retries temporary errors.
 async fn revoke_earlier_sessions(context: Arc<MemberContext>, client: Client) {
     while let Err(error) = try_to_revoke(&context, &client).await {
         if !error.is_retryable() {
@@ -132,8 +132,8 @@ async fn revoke_earlier_sessions(context: Arc<MemberContext>, client: Client) {
 }
 
 async fn try_to_revoke(context: &Arc<MemberContext>, client: &Client) -> Result<()> {
-    // Revoke the sessions in the local state at once, and the newest ones after catching up. A copy of this folder at
-    // another address revokes nothing, because a member forwards writes only after a leader has reached it.
+    // Revoke the sessions in the local state now, and the rest after catching up. A node on a copy of this folder at
+    // another address cannot revoke them, because a member forwards writes only after a leader has connected to it.
     let known = revoke_known(context, client).await?;
     let confirmed = context.read_index.confirm().await?;
     context.applied(confirmed.index).await?;
@@ -144,7 +144,7 @@ async fn try_to_revoke(context: &Arc<MemberContext>, client: &Client) -> Result<
     Ok(())
 }
 
-/// Revokes the sessions of earlier processes that are in this member's state. Returns how many still existed.
+/// Revokes the sessions of earlier processes that the local state lists. Returns how many of them were revoked.
 async fn revoke_known(context: &Arc<MemberContext>, client: &Client) -> Result<usize> {
     let state = Arc::clone(&context.state);
     let leases = run_blocking(move || state.view()?.leases()).await??;

@@ -1,4 +1,4 @@
-//! The start of a node: it opens its folder, finds its identity or founds or joins a group, and then serves.
+//! Starts a node: opens its data folder, reads its identity or else founds or joins a group, and begins to serve.
 
 use super::builder::{NodeBuilder, Start};
 use super::handler::NodeHandler;
@@ -86,7 +86,7 @@ impl NodeBuilder {
         })
     }
 
-    /// The end of the log message "the start waits for …", for the steps in which the node works on its own files.
+    /// The text that completes the log message "the start waits for …" while the node opens and checks its own files.
     fn own_files(&self) -> String {
         let log = self.log_dir.as_ref().map(|it| format!(" and {}", it.display()));
         format!(
@@ -218,8 +218,8 @@ impl NodeBuilder {
         let log = LogStore::open(&files, segment_bytes)?;
         log.hold(Arc::new((Arc::clone(lock), own_lock)))?;
         folders.count_start()?;
-        // Limit the log to an eighth of its own disk. The running member derives its limit only from the disk of the
-        // state, which may be larger.
+        // Limit the log to an eighth of the disk that holds the log folder. The limit that the running member computes
+        // considers only the disk that holds the state, which may be larger.
         if let Some(disk) = folders.log_dir().and_then(lmdb::disk_space) {
             self.retention.bytes = self.retention.bytes.min((disk.all / 8).max(2 * segment_bytes));
         }
@@ -285,7 +285,7 @@ impl NodeBuilder {
         Ok(Founders::of(founding, own))
     }
 
-    /// Finds the member id of this node: in the folder, or by founding the group.
+    /// Returns this member's identity. Reads it from the data folder, or founds the group if that has not happened yet.
     async fn identify(
         &self,
         bootstrap: &BootstrapState,

@@ -68,7 +68,7 @@ async fn a_start_on_a_failed_disk_returns_the_error() {
 }
 
 #[tokio::test]
-async fn a_failed_disk_is_reported_by_the_write_the_node_and_later_calls() {
+async fn a_disk_failure_fails_the_current_write_the_node_and_all_later_writes() {
     let folder = tempfile::tempdir().unwrap();
     let node = solo(folder.path()).await.unwrap();
     let client = node.client();
@@ -78,7 +78,7 @@ async fn a_failed_disk_is_reported_by_the_write_the_node_and_later_calls() {
     assert!(error.may_have_applied(), "it was in the log: {error:?}");
     let cause = timeout(LONG, node.failed()).await.expect("it hangs");
     assert!(is_the_disk(&cause), "{cause:?}");
-    // Later writes report the failure as soon as the log accepts no entries any more.
+    // Once the log stops accepting entries, writes must fail with the disk error and be known not to have applied.
     let refused = async {
         loop {
             let error = client.put("k", "surely not").timeout(LONG / 2).await.unwrap_err();
@@ -92,7 +92,7 @@ async fn a_failed_disk_is_reported_by_the_write_the_node_and_later_calls() {
     assert!(is_the_disk(&node.ready().await.unwrap_err()));
 }
 
-/// One id per client would exhaust the group's limited client ids if a program made a client for each request.
+/// The group stores a limited number of client ids. A program that creates a client per request must not use them up.
 #[tokio::test]
 async fn all_clients_of_a_node_share_one_client_id() {
     let folder = tempfile::tempdir().unwrap();
@@ -137,7 +137,7 @@ async fn a_panic_in_openraft_is_reported_as_the_cause_of_the_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ready_fails_when_the_disk_fails_instead_of_waiting() {
+async fn a_pending_call_to_ready_returns_an_error_when_the_disk_fails() {
     let folder = tempfile::tempdir().unwrap();
     let nodes = three(folder.path(), |builder| builder.heartbeat(HEARTBEAT * 2)).await;
     let disk = |index: usize| disk(&folder.path().join(index.to_string()));
@@ -182,9 +182,9 @@ async fn a_watch_from_before_an_acknowledged_compaction_fails_as_compacted() {
     }
 }
 
-/// The shutdown revokes the leases in several calls. It must keep waiting as long as each call completes within
-/// `patience`, the time after which it gives up without progress. The test slows the disk so that one call takes less
-/// than `patience`, but all together take longer.
+/// The shutdown revokes the leases in several calls, and gives up only if no call completes within the timeout
+/// `patience`. The test slows the disk so that each call takes less than `patience`, but all calls together take
+/// longer.
 #[tokio::test]
 async fn a_shutdown_revokes_the_leases_of_dropped_sessions() {
     let folder = tempfile::tempdir().unwrap();
@@ -206,7 +206,7 @@ async fn a_shutdown_revokes_the_leases_of_dropped_sessions() {
 }
 
 #[tokio::test]
-async fn a_dropped_shutdown_releases_the_folder_although_clients_remain() {
+async fn a_cancelled_shutdown_unlocks_the_data_folder_although_a_client_still_exists() {
     let folder = tempfile::tempdir().unwrap();
     let node = solo(folder.path()).await.unwrap();
     let client = node.client();
@@ -231,7 +231,7 @@ async fn a_dropped_shutdown_releases_the_folder_although_clients_remain() {
 }
 
 #[tokio::test]
-async fn the_largest_durations_mean_no_time_limit() {
+async fn a_node_starts_and_joins_with_the_maximum_timeout_and_snapshot_interval() {
     let folder = tempfile::tempdir().unwrap();
     let never = || Node::builder(folder.path()).heartbeat(HEARTBEAT).snapshot_every(u64::MAX);
     let node = never().patience(Duration::MAX).solo().await.unwrap();
@@ -294,7 +294,7 @@ async fn a_log_of_few_large_entries_is_compacted_when_it_exceeds_its_size_limit(
     node.shutdown().await.unwrap();
 }
 
-/// Covers both limits of history: its age, and its number of revisions.
+/// Tests both ways to limit history: by age, and by number of revisions.
 #[tokio::test]
 async fn old_history_is_compacted_automatically() {
     let second = Duration::from_secs(1);
@@ -357,7 +357,7 @@ async fn all_keys_of_expired_leases_are_deleted_even_if_that_takes_several_log_e
     let listed = client.lease_list().without_keys().await.unwrap();
     assert!(listed.len() == 4 && listed.iter().all(|lease| lease.keys.is_empty()));
     node.shutdown().await.unwrap();
-    // A new leader gives all leases their full time, so they expire together.
+    // After the restart the leader resets each lease to its full time to live, so all leases expire together.
     let node = solo(folder.path()).await.unwrap();
     let client = node.client();
     let all_gone = async {
@@ -465,9 +465,9 @@ async fn a_node_is_not_refused_because_an_uncommitted_membership_gives_its_id_to
     assert_eq!(PeerServer::new(shared).hello(&hello), crate::wire::PreambleStatus::Ok);
 }
 
-/// A write may examine a limited number of keys, so the write that adds a waiter must not read the whole queue.
+/// A write may scan only a limited number of keys, so adding a waiter to a lock must not read the whole wait queue.
 #[tokio::test]
-async fn a_lock_with_twenty_thousand_waiters_accepts_another() {
+async fn a_lock_with_twenty_thousand_waiters_accepts_one_more_waiter() {
     let folder = tempfile::tempdir().unwrap();
     let node = solo(folder.path()).await.unwrap();
     let client = node.client();
@@ -486,9 +486,9 @@ async fn a_lock_with_twenty_thousand_waiters_accepts_another() {
 }
 
 /// While openraft's core task waits for the disk, a timer keeps sending ticks to the core's bounded notification
-/// channel. The ticks must not fill it: the core also sends to this channel, and would then block for ever.
+/// channel. The ticks must not fill the channel, because the core also sends to it and would then deadlock.
 #[tokio::test]
-async fn a_member_recovers_after_its_disk_stalled_for_long() {
+async fn a_follower_catches_up_after_a_long_disk_stall_during_a_leader_change() {
     let folder = tempfile::tempdir().unwrap();
     let hasty = |mut builder: NodeBuilder| {
         builder.retention.notifications = 400;

@@ -18,7 +18,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// A thread that logs what the start is waiting for. Dropping this value ends the thread.
 pub(super) struct StartReporter {
-    /// Nothing is sent. The thread ends when the channel closes.
+    /// Nothing is ever sent on this channel. Dropping the sender closes the channel, which ends the thread.
     _running: mpsc::Sender<()>,
 }
 
@@ -42,8 +42,8 @@ impl StartReporter {
     }
 }
 
-/// Logs what a started member is waiting for, until it has caught up with a leader for the first time. The member logs
-/// later outages separately, with a rate limit.
+/// Logs what a started member is waiting for, until it has caught up with a leader for the first time. Later outages
+/// are logged elsewhere, with a rate limit.
 pub(super) async fn report_until_ready(context: Arc<MemberContext>) {
     let (mut pause, mut waited) = (SILENCE_MAX, Duration::ZERO);
     loop {

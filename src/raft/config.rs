@@ -7,7 +7,7 @@ use crate::fault::{Bug, bug};
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use std::time::Duration;
 
-/// Sets how fast the group detects the loss of its leader.
+/// The heartbeat interval, and the timeouts that are derived from it. They decide how fast a lost leader is detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Timing {
     pub(crate) heartbeat: Duration,
@@ -52,7 +52,7 @@ impl Timing {
         self.heartbeat * 5
     }
 
-    /// How long a member waits in an operation that needs a leader. An election usually completes within this time.
+    /// The timeout for an operation that has to wait for a leader. An election usually completes within this time.
     pub(crate) fn patience(self) -> Duration {
         self.heartbeat * 10
     }
@@ -62,8 +62,8 @@ impl Timing {
         self.patience() * 3 / 2
     }
 
-    /// The minimum time to live of a session. It is lower than `ttl_floor`, because a session tells its holder when it
-    /// is lost. The holder gives it up 100 ms early, and the 300 ms minimum leaves time for a renewal.
+    /// The minimum time to live of a session, a lease that its client keeps renewing. It is below `ttl_floor` because a
+    /// client treats its session as lost 100 ms before it expires. The 300 ms minimum leaves time to renew before that.
     pub(crate) fn session_ttl_floor(self) -> Duration {
         (self.heartbeat * 5).max(Duration::from_millis(300))
     }
@@ -114,8 +114,8 @@ impl Default for Quota {
 impl Quota {
     const MIN: u64 = 1 << 20;
 
-    /// The bytes of the database that are reserved beyond the quota: for writes that are under way when the quota is
-    /// reached, and for writes such as deletes that a full database still accepts.
+    /// The bytes of the database that are reserved beyond the quota: for writes that are in flight when the quota is
+    /// reached, and for writes that a full database still accepts, such as deletes.
     const SPARE: u64 = 256 << 20;
 
     /// Lowers the quota so that it leaves a reserve in a database of at most `map_bytes`. The reserve is a quarter of
@@ -157,7 +157,7 @@ impl Default for Retention {
 }
 
 impl Retention {
-    /// The size of a log file: about as much as is written between two purges, because only whole files can be removed.
+    /// The size of one log file. A purge removes only whole files, so a file holds about the data between two purges.
     pub(crate) fn segment_bytes(self) -> u64 {
         self.snapshot_every.saturating_mul(1024).min(16 << 20)
     }
@@ -174,15 +174,15 @@ pub(crate) fn config(timing: Timing, retention: Retention) -> Config {
         // Without pre-vote, a member that returns after a network partition has a higher term, and forces a healthy
         // leader to step down.
         enable_pre_vote: Some(true),
-        // Must stay off, or a restarted leader would continue its term. If it had replicated entries that had not
-        // reached its own disk, it could give their log ids to new entries. Followers compare only ids, so the members'
-        // logs would differ undetected.
+        // Leader restore must stay off, or a restarted leader would continue its old term. If it had replicated entries
+        // that had not reached its own disk, it could reuse their log ids for new entries. Followers compare only log
+        // ids, so the members' logs would diverge undetected.
         enable_leader_restore: Some(bug(Bug::LeaderRestore)),
         // Make a leader that has lost its quorum pause its heartbeats. It may still reach some followers, and its
         // heartbeats would keep them from voting for another candidate, which could block elections for ever.
         quorum_loss_probe_interval: Some(2 * millis(timing.election_max())),
-        // This limits only the number of entries in a message. The log limits their bytes when it reads them for
-        // replication.
+        // This option limits only the number of entries in a message. Their total size is limited by the log store,
+        // when it reads the entries for replication.
         max_payload_entries: 2048,
         max_append_entries: Some(4096),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(retention.snapshot_every),
@@ -193,7 +193,7 @@ pub(crate) fn config(timing: Timing, retention: Retention) -> Config {
         api_channel_size: Some(8192),
         notification_channel_size: Some(retention.notifications),
         // Retry replication after at most one heartbeat or 200 ms, whichever is longer. A restarted follower must catch
-        // up soon, because only then can it end the newest sessions of its earlier process.
+        // up soon: only then does it see all sessions that its previous process opened, and can revoke their leases.
         backoff: format!("50ms 100ms ...{}ms", millis(timing.heartbeat).max(200)),
         removed_leader_step_down: StepDownPolicy::After(500),
         // A follower whose log is shorter than what it has acknowledged has lost data, and must not be trusted.

@@ -1,5 +1,5 @@
-//! The context of a running member: its [`Replica`], and the state of each subsystem. Only code that needs all
-//! subsystems gets it: the handlers of requests and messages, and the reports of status and health.
+//! The context of a running member: its [`Replica`], and the state of each subsystem. The context is passed only to
+//! code that needs all subsystems: the request and message handlers, and the status and health reports.
 
 use super::backup::client_backups::ClientBackups;
 use super::exits::connections::ClientExits;
@@ -45,7 +45,7 @@ impl Deref for MemberContext {
 }
 
 impl MemberContext {
-    /// The error with which voters refuse this member (such as a wrong group), if the other voters are no majority.
+    /// If so many voters refuse this member (e.g. for a wrong group id) that the rest are not a majority, their error.
     pub(crate) fn refused(&self) -> Option<Error> {
         self.refusals.by_too_many(&self.membership().voter_ids().collect())
     }

@@ -1,7 +1,7 @@
 //! The encoding of everything that openraft gives quorate to store or send.
 //!
-//! The structs of openraft change between its versions, so they are never written as they are. Each record here begins
-//! with a version, and tests with fixed bytes fail if its layout changes.
+//! openraft's structs change between its versions, so they are never serialized directly. Each record defined here
+//! begins with a version byte, and tests that compare with fixed bytes fail if its layout changes.
 //!
 //! ```text
 //! log id      term u64 | node u64 | index u64
@@ -337,7 +337,7 @@ mod tests {
 
     #[test]
     fn a_membership_with_an_unknown_voter_is_malformed() {
-        // The membership has a voter that is not a member.
+        // The bytes encode the voter set {1}, followed by an empty list of members.
         let bytes = [&[1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1][..], &[0, 0, 0, 0]];
         assert!(Membership::from_bytes(bytes.concat().into()).is_err());
     }
@@ -355,7 +355,7 @@ mod tests {
     /// If a set of voters were empty, every set of members would count as its majority, and a single member could
     /// decide alone.
     #[test]
-    fn a_membership_without_voters_is_malformed_unless_it_is_empty() {
+    fn a_membership_with_members_but_a_missing_or_empty_voter_set_is_malformed() {
         assert!(Membership::from_bytes(membership_of(&[&[1]])).is_ok());
         let without: [&[&[u64]]; 4] = [&[], &[&[]], &[&[1], &[]], &[&[], &[1]]];
         for configs in without {

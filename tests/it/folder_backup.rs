@@ -76,7 +76,7 @@ fn a_member_that_was_shut_down_is_backed_up_without_a_tokio_runtime() {
 /// The leader has a write that no other member has. The backup contains it. But the old group goes on without the
 /// write, and the member whose folder was backed up follows.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_uncommitted_write_is_in_the_backup_and_not_in_the_old_group() {
+async fn a_folder_backup_includes_an_uncommitted_write_that_the_old_group_later_discards() {
     let (mut group, folder) = (Nodes::start_steady(3).await, tempfile::tempdir().unwrap());
     group.client(0).put("committed", "").await.unwrap();
     // A second election can follow the first one of a group, so ask for the leader before each step.
@@ -108,7 +108,7 @@ async fn an_uncommitted_write_is_in_the_backup_and_not_in_the_old_group() {
 }
 
 #[tokio::test]
-async fn a_path_without_a_member_is_refused_and_nothing_is_created() {
+async fn the_backup_of_a_folder_without_member_data_is_refused_and_creates_no_files() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name);
     builder(&at("data")).log_dir(at("log")).solo().await.unwrap().shutdown().await.unwrap();
@@ -192,7 +192,7 @@ async fn a_folder_backup_is_refused_if_entries_between_the_state_and_the_log_are
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_or_cancelled_backup_leaves_no_copy_and_frees_the_folder() {
+async fn a_failed_or_cancelled_backup_deletes_its_temporary_copy_and_unlocks_the_folder() {
     let folder = tempfile::tempdir().unwrap();
     let expected = with_tables_behind(folder.path(), 3).await;
     let (writer, reader) = tokio::io::duplex(64);

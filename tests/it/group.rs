@@ -296,7 +296,7 @@ async fn a_minority_refuses_writes_and_linearizable_reads() {
 /// If the process of a lock holder ends, the next client gets the lock with a higher token, and guarded writes of the
 /// old holder fail.
 #[tokio::test(flavor = "multi_thread")]
-async fn guarded_writes_of_a_crashed_lock_holder_fail() {
+async fn a_write_conditional_on_holding_a_lock_fails_after_the_holder_has_crashed() {
     let mut group = Nodes::start(3).await;
     let holder = group.leader().await;
     let waiter = (holder + 1) % 3;
@@ -343,7 +343,7 @@ async fn a_shutdown_does_not_wait_for_remote_watches() {
 /// A new leader renews all leases at once, so they all expire at the same time. They are deleted in batches
 /// with their keys, the leader keeps its leadership, and other writes go on.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_stays_when_thousands_of_leases_expire_at_once() {
+async fn the_leader_keeps_its_leadership_when_thousands_of_leases_expire_at_once() {
     let count = if is_thorough() { 10_000 } else { 2000 };
     let mut group = Nodes::start_steady(3).await;
     let client = group.client(0);

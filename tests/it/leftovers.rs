@@ -70,7 +70,7 @@ fn a_name_or_address_option_with_a_comment_or_unexpanded_variable_is_refused() {
 }
 
 #[tokio::test]
-async fn a_folder_with_a_comment_or_variable_in_its_name_opens_only_if_it_holds_a_member() {
+async fn a_path_with_a_comment_or_unexpanded_variable_is_accepted_only_if_it_holds_a_member() {
     let folder = tempfile::tempdir().unwrap();
     let [data, log, restored] = ["data # SSD", "$LOG", "$NEW"].map(|it| folder.path().join(it));
     let mut options = read(&[("SOLO", "true"), ("GROUP_NAME", "jobs # live")]).unwrap();
@@ -100,7 +100,7 @@ async fn a_folder_with_a_comment_or_variable_in_its_name_opens_only_if_it_holds_
 }
 
 #[test]
-fn an_ambiguous_off_or_never_is_refused_and_the_error_says_how_to_write_each_meaning() {
+fn an_option_set_to_off_or_never_is_refused_with_advice_if_the_word_is_ambiguous() {
     for word in ["off", "never", "\"Never\"\r"] {
         let spellings = ["ambiguous", "QUORATE_KEEP_ALL_HISTORY", "QUORATE_KEEP_REVISIONS"];
         bad_option(read(&[("KEEP_HISTORY", word)]), &spellings);

@@ -205,7 +205,7 @@ fn a_client_works_on_any_executor() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shutdown_finishes_the_writes_that_wait_for_a_batch() {
+async fn a_shutdown_completes_the_writes_that_the_client_has_queued_for_batching() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::builder(folder.path()).solo().await.unwrap();
     let client = node.client();

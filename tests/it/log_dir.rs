@@ -153,7 +153,7 @@ async fn a_restart_with_log_dir_omitted_added_or_changed_is_refused() {
 }
 
 #[tokio::test]
-async fn a_volume_that_is_not_mounted_or_was_wiped_is_refused() {
+async fn a_start_is_refused_if_the_log_volume_or_data_volume_is_unmounted_or_wiped() {
     let disk = Disk::with_member().await;
     for (volume, text) in
         [("log", "mount the volume of the log"), ("data", "mount the volume of the data")]
@@ -190,7 +190,7 @@ async fn a_log_dir_that_holds_the_log_or_data_of_another_member_is_refused() {
 }
 
 #[tokio::test]
-async fn of_two_new_members_with_one_log_folder_only_one_starts() {
+async fn only_one_of_two_new_members_starts_if_both_use_the_same_log_folder() {
     let disk = Disk::new();
     let started = join_all(["a", "b"].map(|data| disk.start(data, Some("log")))).await;
     assert_eq!(started.iter().flatten().count(), 1, "{started:?}");
@@ -235,7 +235,7 @@ async fn a_restored_data_folder_needs_an_empty_log_folder() {
 }
 
 #[tokio::test]
-async fn data_and_log_folders_start_at_new_paths_but_an_older_copy_of_either_is_refused() {
+async fn a_member_starts_from_relocated_data_and_log_folders_but_not_from_an_outdated_copy() {
     let disk = Disk::with_member().await;
     disk.copy("log", "log-2");
     disk.copy("data", "data-2");
@@ -246,7 +246,7 @@ async fn data_and_log_folders_start_at_new_paths_but_an_older_copy_of_either_is_
 }
 
 #[tokio::test]
-async fn a_member_starts_although_its_start_count_was_not_updated_in_both_folders() {
+async fn a_member_starts_even_if_updating_the_start_counter_in_its_log_link_files_fails() {
     let disk = Disk::with_member().await;
     disk.copy("data/raft", "before");
     for run in 2..=3 {
@@ -277,7 +277,7 @@ async fn the_log_moves_to_a_log_folder_then_to_another_and_back_to_the_data_fold
 }
 
 #[tokio::test]
-async fn a_move_that_could_lose_the_log_is_refused() {
+async fn moving_the_log_to_another_folder_is_refused_if_the_log_could_be_lost() {
     let disk = Disk::with_member().await;
     disk.run("inside", None, 1).await;
     disk.rename("inside/raft", "inside/raft.moved");

@@ -1,4 +1,4 @@
-//! The checks of [`NodeOptions`] beyond the spelling of a value: ranges, options that exclude each other, and missing
+//! Validates [`NodeOptions`] after parsing: finds values out of range, options that exclude each other, and missing
 //! options. `NodeBuilder` makes most of these checks too, but its errors name its own methods. The errors here name the
 //! variable or field that the user has set.
 
@@ -61,7 +61,7 @@ impl NodeOptions {
         Ok(())
     }
 
-    /// Checks that `solo`, `form` or `join` is set, and that the last two have an address that others can connect to.
+    /// Checks that `solo`, `form` or `join` is set. `form` and `join` also need a reachable address.
     pub(super) fn check_start(&self) -> Result<()> {
         let [form, join, solo, advertise] =
             ["form", "join", "solo", "advertise"].map(|field| self.naming.of(field));

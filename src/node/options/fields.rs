@@ -28,7 +28,7 @@ macro_rules! fields {
 
         /// The value of an option, if it is set.
         pub(super) fn get(options: &NodeOptions, field: &str) -> Option<OptionValue> {
-            // The pattern has no `..`, so a new field does not compile without a row in the table.
+            // This pattern has no `..`, so adding a field without a row in the table causes a compile error.
             let NodeOptions { $($field,)* naming: _ } = options;
             match field {
                 $(stringify!($field) => values::$write($field.to_owned()),)*

@@ -1,10 +1,10 @@
-//! Finds *leftovers* in paths and names: text that a shell would have removed or replaced, but that another loader of
-//! variables keeps. `docker --env-file` keeps a comment after a value, and systemd keeps `$HOME`.
+//! Finds *leftovers* in paths and names: text that a shell would have removed or expanded, but that other tools leave
+//! in an environment variable. `docker --env-file` keeps a comment after a value, and systemd does not expand `$HOME`.
 //!
 //! A number or an address with a leftover does not parse. But any text is a valid path or name, so a member would start
 //! in a new, empty folder, or found a group under a name that can never be changed.
 //!
-//! The check runs before a start and not while the options are read, because a program may replace variables itself.
+//! The check runs before a start, not when the options are read, because the program may expand variables in between.
 //!
 //! Invariant: if a member's folders already exist, leftovers in their paths or in its names cause only a warning.
 
@@ -20,7 +20,7 @@ const OF_LOG_FOLDER: &[&str] = &["OWNER"];
 const UNSET: [&str; 8] = ["none", "null", "nil", "undefined", "<no value>", "off", "no", "false"];
 
 impl NodeOptions {
-    /// Refuses an option with a leftover. Only warns if the value may be in use already, as in an existing member.
+    /// Fails if an option contains a leftover. Only warns if the value may already be in use, as by an existing member.
     pub(super) fn check_leftovers(&self) -> Result<()> {
         let is_member = self.data_dir.as_ref().is_some_and(|it| has_any(it, OF_DATA_FOLDER));
         let has_log = self.log_dir.as_ref().is_some_and(|it| has_any(it, OF_LOG_FOLDER));
@@ -32,7 +32,7 @@ impl NodeOptions {
         for (field, file) in [("cacert", &self.cacert), ("cert", &self.cert), ("key", &self.key)] {
             self.report(field, file.as_deref().filter(|it| !it.exists()).and_then(in_path), false)?;
         }
-        // Only warn where the text may be intended: a joining node's group name, or a display name like `rack #2`.
+        // Only warn if the text may be intended: the name of an existing group, or a display name like `rack #2`.
         let is_named = is_member || !self.join.is_empty();
         self.report("group_name", self.group_name.as_deref().and_then(in_text), is_named)?;
         self.report("display_name", self.display_name.as_deref().and_then(in_text), true)?;
@@ -95,7 +95,7 @@ fn has_variable(text: &str) -> bool {
     let begins_name = |char: char| char.is_ascii_alphabetic() || char == '_';
     let follows_dollar =
         |rest: &str| rest.starts_with(|char| begins_name(char) || char == '{' || char == '(');
-    // The zone of an IPv6 address, as in `[fe80::1%eth0]`, is no variable.
+    // Do not mistake the zone of an IPv6 address, as in `[fe80::1%eth0]`, for a variable.
     let follows_percent = |rest: &str| {
         let after =
             rest.trim_start_matches(|char: char| begins_name(char) || char.is_ascii_digit());

@@ -6,14 +6,14 @@ use crate::node::{Node, NodeBuilder};
 use std::io;
 
 impl NodeOptions {
-    /// Returns a builder with all options except `solo`, `form` and `join`, for a program that chooses between these
-    /// itself.
+    /// Returns a builder with all options applied except `solo`, `form` and `join`. Use it if the program itself
+    /// decides how to start the node.
     ///
     /// # Errors
     ///
     /// [`Reason::BadOption`] if a value is not valid, two options exclude each other, or `data_dir` or one of the three
-    /// files of TLS is missing. Also if a path or a name has a comment or a variable in it, such as `$HOME/data`, unless
-    /// the folder already holds a member.
+    /// TLS files is not set. Also if a path or a name contains a comment or an unexpanded variable, such as
+    /// `$HOME/data`, unless the folder already holds a member.
     ///
     /// ```
     /// # #[tokio::main]
@@ -94,8 +94,8 @@ impl NodeOptions {
         started.map_err(|error| self.with_names(error))
     }
 
-    /// If the error is `PlaintextRefused`, adds which variables or fields to set. The error itself names only methods
-    /// of the builder.
+    /// If the error is `PlaintextRefused`, attaches a hint that says which variables or fields to set. The original
+    /// error names only methods of the builder.
     fn with_names(&self, error: Error) -> Error {
         if !matches!(error.reason(), Reason::PlaintextRefused { .. }) {
             return error;

@@ -1,4 +1,4 @@
-//! Reads the values of options as people write them, and writes them back in one spelling.
+//! Parses option values in the various spellings that people use, and formats them in one canonical spelling.
 //!
 //! A *reader* is a function that parses one kind of value. Its error is the rest of a sentence that begins with the
 //! name of the option, such as `is "abc", which is not a count: write a whole number, such as 20000`.
@@ -17,7 +17,7 @@ const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('�
 const NEVER: &str = "never";
 
 const SECOND: u128 = 1_000_000_000;
-/// The units of durations in nanoseconds, from the largest. The first spelling of each is the one that is written.
+/// The spellings of each time unit and its length in nanoseconds, largest unit first. Output uses the first spelling.
 const TIME_UNITS: [(&[&str], u128); 7] = [
     (&["d", "day", "days"], 86_400 * SECOND),
     (&["h", "hr", "hour", "hours"], 3600 * SECOND),
@@ -162,7 +162,7 @@ pub(super) fn names(value: &OptionValue) -> Result<Vec<String>, String> {
 pub(super) fn urls(value: &OptionValue) -> Result<Vec<String>, String> {
     let is_between = |char: char| char.is_whitespace() || is_quote(char) || ",;".contains(char);
     let text = value.text();
-    // Brackets around the whole text mark a list. An IPv6 address has its port after the closing bracket.
+    // Strip brackets only around the whole text, where they mark a list. An IPv6 address like `[::1]:80` keeps its own.
     let list = text.strip_prefix('[').and_then(|list| list.strip_suffix(']')).unwrap_or(&text);
     let urls: Vec<String> =
         list.split(is_between).filter(|url| !url.is_empty()).map(str::to_owned).collect();

@@ -20,9 +20,9 @@ const ADDED_WORDS: [&str; 10] =
 impl NodeOptions {
     /// Reads the variables of this process that begin with `QUORATE_`, such as `QUORATE_DATA_DIR`.
     ///
-    /// An empty variable counts as unset. An unknown name is no error, because Kubernetes and quorate's command-line
-    /// tool use variables with the same prefix. If it is nearly the name of an option, a warning is logged with
-    /// `tracing`, so install the subscriber first.
+    /// An empty variable counts as unset. An unknown name is not an error, because Kubernetes and quorate's
+    /// command-line tool use variables with the same prefix. If an unknown name looks like a misspelled option, a
+    /// warning is logged with `tracing`, so install the subscriber first.
     ///
     /// # Errors
     ///
@@ -39,8 +39,8 @@ impl NodeOptions {
         Self::from_vars(PREFIX, std::env::vars_os())
     }
 
-    /// Like [`from_env`](Self::from_env), but reads the pairs of name and value in `variables`, whose names begin with
-    /// `prefix`. The underscore at the end of the prefix may be left out. If a name occurs twice, the later value counts.
+    /// Like [`from_env`](Self::from_env), but reads those name-value pairs in `variables` whose names begin with
+    /// `prefix`. The prefix's trailing underscore is optional. If a name occurs twice, the later value is used.
     ///
     /// # Errors
     ///

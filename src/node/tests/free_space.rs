@@ -5,7 +5,7 @@ use crate::lmdb::DiskSpace;
 use futures::future::try_join_all;
 use tokio::io::AsyncReadExt;
 
-/// Makes the node believe that its disk has this many mebibytes left.
+/// Makes the node see only `mebibytes` MiB of free space on its disk.
 fn pretend(node: &Node, mebibytes: u64) {
     let space = DiskSpace { all: 1 << 40, left: mebibytes << 20 };
     *node.shared().state.pretended.lock().unwrap() = Some(space);
@@ -17,7 +17,7 @@ fn bytes_of_log(folder: &Path) -> u64 {
     files.filter_map(|file| file.metadata().ok()).map(|data| data.len()).sum()
 }
 
-/// Repeats a write until it is refused for lack of space if `refused` is set, and otherwise until it is accepted.
+/// Retries a write until it fails for lack of space (if `refused` is true) or succeeds (if `refused` is false).
 async fn until_it_is(client: &Client, refused: bool) {
     let put = async {
         loop {
@@ -138,7 +138,7 @@ pub(super) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     timeout(3 * LONG, waited).await.expect(what);
 }
 
-/// The log must not grow without limit for a member that is slow but answers. That member gets a snapshot instead.
+/// The log must not grow without limit for the sake of a slow but reachable follower. That follower gets a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_is_compacted_although_a_slow_member_needs_it() {
     let folder = tempfile::tempdir().unwrap();
@@ -173,7 +173,7 @@ async fn the_log_is_compacted_although_a_slow_member_needs_it() {
 
 /// A member without disk space for a snapshot must keep its state and vote, and catch up once it has space again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_space_for_a_snapshot_goes_on_with_its_old_state() {
+async fn a_member_without_disk_space_for_a_snapshot_keeps_running_and_catches_up_later() {
     let folder = tempfile::tempdir().unwrap();
     let nodes = three(folder.path(), |builder| builder.snapshot_every(50)).await;
     let away = nodes.iter().position(|node| !is_leader(node)).unwrap();
@@ -187,7 +187,7 @@ async fn a_member_without_space_for_a_snapshot_goes_on_with_its_old_state() {
     let last = leader.status().applied_index;
     until("the log is cut", || leader.shared().purged() > Some(20)).await;
     seam::of(&log).set(Disk::Works);
-    // The member must not fail during this wait, in which the leader offers it snapshots.
+    // During this wait the leader offers the member snapshots that do not fit on its disk. The member must not fail.
     let failed = timeout(HEARTBEAT * 20, nodes[away].failed()).await;
     assert!(failed.is_err(), "{failed:?}");
     assert!(nodes[away].status().applied_index < last);
@@ -239,7 +239,7 @@ async fn a_used_up_quota_stops_writes_until_there_is_space() {
     assert!(matches!(error.reason(), Reason::BadOption { .. }), "{error:?}");
 }
 
-/// The leader compacts history without an operator, and before its retention period has passed.
+/// When the quota is used up, the leader compacts history on its own, even if the retention period has not passed.
 #[tokio::test]
 async fn history_is_compacted_early_when_space_is_needed() {
     let folder = tempfile::tempdir().unwrap();
@@ -277,7 +277,7 @@ async fn history_is_compacted_automatically_although_the_application_compacts_to
     for revision in 2.. {
         assert!(revision < 500, "the rest stays");
         tokio::time::sleep(Duration::from_millis(20)).await;
-        // The call fails once the automatic compaction has overtaken the application's.
+        // The call fails once the automatic compaction has passed the revision that the application asks for.
         if client.compact(Revision::from(revision)).await.is_err() {
             break;
         }

@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 /// Sets the options of the member with the given index.
 type Options = dyn Fn(usize, NodeBuilder) -> NodeBuilder + Send + Sync;
 
-/// Members with folders and addresses of their own. Some may be stopped.
+/// A test group in which each member has its own folder and address. A stopped member is `None` in `nodes`.
 pub(super) struct Group {
     pub(super) folder: tempfile::TempDir,
     pub(super) addresses: Vec<String>,

@@ -19,8 +19,8 @@ impl Group {
         self.running().position(|node| !is_leader(node)).expect("not all of them lead")
     }
 
-    /// Stops a member, writes a key through another member, and applies a different value to the stopped member's state
-    /// at the same log index. Restarts the member afterwards.
+    /// Makes a member's state diverge: stops the member, writes a key through another member, applies a different value
+    /// to the stopped member's state at the same log index, and restarts the member.
     async fn make_state_differ(&mut self, index: usize) {
         self.stop(index).await;
         let other = self.node((index + 1) % self.nodes.len());
@@ -56,7 +56,7 @@ async fn write(client: Client, stop: Arc<AtomicBool>, written: Arc<AtomicU64>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_with_a_different_state_stops_and_is_repaired_from_another() {
+async fn a_member_with_a_diverged_state_fails_and_copies_a_healthy_state_on_restart() {
     let mut group = start(3).await;
     // Write a large value, so that the repair has to transfer the state in several chunks.
     group.node(0).client().put("large", "v".repeat(900 << 10)).await.unwrap();
@@ -154,7 +154,7 @@ async fn a_client_whose_id_has_expired_registers_again_when_writing_through_a_fo
     group.shutdown().await;
 }
 
-/// A failed member still answers requests with its failure, so that remote clients use another member.
+/// A failed member still answers each request with an error, so that remote clients switch to another member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_remote_client_switches_to_another_member_when_its_member_fails() {
     let mut group = start(3).await;
@@ -210,7 +210,7 @@ async fn a_member_marked_for_repair_starts_only_once_another_member_can_send_its
 /// While the member is down, the others elect a leader in a later term. After the repair, the term of the member's vote
 /// must be at least the term of the state that it has copied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repaired_member_raises_its_vote_to_the_term_of_the_state() {
+async fn a_repair_raises_the_term_of_the_members_vote_to_the_term_of_the_copied_state() {
     let mut group = start(3).await;
     let away = group.follower();
     let others = [(away + 1) % 3, (away + 2) % 3];
@@ -269,7 +269,7 @@ enum Finder {
 
 /// Covers damage that happens while the member is stopped, and damage that happens while it runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_with_a_damaged_state_stops_and_is_repaired_from_another() {
+async fn a_member_with_a_damaged_state_fails_and_copies_a_healthy_state_on_restart() {
     let mut group = start(3).await;
     group.node(0).client().put("k", VALUE).await.unwrap();
     for finder in [Finder::Start, Finder::Reader, Finder::Scrub] {
@@ -313,7 +313,7 @@ async fn a_member_with_a_damaged_state_stops_and_is_repaired_from_another() {
 async fn a_start_fails_if_the_state_is_damaged_and_no_other_member_is_up_to_repair_it() {
     let mut group = start(3).await;
     group.node(0).client().put("k", VALUE).await.unwrap();
-    // Wait until this member has applied the write, and not only a majority.
+    // Wait until member 0 has applied the write. The acknowledgement shows only that a majority has stored it.
     timeout(LONG, group.node(0).ready()).await.expect("it hangs").unwrap();
     for member in 0..3 {
         group.stop(member).await;
@@ -382,8 +382,8 @@ async fn a_state_is_not_marked_for_repair_if_the_log_is_damaged_or_there_is_no_o
     }
 }
 
-/// A member with a damaged state asks the others for a copy when it starts. They send none to a removed member, so they
-/// must report the removal. Otherwise the start would wait until its time limit.
+/// A member with a damaged state asks the other members for a copy when it starts. They send no copy to a removed
+/// member, so they must tell it that it was removed. Otherwise its start would wait until the timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_member_with_a_damaged_state_is_told_that_it_was_removed() {
     let mut group = start(3).await;

@@ -8,7 +8,7 @@ fn largest(byte: u8) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_group_accepts_the_largest_values_and_marks_oversized_pages_as_cut_off() {
+async fn a_new_group_accepts_maximum_size_values_and_flags_truncated_range_results() {
     let group = Group::start(3, HEARTBEAT * 5).await;
     let follower = group.node((group.leader().await + 1) % 3).client();
     let remote = Client::connect(group.addresses.clone()).await.unwrap();
@@ -39,7 +39,7 @@ async fn a_new_group_accepts_the_largest_values_and_marks_oversized_pages_as_cut
     assert_eq!(Backup::inspect(&file).await.unwrap().keys, 4);
 }
 
-/// Format level 1 allows members of version 0.1.0, which would reject the value on apply and diverge from the rest.
+/// At format level 1 a member may run version 0.1.0, which would reject the larger value when applying it, and diverge.
 #[tokio::test]
 async fn a_group_at_format_level_1_refuses_a_value_above_one_mebibyte() {
     let folder = tempfile::tempdir().unwrap();

@@ -3,7 +3,7 @@
 use super::*;
 use std::collections::BTreeMap;
 
-/// Enough time for the group to raise its level, unless a member was started with `hold_format_level`.
+/// Enough time for the group to raise its format level, unless a member was started with `hold_format_level`.
 const SETTLED: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -57,14 +57,14 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[tokio::test]
-async fn a_folder_of_a_later_version_is_refused_and_not_changed() {
+async fn a_data_folder_in_a_newer_format_is_refused_and_left_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     let node = solo(folder.path()).await.unwrap();
     node.client().put("k", "v").await.unwrap();
     node.shutdown().await.unwrap();
     let log = log_folder(folder.path());
-    // Add a file named `draft`, the name under which the log keeps a purged file for reuse. The start below is refused,
-    // and must leave this file unchanged like all others.
+    // Add a file named `draft`, the name under which the log keeps a purged file for reuse. The refused start below
+    // must not delete or change this file, or any other file.
     std::fs::write(log.join("draft"), "old").unwrap();
     let newest = std::fs::read_dir(&log).unwrap().map(|it| it.unwrap().path());
     let newest = newest.filter(|path| !path.ends_with("draft")).max().unwrap();

@@ -1,9 +1,9 @@
-//! Tests of what an operator sees and does: health, alarms, events, moves of the leadership, and backups of clients.
+//! Tests of what an operator sees and does: health, alarms, events, leadership transfers, and remote backups.
 
 use super::*;
 use crate::types::{Alarm, GroupEvent, LeaderLoss, Problem, Role};
 
-/// Receives events until `pick` accepts one.
+/// Receives events until `pick` returns `Some` for an event, and returns that value. Panics on a timeout.
 async fn event<T>(events: &mut GroupEvents, pick: impl Fn(&GroupEvent) -> Option<T>) -> T {
     let mut seen = Vec::new();
     loop {
@@ -143,7 +143,7 @@ async fn without_a_majority_a_member_is_alive_and_not_ready_and_its_watches_are_
     assert!(refused.is_err(), "the client must not ask the other member: {refused:?}");
 }
 
-/// A leader without a majority pauses its heartbeats for ten intervals, sends them for ten intervals, and repeats that.
+/// A leader without a majority alternates between pausing its heartbeats and sending them, for ten intervals each.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_still_hears_a_leader_without_a_majority_is_not_ready() {
     let mut group = Group::start(4, HEARTBEAT * 2).await;
@@ -164,7 +164,7 @@ async fn a_follower_that_still_hears_a_leader_without_a_majority_is_not_ready() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_hangs_hands_over_and_is_not_ready_until_the_disk_works() {
+async fn a_leader_whose_disk_hangs_transfers_leadership_and_is_not_ready_until_it_recovers() {
     let group = Group::start(3, HEARTBEAT * 2).await;
     let leader = group.leader().await;
     let (stalled, other) = (group.node(leader), group.node((leader + 1) % 3));
@@ -185,10 +185,10 @@ async fn a_leader_whose_disk_hangs_hands_over_and_is_not_ready_until_the_disk_wo
     until("the alarm ends", || !stalled.status().alarms.contains(&Alarm::SlowDisk)).await;
 }
 
-/// One of three members is down, so a new leader would need the vote of the old one, which cannot write a vote to its
-/// stalled disk. After a hand-over the group would have no leader, and even reads would stop.
+/// One of the three members is down, so a new leader would need the old leader's vote. The old leader cannot write a
+/// vote to its stalled disk, so a leadership transfer would leave the group without a leader, and even stop reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_hangs_keeps_leading_if_the_other_members_are_no_majority() {
+async fn a_leader_whose_disk_hangs_keeps_leading_if_the_others_cannot_form_a_majority() {
     let mut group = Group::start(3, HEARTBEAT * 2).await;
     let leader = group.leader().await;
     group.stop((leader + 1) % 3).await;
@@ -205,7 +205,7 @@ async fn a_leader_whose_disk_hangs_keeps_leading_if_the_other_members_are_no_maj
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_answers_while_the_threads_of_the_member_are_blocked() {
+async fn health_reports_a_member_as_not_alive_while_its_threads_are_blocked() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::builder(folder.path()).heartbeat(HEARTBEAT / 5).solo().await.unwrap();
     let (mut tasks, mut releases) = (JoinSet::new(), Vec::new());

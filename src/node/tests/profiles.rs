@@ -41,7 +41,7 @@ async fn member_profiles_reach_all_members_and_are_updated_after_restarts_and_re
 }
 
 #[tokio::test]
-async fn a_profile_over_its_limits_is_refused() {
+async fn a_start_fails_if_the_display_name_or_the_client_addresses_are_invalid() {
     let folder = tempfile::tempdir().unwrap();
     let builder = || Node::builder(folder.path());
     for (builder, text) in [

@@ -1,4 +1,4 @@
-//! Tests of what a member reports: its leader, its log records, and bugs.
+//! Tests of what a member reports: the leader in its status, its log messages, and the error after a panic.
 
 use super::*;
 use crate::logging::tests::{process_log, warnings};
@@ -66,7 +66,7 @@ async fn the_status_keeps_the_leader_while_the_group_is_idle() {
     group.nodes.push(Some(learner.join(group.addresses.clone()).await.unwrap()));
     let alone = tempfile::tempdir().unwrap();
     let alone = solo(alone.path()).await.unwrap();
-    // Wait much longer than a leader may be silent. Without writes there are only heartbeats.
+    // Stay idle for much longer than the election timeout. Without writes, the leader sends only heartbeats.
     sleep(3 * group.node(0).shared().timing.patience()).await;
     let all_name_one = || {
         let named: Vec<_> = (0..4).map(|index| group.named(index)).collect();
@@ -176,7 +176,7 @@ fn a_member_that_is_down_is_logged_once_and_once_when_it_is_back() {
 }
 
 #[tokio::test]
-async fn a_slow_disk_is_logged_with_its_folder_and_so_is_its_recovery() {
+async fn a_slow_disk_and_its_recovery_are_both_logged_with_the_folder_name() {
     let folder = tempfile::tempdir().unwrap();
     let name = folder.path().file_name().unwrap().to_str().unwrap().to_owned();
     let logged = |text: &str| warnings().containing(&[text, &name]).len();

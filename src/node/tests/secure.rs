@@ -8,7 +8,7 @@ use crate::wire::tests::authority::{Authority, MEMBER};
 
 /// Raft messages, forwarded writes, snapshots and requests of clients are all encrypted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_with_tls_forms_serves_clients_accepts_a_member_and_restarts() {
+async fn a_group_with_tls_accepts_trusted_clients_and_members_and_refuses_the_others() {
     let authority = Authority::new();
     let tls: Vec<Tls> = ["a", "b", "c", "d"].map(|file| authority.as_new(file, &[MEMBER])).into();
     let options = move |index: usize, builder: NodeBuilder| {
@@ -58,7 +58,7 @@ async fn a_group_with_tls_forms_serves_clients_accepts_a_member_and_restarts() {
     group.shutdown().await;
 }
 
-/// The start fails at once, because the other members would refuse a client's certificate later anyway.
+/// The start fails immediately, because the other members would later reject this certificate, which is for a client.
 #[tokio::test]
 async fn a_node_with_a_client_certificate_does_not_start() {
     let authority = Authority::new();

@@ -1,4 +1,4 @@
-//! Tests of the spans of a write, and of the log of slow requests.
+//! Tests of the tracing spans of a write, and of the warnings that are logged for slow requests.
 
 use super::reports::is_alone;
 use super::*;
@@ -11,8 +11,8 @@ use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{Layer, Registry};
 
-/// Records each tracing span of quorate that has ended, as its path of span names and its fields, such as
-/// `job/request: of=…`.
+/// Records each of quorate's tracing spans when it closes. A record consists of the span names from the root down, and
+/// the span's fields, such as `job/request: of=…`.
 #[derive(Clone, Default)]
 struct EndedSpans(Arc<Mutex<Vec<String>>>);
 
@@ -63,7 +63,7 @@ fn a_trace_goes_through_client_gateway_log_and_apply() {
             assert_eq!(spans(name).len(), 1, "{name} in {:#?}", spans(""));
         }
 
-        // A follower forwards the write. The field `write` connects the spans of the two members.
+        // Write through a follower, which forwards to the leader. The spans on both members share the field `write`.
         let client = group.node((leader + 1) % 3).client();
         client.delete("k").into_future().instrument(tracing::info_span!("far")).await.unwrap();
         until("the root has ended", || !spans("far:").is_empty()).await;

@@ -1,8 +1,8 @@
 //! The backups that clients are fetching from this member, one chunk with each request.
 //!
 //! Invariants
-//! - A chunk is handed out once, and only if it begins where the last one ended. A late or repeated request gets an
-//!   error, so a client never writes a backup with a gap or an overlap.
+//! - Each chunk is sent only once, and only if it begins where the previous chunk ended. A late or repeated request
+//!   gets an error, so a client never writes a backup with a gap or an overlap.
 //! - A backup keeps LMDB from reusing pages, which makes the file grow. So no backup begins while [`BACKUPS_MAX`]
 //!   others wait for a request, and a backup is dropped if its client has sent no request for [`IDLE_MAX`].
 
@@ -24,7 +24,7 @@ pub(crate) struct ClientBackups(Mutex<BTreeMap<u64, Transfer>>);
 #[derive(Debug)]
 struct Transfer {
     reading: Arc<Reading>,
-    /// The number of bytes that were handed out.
+    /// The number of bytes that were sent to the client so far, which is the offset of the next chunk.
     offset: u64,
     used: Instant,
 }
@@ -41,8 +41,8 @@ impl ClientBackups {
     /// Stores a backup in the map until its client requests the next chunk, which begins at `offset`.
     pub(crate) fn keep(&self, id: u64, offset: u64, reading: Arc<Reading>) -> Result<(), Error> {
         let mut transfers = self.0.lock().ignore_poison();
-        // Allow twice the limit here, because `check_room` can admit too many backups: it does not count those whose
-        // chunk is being read, which are not in the map.
+        // Allow twice the limit here, because `check_room` can admit too many backups: a backup is not in the map while
+        // its next chunk is being read, so `check_room` does not count it.
         if transfers.len() >= 2 * BACKUPS_MAX {
             return Err(Reason::TooManyRequests.into());
         }

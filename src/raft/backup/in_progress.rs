@@ -1,13 +1,13 @@
-//! The backups that are being read from this member's state. Each keeps a read transaction open, which keeps LMDB from
-//! reusing pages and makes the file grow.
+//! Tracks the backups that are being read from this member's state. Each backup holds a read transaction open, which
+//! prevents LMDB from reusing pages and so makes the state's file grow.
 
 use crate::mvcc::BackupReader;
 use crate::poison::IgnorePoison;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-/// The backups in progress. A backup keeps LMDB from reusing pages even if its future is no longer polled, so this list
-/// lets the member cancel it from outside.
+/// The backups in progress. A backup prevents LMDB from reusing pages even if its future is no longer polled, so the
+/// member needs this list to cancel such a backup.
 #[derive(Debug, Default)]
 pub(crate) struct Backups(Mutex<Vec<Weak<Reading>>>);
 

@@ -7,7 +7,7 @@ use crate::raft::requests::gateway::Gateway;
 use crate::raft::run_blocking;
 use std::sync::Arc;
 
-/// The size of a chunk, unless a single row is larger.
+/// The maximum size of a backup chunk. A chunk is larger only if a single row of the state exceeds this size.
 const CHUNK_BYTES: usize = 512 << 10;
 
 impl Gateway {

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A restore runs offline, in the folder of each founding member of the new group: see `DESIGN.md`. `inspect` and
-//! `restore` need no runtime. They block for the disk, and the caller passes a callback that can cancel them.
+//! `restore` need no async runtime. They do blocking disk I/O, and the caller passes a callback that can cancel them.
 //!
 //! Invariant: a cancelled restore leaves the folder empty or recognizably incomplete. A node refuses to open an
 //! incomplete folder, but the restore can be repeated in it.
@@ -87,7 +87,7 @@ pub(crate) enum Piece {
     End(BackupInfo),
 }
 
-/// Refuses a folder with an incomplete restore.
+/// Fails if a restore into `folder` was begun but not completed.
 pub(crate) fn check_restored(folder: &Path) -> Result<(), Error> {
     Ok(Generations::check_restored(folder)?)
 }
@@ -175,7 +175,7 @@ fn bytes_before_padding(file: &mut File) -> io::Result<Option<u64>> {
     Ok((mark == PADDING_MARK && fits).then_some(bytes))
 }
 
-/// Passes the content of a file to `take`, in pieces.
+/// Reads `file` in chunks, and passes each chunk to the callback `take`. Fails as soon as `go_on` returns false.
 fn read(
     mut file: Take<File>,
     path: &Path,

@@ -1,8 +1,8 @@
 //! Makes a backup from the folder of a stopped member. This is for a group that has lost its majority.
 //!
-//! The tables of the state lack the last entries of the log: those that were applied but not flushed, and those that
-//! the member did not know to be committed. The backup needs all of them, because a leader may have acknowledged them
-//! to clients. So they are applied to a *draft*, a temporary copy of the tables, and the backup is read from the draft.
+//! The state's LMDB tables lack the last log entries: those that were applied but not flushed, and those that the
+//! member did not know to be committed. The backup needs them all, because a leader may have acknowledged them to
+//! clients. So they are applied to a *draft*, a temporary copy of the tables, and the backup is read from the draft.
 //!
 //! ```text
 //! tables ── copy of the file ──▶ draft ──▶ BackupReader ─▶ chunks
@@ -10,8 +10,8 @@
 //! ```
 //!
 //! Invariants
-//! - No entry is applied to the member's own tables. If its group returns, a leader may replace entries that were not
-//!   committed, and a state that had applied them would differ from the group's.
+//! - No entry is applied to the member's own tables. If the old group recovers, its leader may replace uncommitted
+//!   entries, and a state that had applied them would diverge from the group's state.
 //! - The draft never becomes the member's state. It is deleted after the backup, or, after a crash, when the member
 //!   next starts.
 //! - Nothing is created in a folder that lacks the log or the state.
@@ -37,12 +37,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The size of the applied changes in memory at which they are written to the draft.
+/// The applied changes are flushed to the temporary copy of the tables when they take this many bytes of memory.
 const FLUSH_BYTES: usize = 16 << 20;
-/// The time limit for closing the log or the tables. Closing waits for their other users, and there should be none.
+/// The timeout for closing the log or the tables. Closing waits until nothing else uses them, and nothing should.
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
-/// The number of attempts to lock a folder, and the pause between them. Several are needed because the threads of a
-/// node that has just ended may still hold the lock.
+/// The number of attempts to lock a folder, and the pause between attempts. Retries are needed because the threads of a
+/// node that has just stopped may still hold the lock.
 const LOCK_TRIES: u32 = 200;
 const LOCK_PAUSE: Duration = Duration::from_millis(5);
 
@@ -112,8 +112,8 @@ impl StoppedMember {
         Ok(info?)
     }
 
-    /// The id and name of the member's group, for the backup's metadata. Fails if the member has never had the group's
-    /// state.
+    /// The id and name of the member's group, for the backup's metadata. Fails if the member has never received the
+    /// group's data.
     fn origin(&self) -> Result<BackupOrigin, Fault> {
         let folder = self.folder.display();
         let (view, records) = (self.store.view()?, Records::find(&self.log)?);
@@ -132,9 +132,9 @@ impl StoppedMember {
         if view.applied().is_none() {
             let base = base_of(&view);
             records.check_base(base)?;
-            // No entry is applied, so the tables must hold what the group began with: the restored backup (`base`), if
-            // there was one. The log does not contain those keys, so a member that has joined lacks them until it gets
-            // a snapshot. Without such a backup, the log must have entries.
+            // No entry has been applied. If the group was founded from a backup, the tables must hold that backup
+            // (`base`), because the log does not contain its keys. A member that joined later lacks those keys until it
+            // gets a snapshot. If the group was not founded from a backup, the log must have entries.
             if base != founding.base || base.is_none() && self.log.ends().1.is_none() {
                 return Err(empty());
             }
@@ -148,8 +148,8 @@ impl StoppedMember {
         let (purged, last) = self.log.ends();
         let [first, start, end] =
             [purged, applied, last].map(|id| id.map_or(0, |id| id.index.saturating_add(1)));
-        // If the log has the last applied index, the log ids must match. It need not have that index: the member may
-        // have stopped just after it installed a snapshot.
+        // If the log contains the last applied index, its log id must match the state's. The log may lack that index if
+        // the member stopped right after installing a snapshot.
         let in_log = applied.map(|applied| self.log.id_at(applied.index)).transpose()?.flatten();
         if start < first || in_log.is_some_and(|id| Some(id) != applied) {
             return Err(Fault::corrupt(format!(
@@ -184,7 +184,7 @@ impl StoppedMember {
         Ok(core.store().clone())
     }
 
-    /// Reads the first entries of a range: at least one, and about a mebibyte.
+    /// Reads log entries from the start of `range`: about a mebibyte of them, but at least one entry.
     fn read_entries(&self, range: &Range<u64>) -> Result<Vec<Entry>, Fault> {
         // The log reads without waiting, so the future is ready at once.
         let read = self.log.clone().limited_get_log_entries(range.start, range.end).now_or_never();

@@ -1,8 +1,8 @@
 //! The identity of this member, and the record of the members that founded the group.
 //!
-//! Both are written to the log once and never change. The *incarnation* is a random number that is drawn when the data
-//! folder is made. A wiped folder gets another incarnation, so it cannot pass for the member whose votes and
-//! acknowledgements it no longer remembers.
+//! Both are written to the log once and never change. The *incarnation* is a random number that is generated when the
+//! data folder is created. A wiped folder gets a new incarnation, so its node cannot be mistaken for the old member,
+//! whose votes and acknowledgements it has forgotten.
 //!
 //! A founder's id follows from the position of its address in the sorted list of founders, and is at most 1023. The id
 //! of a member that [joined](Joined) later is 1024 plus the log index of the last membership entry before it joined
@@ -24,13 +24,13 @@ use serde::{Deserialize, Serialize};
 /// The highest id of a founder. Members that join later get higher ids.
 pub(crate) const FOUNDERS_MAX: usize = 1023;
 
-/// The id of the member that joins while the newest membership entry is the one at log index `membership`.
+/// The id for a joining member, given the log index `membership` of the newest membership entry before it joins.
 pub(crate) fn id_after(membership: u64) -> u64 {
     FOUNDERS_MAX as u64 + 1 + membership
 }
 
 /// Whether `node` was a member and has been removed, according to the committed membership `members` at log index `at`.
-/// That membership can be older than the one that adds `node`, in which case the result is false.
+/// Returns `false` if `members` is older than the membership entry that adds `node`.
 pub(crate) fn is_removed(node: u64, members: &Membership, at: u64) -> bool {
     members.get_node(&node).is_none() && node < id_after(at)
 }
@@ -49,7 +49,7 @@ pub(crate) struct BootstrapRecord {
     pub(crate) group: u128,
     pub(crate) name: String,
     pub(crate) founders: Vec<Founder>,
-    /// The state that the group's log begins with, if it was restored from a backup.
+    /// Identifies the restored backup that the group was founded from. `None` if the group began with an empty state.
     pub(crate) base: Option<Base>,
 }
 
@@ -104,7 +104,7 @@ impl BootstrapRecord {
         self.founders.iter().map(|founder| founder.address.as_str())
     }
 
-    /// The id of the founder at `address`. Different spellings of one address are equal.
+    /// The id of the founder at `address`. Different spellings of the same address count as equal.
     pub(crate) fn id_of(&self, address: &str) -> Option<u64> {
         let addresses: Vec<&str> = self.addresses().collect();
         address::position_in(&addresses, address).map(|place| place as u64 + 1)
@@ -128,7 +128,7 @@ impl BootstrapRecord {
                 let incarnation = peer.map_or(incarnation, |(_, peer)| peer.incarnation);
                 Ok(Identity { group: self.group, node, incarnation })
             }
-            // This folder belongs to another founder: it was started at the wrong address, and no data is lost.
+            // The folder belongs to another founder, so the node was started at the wrong address. No data is lost.
             Some((owner, _)) => {
                 let (actual, expected) = (NodeId::from(owner), NodeId::from(node));
                 Err(Reason::NodeMismatch { actual, expected }.into())
@@ -213,8 +213,8 @@ impl Records {
         Ok(())
     }
 
-    /// Fails if the state is not the one that the group's log begins with. Call this only if no log entry was applied
-    /// to the state yet, because applied entries change its hash.
+    /// Fails if the state, identified by `base`, is not the initial state that this member must have. Call this only if
+    /// no log entry has been applied to the state yet, because applied entries change its hash.
     pub(crate) fn check_base(&self, base: Option<Base>) -> Result<(), Fault> {
         // Expect no restored state on a member that joined later: it begins empty, and gets the group's state in a
         // snapshot.
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_missing_from_a_membership_counts_as_removed_only_if_it_joined_before_it() {
+    fn a_node_missing_from_a_membership_counts_as_removed_only_if_it_joined_earlier() {
         let peer = || Peer { address: "a:1".into(), incarnation: 1 };
         let members = |ids: &[u64]| {
             let nodes: std::collections::BTreeMap<u64, Peer> =
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_state_other_than_the_backup_that_the_group_was_founded_from_is_refused() {
+    async fn a_founder_is_refused_if_its_initial_state_differs_from_the_groups_backup() {
         let folder = tempfile::tempdir().unwrap();
         let log = LogStore::open(folder.path(), 16 << 20).unwrap();
         let mut records = Records::open(&log).await.unwrap();

@@ -28,9 +28,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-/// The pause between two rounds over all seeds.
+/// The pause before retrying, after a round of requests to the seeds has failed.
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// The time limit for one answer. It includes the commit of the membership entry.
+/// The timeout for one join request. It includes the time that the leader needs to commit the membership entry.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends the request to join to each seed in turn, until the group has added the node or `limit` has passed.
@@ -90,8 +90,8 @@ pub(crate) async fn ask(
     }
 }
 
-/// Whether the group has refused this node for good, so that another request is useless. An error that concerns only
-/// the seed, such as its failed disk or its own removal, does not count: another seed may still accept the request.
+/// Whether the group has refused this node permanently, so that a retry is useless. An error that concerns only one
+/// seed, such as that seed's failed disk or its removal, does not count: another seed may still accept the request.
 fn is_refusal(error: &Error) -> bool {
     let is_own = matches!(error.reason(), Reason::MemberRemoved { .. });
     let is_final = matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::WrongGroup);
@@ -122,7 +122,7 @@ mod tests {
     use crate::raft::bootstrap::identity::Founder;
 
     #[test]
-    fn a_fault_of_one_seed_is_not_a_refusal_by_the_group() {
+    fn a_join_is_retried_after_an_error_of_one_seed_but_not_after_a_refusal_by_the_group() {
         let is_refusal = |reason: Reason| is_refusal(&reason.into());
         assert!(is_refusal(Reason::TimingDiffers));
         assert!(is_refusal(Reason::FoundersDiffer { detail: String::new() }));

@@ -16,7 +16,7 @@
 //! Invariants
 //! - No founder votes or starts an election before all founders have the record on disk. Only then is Raft initialized.
 //! - A founder that holds a record never founds another group.
-//! - If two founders have different lists of founders, both fail, whichever asks first.
+//! - If two founders have different lists of founders, both fail, no matter which of them sends its request first.
 //! - Both also fail if they begin with different states, for example if only one has restored a backup. The log of the
 //!   new group does not contain the restored state, so the members' states would differ for ever.
 //! - A founder is refused if its incarnation differs from the one in the record, which means that its data folder was
@@ -73,7 +73,7 @@ pub(crate) struct Founders {
     /// Sorted by the canonical form of each address, so that different spellings give the same order.
     pub(crate) addresses: Vec<String>,
     pub(crate) own: String,
-    /// The state that this founder begins with, if it was restored from a backup.
+    /// Identifies the restored backup that this founder begins with. `None` if it begins with an empty state.
     pub(crate) base: Option<Base>,
 }
 
@@ -153,7 +153,7 @@ impl Founders {
         }
     }
 
-    /// Warns about an even number of founders. Such a group survives no more failures than one with a founder less.
+    /// Warns about an even number of founders. Such a group tolerates no more failures than a group with one fewer.
     fn warn_of_even_number(&self) {
         let count = self.addresses.len();
         if count.is_multiple_of(2) {
@@ -164,7 +164,7 @@ impl Founders {
         }
     }
 
-    /// Fails if the founder `sender` has another group name or list of founders. Two lists would found two groups.
+    /// Fails if the founder `sender` has a different group name or founder list, which could create two groups.
     fn check(&self, sender: &str, name: &str, addresses: &[String]) -> Result<(), Error> {
         if name == self.name && address::is_same_list(addresses, &self.addresses) {
             return Ok(());
@@ -204,11 +204,11 @@ impl Founders {
 pub(crate) struct BootstrapState {
     founders: Founders,
     records: Arc<Mutex<Records>>,
-    /// The error, if another founder has sent a request with a different name, list of founders or `base`. The handler
-    /// stores it so that this member's asking task fails too. That task may never get an answer that shows the
-    /// conflict, because the other founder stops as soon as its request is refused.
+    /// Set if another founder has sent a request with a different group name, founder list or `base`. The request
+    /// handler stores the error here so that this member's own bootstrap fails too. The bootstrap might not see the
+    /// conflict in any answer, because the other founder stops as soon as its request is refused.
     conflict: Arc<OnceLock<Error>>,
-    /// Whether a request of another founder has reached this one.
+    /// Whether this member has received a request from another founder. Used only to explain a stuck bootstrap.
     is_reached: Arc<AtomicBool>,
 }
 
@@ -226,7 +226,7 @@ impl BootstrapState {
         self.founders.others()
     }
 
-    /// The name of the group.
+    /// The group's name from the founding record, or the configured name if this member has no record yet.
     pub(crate) fn name(&self) -> String {
         self.founding().map_or_else(|| self.founders.name.clone(), |founding| founding.name)
     }
@@ -244,8 +244,8 @@ impl BootstrapState {
         self.is_first(&records) && records.joined.is_none()
     }
 
-    /// Whether this is the first founder, which creates the record and initializes Raft. If a record exists, use its
-    /// order of founders, because an older version may have sorted the addresses differently, by their spelling.
+    /// Whether this member is the first founder, which creates the record and initializes Raft. If a record exists, its
+    /// order of founders decides, because an older version of quorate may have sorted the addresses differently.
     fn is_first(&self, records: &Records) -> bool {
         match &records.founding {
             Some(founding) => founding.id_of(&self.founders.own) == Some(1),
@@ -253,7 +253,7 @@ impl BootstrapState {
         }
     }
 
-    /// The founding record. Every member of a group has one.
+    /// The founding record. `None` only until this member has founded or joined a group.
     pub(crate) fn founding(&self) -> Option<BootstrapRecord> {
         self.records().founding
     }
@@ -334,7 +334,7 @@ impl BootstrapState {
                 let same = self.founders.check(&ask.own, &ask.name, &ask.addresses);
                 let same = same.and_then(|()| self.founders.check_base(&ask.own, ask.base));
                 if let Err(error) = same {
-                    // Let the conflict fail this member's own bootstrap only if the sender is one of its listed
+                    // Fail this member's own bootstrap too, but only if the sender is in this member's list of
                     // founders.
                     if is_founder {
                         let _ = self.conflict.set(error.clone());
@@ -352,8 +352,8 @@ impl BootstrapState {
         Ok(codec::encode(&answer).into())
     }
 
-    /// Asks all other founders until this member has its identity. The first founder continues until all others hold
-    /// the record.
+    /// Runs the bootstrap: repeats the request to all other founders until this member has its identity. The first
+    /// founder continues until all other founders hold the founding record.
     pub(crate) async fn found(
         &self,
         log: &LogStore,
@@ -498,7 +498,7 @@ impl BootstrapState {
         })
     }
 
-    /// Explains why the group is not founded yet: some founders do not answer this one, or cannot reach each other.
+    /// Explains why the group is not founded yet: some founders do not answer this member, or cannot reach each other.
     fn why_not_founded(&self, answers: &[(&str, Result<BootstrapAnswer, Error>)]) -> String {
         let why = |address: &str, error: &Error| match error.reason() {
             Reason::Unreachable { detail } => detail.clone(),

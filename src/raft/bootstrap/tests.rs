@@ -10,8 +10,8 @@ fn founders(list: &[&str], own: &str) -> Founders {
     Founders::new("", strings(list), own).unwrap()
 }
 
-/// An older version of quorate compares and sorts addresses by their bytes. So this version must send ordinary
-/// addresses with the same spelling and in the same order.
+/// An older version of quorate compares and sorts addresses as plain bytes. To stay compatible, this version must not
+/// change the spelling or the order of ordinary addresses.
 #[test]
 fn ordinary_founder_addresses_keep_the_spelling_and_order_of_older_versions() {
     for list in [
@@ -62,7 +62,7 @@ async fn founder_ids_follow_the_stored_order_even_if_this_version_sorts_differen
 }
 
 #[test]
-fn lists_with_different_spellings_of_addresses_are_equal() {
+fn founder_lists_that_spell_the_same_addresses_differently_count_as_equal() {
     let one = founders(&["localhost:7402", "a:1", "127.0.0.1:7401"], "a:1");
     let other = founders(&["A:1", "127.0.0.1:7402", "localhost:7401"], "127.0.0.1:7401");
     assert_eq!(other.own, "localhost:7401");

@@ -31,7 +31,7 @@ const MARGIN: Duration = Duration::from_millis(150);
 /// several closed connections into one request.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Runs for ever. After each closed client connection's grace period, asks the leader to end its sessions.
+/// Runs for ever. When a client connection has been closed for the grace period, asks the leader to end its sessions.
 pub(crate) async fn end_client_sessions(context: Arc<MemberContext>) {
     let grace = PING_EVERY + RENEW_WITHIN + MARGIN;
     let grace = if bug(Bug::ClientWithoutGrace) { Duration::ZERO } else { grace };

@@ -59,8 +59,8 @@ impl ClientExits {
         self.0.closed.lock().ignore_poison()
     }
 
-    /// Registers a new connection. After the connection has closed, `end` tells whether this member closed it because
-    /// the client was silent.
+    /// Registers a new client connection. The server sets the flag `end` if it closes the connection because the client
+    /// has stopped responding.
     pub(crate) fn connected(&self, end: SilentEnd) -> ClientConnection {
         let number = self.0.next.fetch_add(1, Ordering::Relaxed);
         ClientConnection { exits: self.clone(), number, end, has_renewed: AtomicBool::new(false) }
@@ -100,7 +100,7 @@ impl ClientExits {
 }
 
 impl ClientConnection {
-    /// Notes that sessions are renewed over the connection, and returns its number.
+    /// Records that the client renews sessions over this connection, and returns the connection's number.
     pub(crate) fn renews(&self) -> u64 {
         self.has_renewed.store(true, Ordering::Relaxed);
         self.number
@@ -123,7 +123,7 @@ mod tests {
     const GRACE: Duration = Duration::from_millis(850);
 
     #[tokio::test(start_paused = true)]
-    async fn only_connections_that_have_renewed_sessions_are_reported_after_the_grace() {
+    async fn a_closed_connection_is_reported_after_the_grace_period_only_if_it_renewed_sessions() {
         let exits = ClientExits::new(u64::MAX);
         let connected = || exits.connected(SilentEnd::default());
         let (one, other, idle) = (connected(), connected(), connected());

@@ -8,14 +8,14 @@
 //! A *session* is a lease that a process keeps renewing, and under which it holds locks. When the process ends, the
 //! leader releases the locks by ending its sessions, without waiting for their leases to expire.
 //!
-//! Sessions of a running process must not end early, so the leader first waits two heartbeats for a sign of life. Even
-//! if a firewall or a proxy refuses connections to its port, a running process gives such a sign: it connects to all
-//! members when the leader is silent or changes, or when it is the leader itself and no majority answers it.
+//! Sessions of a running process must not end early, so the leader first waits two heartbeats for a sign of life. A
+//! running process gives such a sign even if a firewall or proxy refuses connections to its port: it connects to all
+//! members when the leader is silent or changes. If it is the leader itself, it connects when no majority answers.
 //!
 //! Invariants
 //! - A new leader waits the full two heartbeats after its election, even if it noticed the exit earlier.
-//! - A leader that reaches no majority forgets all refused connections. The fault is then probably on its own side: if
-//!   its sidecar proxy is down, for example, all other members seem to refuse connections.
+//! - A leader that cannot reach a majority forgets which ports have refused connections. The fault is then probably
+//!   local: if the leader's sidecar proxy is down, for example, all other members seem to refuse connections.
 
 use super::processes::ProcessExits;
 use crate::api::member_leases::MemberLeases;
@@ -40,7 +40,7 @@ const GRACE_HEARTBEATS: u32 = 2;
 /// Checks whether the process of a member has ended, whenever its last connection closes or a call to it fails.
 pub(crate) async fn watch_exits(replica: Arc<Replica>, exits: ProcessExits) {
     let mut checks = FuturesUnordered::new();
-    // The members that are being checked. The value is true if the member was suspected again during its check.
+    // The members whose ports are being probed. The value is true if the member needs another probe after this one.
     let mut checked = BTreeMap::<u64, bool>::new();
     loop {
         let one_ended = async {
@@ -78,8 +78,8 @@ async fn check(replica: &Replica, exits: &ProcessExits, member: u64) -> u64 {
     if replica.membership().get_node(&member).is_some() && refuses(replica, member).await {
         exits.note_ended(member);
     } else {
-        // Begin at most four probes per heartbeat. Add no pause after a slow probe, because an exit during a pause is
-        // noticed only afterwards.
+        // Start at most four probes per heartbeat. Count the pause from the start of the probe, so that a slow probe is
+        // not followed by a pause, which would delay the detection of an exit.
         sleep_until(began + replica.timing.heartbeat / 4).await;
     }
     member
@@ -102,7 +102,7 @@ pub(crate) async fn end_sessions(replica: Arc<Replica>, exits: ProcessExits) {
     let heartbeat = replica.timing.heartbeat;
     let grace = if bug(Bug::ExitWithoutGrace) { 0 } else { GRACE_HEARTBEATS } * heartbeat;
     let mut led = LedSince::default();
-    // The members whose sessions were ended in this term, each with the time since which its process counts as ended.
+    // The members whose sessions were ended in this term, each with the time at which its exit was detected.
     let mut done = BTreeMap::new();
     loop {
         let (leader, all) =
@@ -146,7 +146,7 @@ async fn end_sessions_of(
     member: u64,
     since: Instant,
 ) -> bool {
-    // Confirm the leadership first, then probe: an earlier refusal may be due to a network fault that has since ended.
+    // Confirm leadership, then probe again: the port may have refused earlier only because of a past network fault.
     let confirmed =
         timeout(replica.timing.heartbeat * GRACE_HEARTBEATS, replica.read_index.confirm());
     if !matches!(confirmed.await, Ok(Ok(_))) {

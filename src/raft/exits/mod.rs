@@ -1,9 +1,9 @@
 //! Exit detection: ends the *sessions* of a process that has exited, without waiting for their time to live. A session
 //! is a lease that a process keeps renewing, and under which it holds locks.
 //!
-//! When a process exits, the operating system closes its connections, and its port refuses new ones. A firewall or
-//! proxy can do the same. So sessions end early only with `detect_exits(true)`, and only after a grace period in which
-//! a running process would have given a sign of life.
+//! When a process exits, the operating system closes its connections, and its port refuses new ones. But a firewall or
+//! proxy can cause the same symptoms. So sessions end early only with `detect_exits(true)`, and only after a grace
+//! period in which a running process would have given a sign of life, such as a new connection.
 //!
 //! | the process is | what is noticed | what follows |
 //! |---|---|---|

@@ -1,7 +1,7 @@
 //! Tracks which other members' processes seem to have ended.
 //!
-//! When the process of a member ends, the operating system closes its connections, and its port refuses new ones. A
-//! firewall or proxy can do the same, so only `detect_exits(true)` probes ports. Connections are always counted.
+//! When a member's process exits, its connections close, and its port refuses new ones. A firewall or proxy can cause
+//! the same symptoms, so ports are probed only with `detect_exits(true)`. Open connections are always counted.
 //!
 //! ```text
 //! its last connection closes, or a call fails ─▶ suspected ─▶ does its port refuse connections? ─ yes ─▶ ended since now
@@ -61,8 +61,8 @@ impl ProcessExits {
             None => true,
         };
         if is_last {
-            // The member may be in `ended` already, because its port refused a new connection while this one was still
-            // open. An open connection is a sign of life, so move the member's time in `ended` to now.
+            // The member may be in `ended` already, because its port refused a new connection while the old connection
+            // was still open. An open connection is a sign of life, so reset the member's time in `ended` to now.
             self.0.ended.send_if_modified(|ended| match ended.get_mut(&member) {
                 Some(since) => {
                     *since = Instant::now();
@@ -75,7 +75,7 @@ impl ProcessExits {
         }
     }
 
-    /// Records the result of a call to `member`: success is a sign of life, and a connection error makes it a suspect.
+    /// Records the result of a call to `member`. Success is a sign of life; a connection error suggests an exit.
     pub(crate) fn called<T>(&self, member: u64, answer: &Result<T, Error>) {
         match answer.as_ref().map_err(Error::reason) {
             Ok(_) => self.lives(member),
@@ -112,7 +112,7 @@ impl ProcessExits {
         }
     }
 
-    /// Waits for members that may have ended, and returns them.
+    /// Waits until at least one member is suspected of having exited, then removes and returns all such members.
     pub(crate) async fn suspects(&self) -> BTreeSet<u64> {
         loop {
             self.0.has_suspects.notified().await;
@@ -130,17 +130,17 @@ impl ProcessExits {
         });
     }
 
-    /// Forgets all refused connections. A member counts as ended again only after a new failed call and a new refusal.
+    /// Forgets which ports have refused connections. A member counts as ended again only after a new probe is refused.
     pub(crate) fn forget_ended(&self) {
         self.0.ended.send_modify(BTreeMap::clear);
     }
 
-    /// The members whose ports refuse connections, and since when.
+    /// Subscribes to the members whose ports refuse connections, each with the time since which it counts as ended.
     pub(crate) fn ended(&self) -> watch::Receiver<BTreeMap<u64, Instant>> {
         self.0.ended.subscribe()
     }
 
-    /// Whether a member has an open connection to this one.
+    /// Whether `member` has an open connection to this member.
     pub(crate) fn is_connected(&self, member: u64) -> bool {
         self.links().open.get(&member).is_some_and(|open| *open > 0)
     }
@@ -152,7 +152,7 @@ impl ProcessExits {
         !is_connected && self.0.ended.borrow().get(&member) == Some(&since)
     }
 
-    /// The member that has most recently lost its last connection to this member.
+    /// Subscribes to disconnections: the value is the member whose last connection to this member closed most recently.
     pub(crate) fn left(&self) -> watch::Receiver<u64> {
         self.0.left.subscribe()
     }
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_no_longer_counts_as_ended_after_it_answers_a_call_or_renews_a_session() {
+    fn a_member_no_longer_counts_as_exited_after_it_answers_a_call_or_renews_a_session() {
         let exits = ProcessExits::default();
         exits.connected(2);
         assert!(exits.suspects().now_or_never().is_none());
@@ -193,7 +193,7 @@ mod tests {
 
     /// A firewall or a proxy can refuse new connections to a process that is still running.
     #[tokio::test(start_paused = true)]
-    async fn a_member_whose_port_refuses_does_not_count_as_ended_while_a_connection_is_open() {
+    async fn a_member_that_refuses_new_connections_but_has_an_open_one_is_not_seen_as_exited() {
         let exits = ProcessExits::default();
         exits.connected(2);
         exits.connected(2);

@@ -1,6 +1,6 @@
 //! Lists, copies, compares and removes the files of a closed log, so that the log can move to another folder.
 //!
-//! Each function that changes something returns when the change is on the disk.
+//! Each function that changes files syncs the change to disk before it returns.
 
 use super::log_link::is_absent;
 use crate::error::Fault;
@@ -44,8 +44,8 @@ pub(super) fn copy(from: &Path, to: &Path) -> Result<(), Fault> {
     lmdb::sync_folder(to)
 }
 
-/// Whether the log in `old` can be removed without a loss: `new` is another folder with a log, and has each file of
-/// `old` with the same bytes.
+/// Whether the log in `old` can be removed without losing data: `new` must be a different folder that contains a log,
+/// with an identical copy of each log file in `old`.
 pub(super) fn is_copied(old: &Path, new: &Path) -> Result<bool, Fault> {
     let copies = names(new)?;
     if copies.is_empty() || old.canonicalize().ok() == new.canonicalize().ok() {

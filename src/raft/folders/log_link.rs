@@ -21,7 +21,7 @@ use std::{fs, io, str};
 const MAGIC: &str = "quorate log link ";
 const VERSION: &str = "1";
 
-/// The content of the file.
+/// The content of the link file, which pairs a data folder with its separate log folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LogLink {
     pub(super) token: u128,
@@ -60,7 +60,7 @@ impl LogLink {
         }
     }
 
-    /// Decodes all that follows the first line of the file.
+    /// Decodes the file's content after its first line. Returns `None` if it is malformed or its checksum is wrong.
     pub(crate) fn decode(mut rest: &[u8]) -> Option<Self> {
         let sum = u32::from_str_radix(line(&mut rest, "crc32c ")?, 16).ok()?;
         (sum == crc32c::crc32c(rest)).then_some(())?;

@@ -1,10 +1,10 @@
 //! Stops a member whose files were deleted, moved or replaced while it runs.
 //!
-//! The log checks its newest file after each sync, so it acknowledges nothing that went into a lost file. This task
-//! checks all files that a start needs, also while the group writes nothing.
+//! The log itself checks its newest file after each sync, so it never acknowledges a write to a lost file. The task in
+//! this module checks all files that a restart needs, even while the group is idle.
 //!
-//! Invariant: before the member deletes a file, it removes the file from its `known_files`. So if a file is missing and
-//! is still in `known_files` afterwards, something else has deleted it.
+//! Invariant: before the member deletes a file, it removes the file from its `known_files`. So if a file is found
+//! missing and is still listed in `known_files` after that check, something other than the member has deleted it.
 
 use super::known_files;
 use crate::error::Fault;

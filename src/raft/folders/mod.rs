@@ -9,8 +9,8 @@
 //! raft.copy   the log while it moves in
 //! ```
 //!
-//! The two [link files](log_link) pair the folders: both hold the same random token, and the number of the
-//! member's starts. quorate 0.1.0, which knows no log folders, refuses a data folder in which `raft` is a file, and so
+//! The two [link files](log_link) pair the folders: both hold the same random token, and a count of the member's
+//! starts. quorate 0.1.0 does not support log folders, but it refuses a data folder in which `raft` is a file, so it
 //! cannot start with an empty log by mistake.
 //!
 //! To *move* the log, the operator renames `raft` to `raft.move` and changes the option `log_dir`. A changed option
@@ -64,11 +64,11 @@ const IF_LOST: &str = "If it is lost and the other members are a majority, empty
 #[derive(Debug)]
 pub(crate) struct MemberFolders {
     data: PathBuf,
-    /// The path is absolute, because the link files store it.
+    /// The separate log folder, if any. The path is absolute, because the link files store it.
     log_dir: Option<PathBuf>,
 }
 
-/// Where a log is: `Inside` the data folder if `raft` (or `raft.move`) is a folder, `Outside` if it is a link file.
+/// Where the log is: `Inside` the data folder if `raft` (or `raft.move`) is a folder, `Outside` if it is a link file.
 #[derive(Debug)]
 enum LogPlace {
     Inside,
@@ -110,7 +110,7 @@ impl MemberFolders {
         self.log_dir.as_deref()
     }
 
-    /// The folder of the log's files, according to the options.
+    /// The folder of the log's files: `raft-log` in `log_dir` if that option is set, otherwise `raft` in `data`.
     fn files(&self) -> PathBuf {
         self.log_dir.as_ref().map_or_else(|| self.data.join(RAFT), |log_dir| log_dir.join(FILES))
     }
@@ -149,7 +149,7 @@ impl MemberFolders {
         }
     }
 
-    /// Checks that the option `log_dir` agrees with `place`, where the data folder says that its log is.
+    /// Checks that the option `log_dir` agrees with `place`, the location of the log that the data folder records.
     fn check_place(&self, place: &LogPlace) -> Result<(), Fault> {
         let data = self.data.display();
         let to_move = format!("To move the log, rename {RAFT} to {MOVE} in the data folder first");
@@ -187,7 +187,7 @@ impl MemberFolders {
                 "{data} is an older copy of the data folder of the log in {log}: use the current one, last at {}",
                 owner.data
             ),
-            // The first start creates a log file before it raises `starts` to 1, so missing files have been lost.
+            // The first start creates a log file before it sets `starts` to 1. So if there is none, the log was lost.
             Some(owner) if owner.starts > 0 && !log_files::has_log(&files)? => {
                 format!("{} has lost the log of {data}: put its files back", files.display())
             }
@@ -196,8 +196,8 @@ impl MemberFolders {
         Err(refusal(format!("{why}. {IF_LOST}")))
     }
 
-    /// Checks that the log folder is free for this member. If `is_move` is set, it may contain the files of an
-    /// interrupted copy of the log.
+    /// Checks that no other member uses the log folder. If `is_move` is set, the folder may contain the files from an
+    /// interrupted copy of this member's log.
     fn check_unused(&self, is_move: bool) -> Result<(), Fault> {
         let Some(log_dir) = &self.log_dir else { return Ok(()) };
         let (data, log) = (self.data.display(), log_dir.display());
@@ -227,7 +227,7 @@ impl MemberFolders {
         Ok(LogLink::read(&self.data.join(NEW))?.map(|link| link.token))
     }
 
-    /// Checks that the log to be moved is there, and that the options name another place.
+    /// Checks that the log to be moved exists, and that the options name a different location for it.
     fn check_movable(&self, old: &LogPlace) -> Result<(), Fault> {
         let (files, asking) = (self.old_files(old), self.data.join(MOVE));
         let old_dir = match old {
@@ -288,8 +288,8 @@ impl MemberFolders {
         )))
     }
 
-    /// Sets up a new log folder, and carries out a move. Returns the folder of the log's files if it is not in the data
-    /// folder. The caller holds the locks of both folders.
+    /// Sets up a new log folder and moves the log, if either is needed. Returns the folder of the log's files, or
+    /// `None` if the log is in the data folder. The caller must hold the locks of both folders.
     pub(crate) fn prepare(&self) -> Result<Option<PathBuf>, Fault> {
         self.check()?;
         let (place, old) = self.places()?;
@@ -338,17 +338,17 @@ impl MemberFolders {
         log_files::rename(&self.data.join(NEW), &self.data.join(RAFT))
     }
 
-    /// Increments the number of starts in both link files, and records the current paths. Call this before the member
-    /// writes entries or votes, so that a copy of a folder that lacks them has a lower number.
+    /// Increments the count of starts in both link files, and records the current paths. Call this before the member
+    /// writes entries or votes, so that any folder copy without those writes has a lower count and is seen as outdated.
     pub(crate) fn count_start(&self) -> Result<(), Fault> {
         let Some(log_dir) = &self.log_dir else { return Ok(()) };
         let Some(last) = LogLink::read(&self.data.join(RAFT))? else { return Ok(()) };
         let link =
             LogLink::new(last.token, last.starts.saturating_add(1), &resolve(&self.data)?, log_dir);
         match link.write(&log_dir.join(OWNER)).and_then(|()| link.write(&self.data.join(RAFT))) {
-            // Tolerate a failed write, because a member must be able to start on a full disk, so that clients can
-            // delete keys. The exception is a changed `log_dir`: a copy of the log may remain at the old path, and only
-            // a higher number of starts makes later starts refuse that copy.
+            // Tolerate a failed write: a member must be able to start on a full disk, so that clients can delete keys.
+            // But fail if `log_dir` has changed. A copy of the log may remain at the old path, and later starts refuse
+            // that copy only if the count of starts has been incremented.
             Err(error) if last.log_dir == *log_dir => {
                 tracing::warn!(%error, "this start is not counted, so an older copy of the log folder may go unnoticed");
                 Ok(())
@@ -357,8 +357,8 @@ impl MemberFolders {
         }
     }
 
-    /// The folder of the files of an existing log, for reading it without starting the member. `None` if there is no
-    /// log.
+    /// Finds the folder that holds the log's files, so that they can be read without starting the member. Returns
+    /// `None` if there is no log.
     pub(super) fn existing_files(&self) -> Result<Option<PathBuf>, Fault> {
         match self.places()? {
             (None, Some(_)) => Err(refusal(format!(
@@ -366,7 +366,7 @@ impl MemberFolders {
                 self.data.display()
             ))),
             (None, None) => {
-                // There is no log. Run `check` without `log_dir`, only to report if `data` is really a log folder.
+                // There is no log. Run `check` without `log_dir` anyway, to fail if a log folder was passed as `data`.
                 Self { data: self.data.clone(), log_dir: None }.check().map(|()| None)
             }
             (Some(_), _) => {
@@ -377,13 +377,13 @@ impl MemberFolders {
     }
 }
 
-/// The files that a running member has only with a log folder: both link files, and the lock of that folder.
+/// The extra files that must keep existing if a member uses a log folder: both link files, and that folder's lock file.
 fn known_files(data: &Path, log_dir: &Path) -> [KnownFile; 3] {
     let (link, owner) = (data.join(RAFT), log_dir.join(OWNER));
     [KnownFile::any_at(&link), KnownFile::any_at(&owner), KnownFile::lock_of(log_dir)]
 }
 
-/// The absolute path of a folder, with the symbolic links resolved as far as it exists.
+/// The absolute path of a folder. Symbolic links are resolved in the leading part of the path that already exists.
 fn resolve(folder: &Path) -> Result<PathBuf, Fault> {
     let absolute = path::absolute(folder).map_err(lmdb::cannot("find the folder", folder))?;
     let real = absolute.ancestors().find_map(|above| {

@@ -16,9 +16,9 @@
 //! - each *large value* (a value with a row of its own) belongs to one current key or one change in the history;
 //! - the leases that the keys name agree with the table `lease_keys`, which lists the keys of each lease.
 //!
-//! These checks need no stored rows. Each one keeps a *sum*: it adds the hashes of what is expected and subtracts the
-//! hashes of what is found, so the sum must be 0 at the end. Whether the named leases exist is checked only when the
-//! backup is restored.
+//! These checks do not buffer the rows. Each check keeps a *sum*: it adds the hashes of what is expected and subtracts
+//! the hashes of what is found, so the sum must be 0 at the end. Whether the named leases exist is checked only when
+//! the backup is restored.
 //!
 //! Invariants
 //! - The error for a damaged backup contains the byte offset of the damage, and the row if it is known.
@@ -81,7 +81,7 @@ pub(crate) struct BackupReader {
 }
 
 impl BackupReader {
-    /// Creates a reader. The view must contain only flushed data.
+    /// Creates a reader. The view must have no changes that are only in memory and not yet flushed to disk.
     pub(crate) fn new(view: View, origin: &BackupOrigin) -> Result<Self, Fault> {
         let (header, rows) = (Some(origin.header()?), SnapshotReader::new(view));
         Ok(Self { header, rows, verifier: BackupVerifier::new() })
@@ -270,11 +270,11 @@ struct BackupTotals {
     leases: u64,
     /// The highest create or modification revision of the current keys.
     newest: Revision,
-    /// The hashes of all large values that keys and changes refer to, minus those of all stored large values. The
-    /// result is 0 at the end if the two match.
+    /// The sum of the hashes of all large values that keys and changes refer to, minus the same sum for all stored
+    /// large values. The result is 0 at the end if the two match.
     large: u128,
-    /// The hashes of all pairs of key and lease in the current keys (table `latest`), minus those of all pairs in the
-    /// table `lease_keys`. The result is 0 at the end if the two tables match.
+    /// The sum of the hashes of all (lease, key) pairs in the table `latest` (the current keys), minus the same sum for
+    /// the table `lease_keys`. The result is 0 at the end if the two tables match.
     attached: u128,
     first_change: Option<Position>,
     last_change: Option<Position>,
@@ -307,7 +307,7 @@ impl BackupTotals {
     /// Adds a row to the sums and counters. The snapshot parser has already checked its checksum and content.
     fn count(&mut self, row: &SnapshotRow) -> Result<(), &'static str> {
         const WHAT: &str = "a row of the snapshot is damaged";
-        // Refuse invalid keys. If one was restored, every member would fail when it applies the key's next change.
+        // Refuse invalid keys. If such a key were restored, every member would fail to apply the key's next change.
         const KEY: &str = "a row with an invalid key";
         let SnapshotRow { table, key, row } = row;
         match table {
@@ -399,7 +399,7 @@ impl BackupTotals {
             (Some(begin), Some(end)) => begin.revision == first && end.revision == head.revision,
             _ => head.revision == Revision::FIRST,
         };
-        // No key may have a revision above `head.revision`. New revisions count on from there, and must be higher than
+        // No key may have a revision above `head.revision`. New revisions continue from there, and must be higher than
         // the revisions of all existing keys.
         let is_present = self.newest <= head.revision;
         let sums = [head.rows_hash.wrapping_sub(self.rows_hash), self.large, self.attached];

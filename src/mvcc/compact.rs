@@ -56,7 +56,7 @@ impl Writer<'_> {
         Ok(Applied::Compacted { revision: current })
     }
 
-    /// Applies a `HistoryTick` command: compacts up to the oldest revision that an earlier tick has recorded.
+    /// Applies a `HistoryTick` command: records the newest revision, and compacts up to the oldest one still recorded.
     pub(super) fn history_tick(
         &mut self,
         deciding_term: u64,
@@ -81,7 +81,7 @@ impl Writer<'_> {
     }
 }
 
-/// Deletes up to `rows_max` compacted changes with the rows that belong to them. Returns true when the work is done.
+/// Deletes up to `rows_max` compacted changes and their related rows. Returns true if no compacted change is left.
 pub(super) fn step(env: &lmdb::Env, tables: Tables, rows_max: usize) -> Result<bool, Fault> {
     assert!(rows_max > 0, "a compaction step must delete at least one row");
     let mut txn = env.write_txn()?;
@@ -169,8 +169,8 @@ fn delete(
 }
 
 impl Store {
-    /// Deletes up to `rows_max` compacted changes. Returns true when the work is done. Only the thread that writes the
-    /// tables may call this. That thread runs short steps between flushes, so that no flush waits long.
+    /// Deletes up to `rows_max` compacted changes. Returns true if none is left. Only the thread that writes the tables
+    /// may call this. It does so in short steps, so that its flushes of new changes to disk never wait long.
     pub(crate) fn compact_step(&self, rows_max: usize) -> Result<bool, Fault> {
         step(&self.env, self.tables, rows_max)
     }

@@ -1,8 +1,8 @@
-//! Applies each request at most once, although clients can send it again.
+//! Ensures that each request is applied at most once, even if its client retries it.
 //!
 //! A client registers, gets an id, and numbers its writes. With each write it also sends its *lowest outstanding
-//! number*: the number of its oldest write that still waits for an answer. The state machine keeps the answers from
-//! this number on and forgets the older answers.
+//! number*: the number of its oldest write that still waits for an answer. The state machine keeps the answers to the
+//! writes with this or a higher number, and drops the older answers.
 //!
 //! ```text
 //! client 7    lowest outstanding: 41       a write arrives: ┌─ its number is below 41: rejected
@@ -19,7 +19,7 @@
 //! - No client id is assigned twice. The state machine *forgets* (unregisters) a client only if it has not written for
 //!   [`limits::CLIENT_IDLE`], and then rejects its writes. This time is counted in `ClientTick` commands, which the
 //!   leader proposes at intervals.
-//! - The size of the kept answers is limited, for each client and in total. For an answer that is too large only its
+//! - The size of the kept answers is limited, for each client and in total. If an answer is too large, only its
 //!   revision is kept.
 
 use super::hash;
@@ -38,7 +38,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// The answer to a command. All members compute the same one.
 pub(crate) type Outcome = Result<Applied, Reason>;
 
-/// The size limit of a kept answer, in bytes. Of a larger answer only the revision is kept.
+/// The size limit of a kept answer, in bytes. If an answer is larger, only its revision is kept.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 /// Answers up to this size are always kept in full. Most answers contain little more than a revision.
 const SMALL_BYTES: usize = 128;
@@ -56,7 +56,7 @@ const ANSWER_BYTES: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ClientRow {
     pub(super) lowest_outstanding: u64,
-    /// The time of the client's last write, as the number of `ClientTick` commands until then ([`Head::client_ticks`]).
+    /// The value of [`Head::client_ticks`], the count of `ClientTick` commands, at the client's last write.
     pub(super) active_tick: u64,
     pub(super) answers: Vec<(u64, Bytes)>,
 }
@@ -249,8 +249,8 @@ impl Clients {
             return Ok(Some(kept.map_err(|_| Table::Dedup.corrupt(&id.to_be_bytes()))?));
         }
         // Limit how far a write's number may be above the lowest outstanding number. This also bounds the count of kept
-        // answers. A direct limit on that count could block the client forever: if later writes reach the limit first,
-        // the oldest write is rejected, but no answer is dropped until the oldest write is answered.
+        // answers. Limiting the count directly could deadlock the client: if later writes used up the limit, the oldest
+        // write would be rejected, and their answers cannot be dropped until that write is answered.
         let is_far =
             sequence.saturating_sub(client.lowest_outstanding) >= limits::OUTSTANDING_MAX as u64;
         let is_full = self.bytes > ALL_BYTES_MAX
@@ -284,8 +284,8 @@ impl Clients {
         client.answers.insert(at, answer);
     }
 
-    /// Updates the state's hash for the clients that have changed. Call this before the hash is used. Nearly every
-    /// write changes its client, so hashing the client at each write would be slower.
+    /// Updates the state's hash for the clients that have changed. Call this before the hash is used. The update is
+    /// deferred to this call for speed, because nearly every write changes the row of its client.
     pub(super) fn settle(&mut self, head: &mut Head) {
         for id in self.unsettled.drain(..) {
             let Some(client) = self.all.get_mut(&id) else { continue };
@@ -319,7 +319,7 @@ impl Clients {
     }
 }
 
-/// Encodes an answer to keep it. A rejection is encoded without its message text, which can differ between versions of
+/// Encodes an answer for storage. A rejection is encoded without its message text, which can differ between versions of
 /// quorate: all members must store and hash the same bytes.
 fn kept(origin: &RequestOrigin, outcome: &Outcome) -> KeptAnswer {
     let bytes: AnswerBytes = with_scratch(|bytes| {

@@ -1,4 +1,4 @@
-//! Reads one step of a watch: the events from a cursor on.
+//! Reads the next batch of events for a watch, starting at the position that the watch has reached.
 //!
 //! The table `ev` contains all changes in the order of revisions, so the progress of a watch is just a *position* in
 //! this table. Position 4.1 is change 1 of revision 4, and the field `sub` holds the 1. A *cursor* holds the position
@@ -36,7 +36,7 @@ use std::ops::Bound;
 /// The maximum number of rows per step. The byte limit counts only matching events, so without this limit a step of a
 /// watch that rarely matches could read the whole history.
 const ROWS_MAX: usize = 4096;
-/// The fixed overhead that each event counts towards the byte limit of a step, on top of its key and values.
+/// The fixed number of bytes charged for each event against a step's byte limit, in addition to its key and values.
 const EVENT_BYTES: usize = 128;
 
 /// The result of one step of a watch.
@@ -163,7 +163,7 @@ struct EventCollector<'step> {
     bytes: usize,
     /// The events of the revisions that this step has read to their end.
     whole: Vec<Changes>,
-    /// The events so far of the revision that is being read.
+    /// The events collected so far for the revision that is being read.
     open: Changes,
 }
 
@@ -174,7 +174,7 @@ impl<'step> EventCollector<'step> {
     }
 
     /// Checks that no row of the history is missing before `at`. The row must directly follow `last`, the previous row
-    /// of the scan. If `last` is `None`, it must be the first change from the cursor on.
+    /// of the scan. If `last` is `None`, the row must be the first change at or after the cursor.
     fn follows(&self, last: Option<Position>, at: Position) -> bool {
         let start = self.cursor.next;
         match last {
@@ -263,8 +263,8 @@ impl<'step> EventCollector<'step> {
         Events { changes: self.whole, next, fragment: false, more: false }
     }
 
-    /// Ends the step before the row at `at`. If the step has already passed the end of its first revision, it ends
-    /// earlier, before the whole revision of `at`.
+    /// Ends the step before the row at `at`. If `at` is in a later revision than the one in which the step began, the
+    /// step ends at the start of that later revision instead, so that the revision is not split.
     fn stop_before(mut self, at: Position) -> Events {
         let began = self.cursor.next;
         let fragment = at.revision == began.revision && at > began;

@@ -17,7 +17,7 @@
 //!   deletes all states but the named one: with a damaged name it would delete the current state.
 //! - A process never gives a new state a number that it has already used or found in the same data folder. A node can
 //!   still be deleting a state minutes after its shutdown. If a new node in the same process and folder reused the
-//!   number, the old node would delete the state of the new one.
+//!   number, the old node would delete the new node's state.
 //! - Only one draft at a time is *published* (made the current state). The code that uses this module must ensure this.
 //! - A folder with states but without `CURRENT` is refused, and so is one whose `CURRENT` names a missing state. If the
 //!   node started with an empty state instead, the member would lack entries that it has acknowledged to its group.
@@ -39,22 +39,22 @@ use std::sync::{Arc, Mutex};
 const CURRENT: &str = "CURRENT";
 const PREFIX: &str = "state-";
 const FIRST: u64 = 1;
-/// The number of a restored state. It is not 1, so that the loss of a restored state is reported as an error. A missing
-/// state 1 is tolerated, because a new node can crash between writing `CURRENT` and creating that state.
+/// The folder number of a restored state. It is not 1, so that losing a restored state is reported as an error. A
+/// missing state 1 is tolerated, because a new node can crash between writing `CURRENT` and creating that state.
 const RESTORED: u64 = FIRST + 1;
 const MARK: &str = "RESTORING";
 const UNTRUSTED: &str = "UNTRUSTED";
-/// The suffix of the temporary file that is written first and then renamed, to replace a file atomically.
+/// The suffix of a temporary file. To replace a file atomically, the temporary file is written and then renamed.
 const DRAFT: &str = "draft";
 /// The name of the Raft log's folder, or of a file that points to a log stored elsewhere. Another module creates it.
 const LOG: &str = "raft";
-/// Other names that belong to the Raft log. The operator renames `raft` to `raft.move` to have the log moved.
-/// `raft-log` holds the log in a separate log folder.
+/// Other names that belong to the Raft log. The operator renames `raft` to `raft.move` to ask the node to move the log.
+/// If the user has configured a separate folder for the log, the log is in its subfolder `raft-log`.
 const OTHER_LOGS: [&str; 2] = ["raft.move", "raft-log"];
 
 /// The highest state number that this process has used in each data folder. A new node must not reuse a number while a
 /// stopped node may still be deleting the state with that number. This module cannot tell when the deletion ends, so it
-/// never removes an entry. The entries are small.
+/// never removes an entry from this map. The entries are small.
 static GIVEN: Mutex<BTreeMap<PathBuf, Arc<AtomicU64>>> = Mutex::new(BTreeMap::new());
 
 /// Returns the counter with the highest state number that this process has used in a folder. The counter is raised to
@@ -203,7 +203,7 @@ impl Generations {
         lmdb::replace_file(&self.folder.join(UNTRUSTED), note)
     }
 
-    /// The note that `distrust` has stored in the file `UNTRUSTED`. `None` if the current state can be opened.
+    /// The note that `distrust` has stored in the file `UNTRUSTED`. `None` if the state is not marked as untrusted.
     pub(crate) fn untrusted(folder: &Path) -> Result<Option<Vec<u8>>, Fault> {
         let path = folder.join(UNTRUSTED);
         match fs::read(&path) {
@@ -284,7 +284,7 @@ fn remove(path: &Path) -> Result<(), Fault> {
 pub(crate) struct RestoreFolder(PathBuf);
 
 impl RestoreFolder {
-    /// Begins a restore in a folder without data of a member. The files of an interrupted restore are deleted first.
+    /// Begins a restore. Fails if the folder has a member's data. First deletes any files of an interrupted restore.
     pub(crate) fn begin(folder: &Path) -> Result<Self, Fault> {
         let names = names(folder)?;
         let began = names.iter().any(|name| name == MARK);
@@ -343,7 +343,7 @@ fn remove_file(folder: &Path, name: &str) -> Result<(), Fault> {
 }
 
 /// Whether a file or folder of this name is part of a member's data. A new member and a restore treat a data folder
-/// without such names as empty. Apart from `RESTORING` and drafts, all other names belong to the user or the file system
+/// without such names as empty. Except for `RESTORING` and `*.draft`, other names belong to the user or the file system
 /// (`lost+found`, `.snapshot`), and this module never reads, changes or deletes them.
 fn is_of_member(text: &str) -> bool {
     [CURRENT, UNTRUSTED, LOG].contains(&text) || OTHER_LOGS.contains(&text) || parse(text).is_some()
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn the_published_state_is_current_after_a_restart_and_others_are_deleted() {
+    fn after_a_restart_the_published_state_is_current_and_other_states_are_deleted() {
         let folder = tempfile::tempdir().unwrap();
         let states = Generations::open(folder.path()).unwrap();
         assert_eq!(states.current(), folder.path().join("state-000001"));
@@ -496,9 +496,9 @@ mod tests {
         assert!(folder.path().join("state-7").exists(), "the name is not one of a state");
     }
 
-    /// After a crash at any step, the file `UNTRUSTED` exists or another state has replaced the untrusted one.
+    /// After a crash at any step, either the file `UNTRUSTED` still exists or the untrusted state has been replaced.
     #[test]
-    fn a_state_stays_untrusted_until_another_one_is_published() {
+    fn the_untrusted_mark_survives_restarts_and_a_new_state_until_trust_is_called() {
         let folder = tempfile::tempdir().unwrap();
         let untrusted = || Generations::untrusted(folder.path()).unwrap();
         let states = Generations::open(folder.path()).unwrap();
@@ -585,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_refuses_a_folder_with_member_data_and_names_the_file_in_the_way() {
+    fn a_restore_refuses_a_folder_with_member_data_and_names_the_conflicting_file() {
         for name in ["state-000001", "state-000002", "CURRENT", "UNTRUSTED", "raft"] {
             let folder = tempfile::tempdir().unwrap();
             fs::write(folder.path().join("LOCK"), "").unwrap();

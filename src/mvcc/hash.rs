@@ -21,8 +21,8 @@
 use crate::codec::buffers::with_scratch;
 
 /// The version of the hash. Members compare hashes only if their versions are equal. Increase it whenever a code change
-/// gives the same state a different hash. Otherwise old and new members would take their different hashes for damage
-/// during a rolling upgrade.
+/// gives the same state a different hash. Otherwise, during a rolling upgrade, old and new members would mistake their
+/// different hashes for corruption.
 pub(crate) const HASH_FORMAT: u8 = 4;
 
 /// A 128-bit hash of the bytes and their length.
@@ -39,7 +39,7 @@ pub(super) fn of_row(kind: u8, write: impl FnOnce(&mut Vec<u8>)) -> u128 {
     })
 }
 
-/// The hash of a key for in-memory hash tables. Without `seed`, a client cannot predict which keys collide.
+/// Hashes a key for in-memory hash tables. A client that does not know `seed` cannot predict which keys collide.
 pub(super) fn seeded(seed: u64, key: &[u8]) -> u64 {
     let mut state = State::NEW;
     state.0[1] ^= seed;
@@ -94,8 +94,8 @@ impl State {
     fn stir(&mut self, rounds: u32) {
         let [mut a, mut b, mut c, mut d] = self.0;
         let mut left = rounds;
-        // A `while` loop, because in an unoptimized test build the iterator of a `for` loop costs as much as the
-        // rounds.
+        // Use `while` and not `for`: in an unoptimized test build, the iterator of a `for` loop takes as much time as
+        // the loop body.
         while left > 0 {
             left -= 1;
             a = a.wrapping_add(b);
@@ -118,7 +118,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn each_bit_and_the_length_change_the_digest() {
+    fn flipping_any_input_bit_or_changing_the_input_length_changes_the_digest() {
         let mut seen = BTreeSet::new();
         for length in 0..40 {
             let mut bytes = vec![0u8; length];

@@ -39,7 +39,7 @@ pub(super) struct Head {
     pub(super) level: Level,
 }
 
-/// At the first format level the encoded head omits the field `level`, so that quorate 0.1.0 can read the row.
+/// The encoding omits the field `level` while it is `Level::FIRST`, so that quorate 0.1.0 can read the row.
 impl Layout for Head {
     fn write(&self, out: &mut Vec<u8>) {
         self.applied.write(out);
@@ -74,8 +74,8 @@ impl Layout for Head {
     }
 }
 
-/// For each of the last `HistoryTick` commands, the revision of the state when the command was applied. The latest
-/// command comes first. Elements that no command has filled yet are 0.
+/// The revision of the state at each of the most recent `HistoryTick` commands, newest first. The leader proposes these
+/// commands at intervals, to compact the history by age. Elements that no command has filled yet are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct TickRevisions(pub(super) [u64; HISTORY_TICKS]);
 

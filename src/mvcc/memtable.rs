@@ -1,8 +1,8 @@
 //! Memtables: the changes that were applied and are not in the tables yet, and those that were flushed recently.
 //!
-//! Applying an entry writes to the *active* memtable only, so it needs no disk access. At intervals the active memtable
-//! is *frozen*, a new one replaces it, and another thread [flushes](super::store::Flush) the frozen one to the tables
-//! in a single transaction.
+//! Applying an entry writes to the *active* memtable only, so it does not write to disk. At intervals the active
+//! memtable is *frozen*, a new one replaces it, and another thread [flushes](super::store::Flush) the frozen one to the
+//! tables in a single transaction.
 //!
 //! ```text
 //! a reader searches from left to right, and the first hit has the newest state of the key:
@@ -32,8 +32,8 @@
 //! - The history in the memtables continues the history in the tables without a gap.
 //! - The cache of recent flushes contains the newest change of every key that was changed since its oldest entry, even
 //!   if that change is a delete. Otherwise a lookup could find an outdated state of a key.
-//! - Indexed memtables are older than small ones. All memtables use the same hash seed, so a lookup hashes its key only
-//!   once.
+//! - In the cache, every indexed memtable is older than every small memtable. All memtables use the same hash seed, so
+//!   a lookup hashes its key only once.
 
 use super::records::{Image, LeaseRow, StoredValue};
 use super::versioned_map::{MapEntry, Range, VersionedMap, pack_slot, unpack_slot};
@@ -52,12 +52,12 @@ const ENTRY_BYTES: usize = size_of::<MapEntry<MemtableChange>>() + 32;
 /// The changes that were applied since the last memtable was frozen.
 #[derive(Debug)]
 pub(super) struct Memtable {
-    /// The changes by key. The map numbers its entries as they are added, which is in the order of revisions, except in
-    /// a [`merged`] memtable.
+    /// The changes by key. The map numbers its entries in the order in which they are added. This is the order of their
+    /// revisions, except in a [`merged`] memtable.
     pub(super) changes: VersionedMap<MemtableChange>,
     /// The granted and ended leases, by their row key in the table `lease`. `None` stands for a lease that has ended.
     pub(super) leases: VersionedMap<Option<LeaseRow>>,
-    /// Whether a key is attached to a lease, indexed by the row key of this pair in the table `lease_keys`.
+    /// Maps each changed (lease, key) pair, encoded as in the table `lease_keys`, to whether the key is now attached.
     pub(super) attachments: VersionedMap<bool>,
     bytes: AtomicUsize,
 }
@@ -105,7 +105,7 @@ impl Memtable {
         }
     }
 
-    /// Creates the empty memtable that replaces this one, with room for as many keys as this one has.
+    /// Creates the empty memtable that replaces `self`, with capacity for as many keys as `self` has.
     pub(super) fn successor(&self) -> Self {
         let (changes, leases) = (self.changes.successor(), self.leases.successor());
         Self { changes, leases, attachments: self.attachments.successor(), bytes: 0.into() }
@@ -251,7 +251,7 @@ impl<'a> Memtables<'a> {
         self.newest(key).map(|found| self.change_at(found))
     }
 
-    /// Looks up a lease by its row key. `None` if no memtable has a change of it, and `Some(None)` if it has ended.
+    /// Looks up a lease by its row key. Returns `None` if it is in no memtable, and `Some(None)` if it has ended.
     pub(super) fn lease(self, row_key: &[u8]) -> Option<Option<LeaseRow>> {
         self.memtables(0)
             .find_map(|(_, it, lengths)| it.leases.get(row_key, lengths.leases).copied())
@@ -299,8 +299,8 @@ impl<'a> Memtables<'a> {
         self.merge(|it, lengths| it.leases.range(all, lengths.leases, |_, _| false))
     }
 
-    /// The pairs of lease and key that were attached (true) or detached (false), within a range of row keys of the
-    /// table `lease_keys`, in order.
+    /// The changed (lease, key) pairs, in order, each with `true` if the key was attached to the lease and `false` if
+    /// it was detached. `bounds` is a range of row keys of the table `lease_keys`.
     pub(super) fn attachments(self, bounds: Bounds<'_>) -> MergedRange<'a, bool> {
         self.merge(|it, lengths| it.attachments.range(bounds, lengths.attachments, |_, _| false))
     }
@@ -346,7 +346,7 @@ const RECENT_BYTES: usize = if IS_SMALL { 512 << 10 } else { 8 << 20 };
 /// Memtables of at least this size are indexed and not merged any more.
 const INDEXED_BYTES: usize = if IS_SMALL { 16 << 10 } else { 1 << 20 };
 const IS_SMALL: bool = cfg!(any(test, feature = "sim"));
-/// A memtable is merged with the next older one if the older one is at most this many times as large.
+/// A cached memtable absorbs the next older memtable if the older one is at most this many times its size.
 const MERGED_RATIO: usize = 2;
 
 /// A read cache of the memtables that were most recently flushed to the tables.
@@ -422,7 +422,7 @@ impl RecentFlushes {
 struct IndexedFlushes {
     /// From the oldest to the newest.
     parts: Vec<IndexedMemtable>,
-    /// The hash table, encoded as in a [`VersionedMap`]. Each used slot has the hash of a key and the number of its
+    /// The hash table, encoded as in a [`VersionedMap`]. Each used slot holds a key's hash and the number of the key's
     /// newest entry. Entries are numbered consecutively through all of `parts`.
     slots: Box<[u64]>,
     keys: usize,
@@ -571,7 +571,7 @@ fn value_bytes(change: &MemtableChange) -> usize {
     }
 }
 
-/// Copies the new state of a change into memory of its own, because a slice would keep the whole log entry in memory.
+/// Deep-copies a change without its previous state. Sharing the value's bytes would keep the whole log entry in memory.
 fn copied(change: &MemtableChange) -> MemtableChange {
     let new = change.new.as_ref().map(|image| {
         let value = match &image.value {

@@ -30,8 +30,8 @@
 //!
 //! Invariants
 //! - The module is deterministic: it reads no clock, draws no random numbers, and performs no network calls.
-//! - Keys, revision, log position, membership, leases, the answers kept for retried requests, and the hash change
-//!   atomically, in memory and on disk.
+//! - One atomic update, in memory and on disk, covers the keys, the revision, the log position, the membership, the
+//!   leases, the answers kept for retried requests, and the hash of the state.
 //! - A rejection ([`Reason`](crate::error::Reason)) is an answer, and all members give the same one. A rejected command
 //!   changes only the log position and the answers that are kept for its client.
 //! - A [`Fault`](crate::error::Fault) is an error of this member alone. It changes nothing, and the node stops.

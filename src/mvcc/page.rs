@@ -20,7 +20,7 @@ use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
-/// The fixed overhead that each entry counts towards the byte limit of a page, on top of its key and value.
+/// The fixed number of bytes charged for each entry against a page's byte limit, in addition to its key and value.
 const ENTRY_BYTES: usize = 64;
 
 impl Reader<'_> {
@@ -81,7 +81,7 @@ struct Listing<'op, 'txn> {
     reader: &'op Reader<'txn>,
     kept: Vec<Entry>,
     kept_bytes: usize,
-    /// The first of the dropped entries, in the order of the page. The page ends before this entry.
+    /// The first entry in sort order that was dropped because it did not fit. The page ends before this entry.
     next: Option<Entry>,
 }
 
@@ -112,14 +112,14 @@ impl<'op, 'txn> Listing<'op, 'txn> {
         let value = sorts_by_value.then(|| self.reader.value(key, &image)).transpose()?;
         let bytes = ENTRY_BYTES + key.len() + value_bytes;
         let entry = Entry { key: Bytes::copy_from_slice(key), image, value, bytes };
-        // Drop an entry that sorts after a dropped one, even if it is small enough to fit: a page must have no gap.
+        // If an earlier entry in sort order was dropped, drop this entry even if it would fit: a page must have no gap.
         if self.next.as_ref().is_some_and(|next| next.compare(&entry, self.op).is_lt()) {
             return Ok(());
         }
         self.kept_bytes += bytes;
         self.kept.push(entry);
         // Trim as soon as a limit is exceeded if the page is in ascending key order, which is the order of the scan.
-        // For any other order each `trim` must reorder the entries, so wait until they exceed twice a limit.
+        // For any other order each `trim` must reorder the entries, so wait until they exceed twice the limit.
         let slack = if self.op.sort == SortBy::Key && !self.op.descending { 1 } else { 2 };
         if self.kept.len() > self.entries_max().saturating_mul(slack)
             || self.kept_bytes > limits::PAGE_BYTES_MAX * slack

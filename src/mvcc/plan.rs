@@ -9,7 +9,7 @@
 //! TxnOp ── Plan::resolve: compare ──▶ Plan ── check, check_budget, LeaseKeyCounts::check ──▶ run
 //! ```
 //!
-//! A put with `ignore_value` needs its key to exist, and it is enough to check this in the state before the
+//! A put with `ignore_value` requires that its key exists. It is enough to look for the key in the state before the
 //! transaction. No earlier operation can have created or deleted the key, because a transaction may change each key
 //! only once ([`check_txn`](crate::api::check_txn)).
 //!
@@ -160,15 +160,15 @@ fn relates<T: Ord>(relation: Relation, stored: &T, wanted: &T) -> bool {
     }
 }
 
-/// The fixed overhead that each returned key-value pair counts towards the size of an answer, on top of the bytes of
-/// its key and value.
+/// The fixed number of bytes that each returned key-value pair adds to the estimated size of an answer, in addition to
+/// the bytes of its key and value.
 const ENTRY_BYTES: usize = 64;
 
-/// Running totals over the operations of a plan that were checked so far: answer size, put keys and deleted keys.
+/// Running totals for the operations checked so far: the size of their answer, and the keys they put and delete.
 struct Budget<'a> {
     state: &'a Reader<'a>,
     scan_limit: &'a ScanLimit,
-    /// The size limit of one stored value, in bytes, at the group's format level.
+    /// The size limit of one stored value, in bytes. It depends on the format version that the group has enabled.
     value_bytes_max: usize,
     /// An upper bound for the size of the answer to the operations so far, in bytes.
     bytes: usize,
@@ -188,7 +188,7 @@ pub(super) fn check_budget<'a>(
         // A single key or a single page is always within the limits.
         [PlanStep::Get(_) | PlanStep::Put(_)] => Ok(()),
         [PlanStep::Range(_)] if scan_limit.is_unlimited() => Ok(()),
-        // A put, then a read of a range's first keys, as for a lock. `Budget` would accept it within `limit + 2` keys.
+        // Fast path for locking (put, then read the first keys). `Budget` would scan at most `limit + 2` keys and pass.
         [PlanStep::Put(PutOp { prev: false, .. }), PlanStep::Range(range)]
             if range.is_first_keys() && scan_limit.allows(u64::from(range.limit) + 2) =>
         {
@@ -254,8 +254,8 @@ impl<'a> Budget<'a> {
         self.scan_limit.check()?;
         let most = if range.limit == 0 { usize::MAX } else { range.limit as usize };
         if more && each.len() as u64 != u64::from(limit) && moved > 0 {
-            // Earlier writes of this transaction can shift later entries into the page. The read has reached its byte
-            // limit before it saw all of those, so their sizes are unknown. Assume the maximum size for each entry.
+            // Earlier writes of this transaction can shift more entries into the page. `page_sizes` hit its byte limit
+            // before it saw all such entries, so their sizes are unknown. Assume the maximum size for each entry.
             let largest = ENTRY_BYTES + limits::KEY_BYTES_MAX + self.value_bytes_max;
             return Ok(most.saturating_mul(largest).min(limits::PAGE_BYTES_MAX));
         }

@@ -90,7 +90,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The current entry of a key, or its entry at a revision.
+    /// Reads a key at revision `at`, or at the newest revision if `at` is `None`.
     pub(super) fn get(&self, key: &Bytes, at: Option<Revision>) -> Result<Option<KeyValue>, Fault> {
         let image = match self.past(at) {
             None => self.image(key)?,
@@ -171,7 +171,7 @@ impl<'a> Reader<'a> {
             None => self.image(key)?,
         };
         match image {
-            // With a complete history the state cannot be newer than `at`, so a change of this key is missing.
+            // The state found is newer than `at`. This means that the history has lost a change of the key.
             Some(image) if image.modified.revision > at => Err(Table::Events.missing(key)),
             image => Ok(image),
         }
@@ -189,7 +189,7 @@ impl<'a> Reader<'a> {
 
     /// Like [`scan`](Self::scan), but stops when `scan_limit` is used up. In a scan of an old revision, each current
     /// key and each uncompacted tombstone counts towards the limit, even if the key did not exist at that revision.
-    /// This count is the same on all members, however far each has flushed or deleted compacted rows.
+    /// All members get the same count, no matter what each has flushed or which compacted rows it has deleted.
     pub(super) fn scan_within(
         &self,
         range: &KeyRange,
@@ -250,8 +250,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Scans an older revision. Its keys are among the rows of `latest`, the tombstones and the changes in the
-    /// memtables. All three are in key order, so one pass merges them.
+    /// Scans an older revision. Every key of that revision is in `latest`, in the tombstones, or in the memtables. All
+    /// three sources are in key order, so one pass merges them.
     fn scan_past(
         &self,
         range: &KeyRange,
@@ -303,7 +303,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// An iterator over the rows of a range of a table. It can show the key of the next row without taking the row.
+/// An iterator over a range of a table that can peek at the key of the next row without consuming the row.
 pub(super) struct RowCursor<'a> {
     rows: RawRows<'a>,
     next: Option<RawRow<'a>>,
@@ -362,7 +362,7 @@ pub(super) fn key_value(key: Bytes, image: &Image, value: Bytes) -> KeyValue {
     }
 }
 
-/// When a transaction compares or sorts a value, each `VALUE_BYTES` of it count as one key towards the `ScanLimit`.
+/// A value that a transaction compares or sorts counts towards the `ScanLimit` as one key per this many bytes.
 const VALUE_BYTES: usize = 4096;
 /// The maximum number of keys that a transaction with writes may scan. It is smaller in tests.
 pub(super) const READ_KEYS_MAX: u64 = if cfg!(test) { 20_000 } else { limits::READ_KEYS_MAX };
@@ -462,8 +462,8 @@ impl Reader<'_> {
         Ok(self.lease_keys_within(id, usize::MAX)?.unwrap_or_default())
     }
 
-    /// The keys of a lease, or `None` if they take more than `bytes_max` bytes. Each key counts [`LISTED_KEY_BYTES`]
-    /// more than its length.
+    /// The keys of a lease, or `None` if they take more than `bytes_max` bytes. The size of a key is its length plus
+    /// [`LISTED_KEY_BYTES`].
     pub(super) fn lease_keys_within(
         &self,
         id: LeaseId,
@@ -631,9 +631,9 @@ impl<'a> Reader<'a> {
         Ok(newest.filter(|at| self.is_kept(*at)))
     }
 
-    /// Chooses where a backward search for position `from` starts in the key's chain of changes. This is the key's
-    /// first change at or after `from` that is in the index `kidx`. If there is none, it is `newest`, the key's newest
-    /// change in the tables.
+    /// Chooses where a backward search for position `from` starts in the key's chain of changes. Returns the key's
+    /// first change at or after `from` that is in the index `kidx`. If there is no such change, returns `newest`, the
+    /// key's newest change in the tables.
     fn nearest(&self, key: &[u8], from: Position, newest: Position) -> Result<Position, Fault> {
         let bound = tables::history_key(key, from);
         let Some((row_key, _)) = self.tables.seek(self.txn, Table::History, &bound)? else {

@@ -39,9 +39,9 @@ use crate::types::{LeaseId, Revision};
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The version byte of a row. Only the head row can have another one, `HEAD_WITH_LEVEL`.
+/// The version byte of a row. Only the row `HEAD_KEY` can have a different version, `HEAD_WITH_LEVEL`.
 pub(super) const VERSION: u8 = 1;
-/// The key in the table `meta` of the [head](super::head), the row with the counters and settings of the state.
+/// The row key of the [head](super::head) in the table `meta`. The head holds the state's counters and settings.
 pub(super) const HEAD_KEY: &[u8] = b"head";
 /// The version byte of the head row from format level 2 on. The *format level* of a group says which formats its
 /// members may use. A head row of this version has the level as an additional last field.
@@ -64,7 +64,7 @@ pub(super) const INLINE_BYTES_MAX: usize = 64;
 /// counter could overflow when it is increased.
 pub(super) const COUNT_MAX: u64 = 1 << 62;
 
-/// The tables. The numbers are part of checksums and snapshots.
+/// Identifies a table. The discriminants are part of checksums and snapshots, so they must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(super) enum Table {
@@ -214,7 +214,7 @@ pub(super) enum StoredValue {
     /// detect a wrong value in `val`, and to update the hash of the state without reading the value.
     Large {
         length: u32,
-        /// Bytes and not a `u128`, whose alignment would make each change in a memtable larger.
+        /// A byte array, because the alignment of a `u128` would make each change that is held in memory larger.
         digest: [u8; 16],
     },
 }
@@ -285,7 +285,7 @@ pub(super) struct KeyChange {
     /// The new state. `None` for a delete.
     pub(super) new: Option<Image>,
     pub(super) prev: Option<Image>,
-    /// If this change creates a deleted key again: the position of the delete, unless the delete was already compacted.
+    /// The position of the earlier delete, if this change recreates a deleted key and the delete was not compacted.
     pub(super) deleted_at: Option<Position>,
     /// The sequence number of this change in the chain of the key's changes, modulo [`SEQUENCE_COUNT`].
     pub(super) sequence: u8,
@@ -296,7 +296,7 @@ const DELETE: u8 = 2;
 const RESTORE: u8 = 3;
 
 impl KeyChange {
-    /// The marker row with which the history of a state restored from a backup begins. It changes no key.
+    /// The marker row that a restore from a backup writes as the first row of the history. It changes no key.
     pub(super) fn restore() -> Self {
         Self {
             key: Bytes::new(),
@@ -503,8 +503,8 @@ impl MetaRow for Format {
     const KEY: &'static [u8] = b"format";
 }
 
-/// The hash input of each kind of row begins with a different one of these bytes, so that rows of two kinds never have
-/// the same input.
+/// Tag bytes, one for each kind of row. The input to a row's hash begins with its tag, so that rows of different kinds
+/// never have the same input.
 const HASHED_KEY: u8 = 1;
 const HASHED_LEASE: u8 = 2;
 pub(super) const HASHED_SETTINGS: u8 = 3;

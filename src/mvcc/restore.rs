@@ -15,7 +15,7 @@
 //! group fails with `Compacted`.
 //!
 //! Invariants
-//! - A key keeps its value, lease, revisions, version, and the sequence number of its last change.
+//! - A key keeps its value, lease, revisions and version, and the `sequence` counter that numbers its changes.
 //! - The new state can be opened only after the whole backup was verified. It is durable when `finish` returns.
 //! - The same backup and the same bump always give the same state with the same hash.
 
@@ -72,7 +72,7 @@ impl Restorer {
         Ok(Self { env, tables, verifier: BackupVerifier::new(), bump, forgotten: 0 })
     }
 
-    /// Adds the next bytes of the backup. In one transaction, writes those of their rows that the new state keeps.
+    /// Parses the next bytes of the backup, and writes the rows that the new state keeps in one transaction.
     pub(crate) fn push(&mut self, chunk: &[u8]) -> Result<(), Fault> {
         let Self { env, tables, verifier, forgotten, .. } = self;
         let mut txn = env.write_txn()?;
@@ -80,7 +80,7 @@ impl Restorer {
             if row.table == Table::Dedup
                 && let Some(client) = tables::parse_client_key(&row.key)
             {
-                // The new group does not know the clients of the old one, so their part of the hash is removed.
+                // The old group's clients are not restored. Sum their hashes, which `finish` subtracts from the total.
                 let hash = ClientRow::decode(&row.key, &row.row)?.hash(client);
                 *forgotten = forgotten.wrapping_add(hash);
             }

@@ -15,9 +15,9 @@
 //! this member.
 //!
 //! [`SnapshotLoader`] writes a stream to a new folder and trusts nothing in it. [`SnapshotParser`] checks each row and
-//! the trailer. At the end the hashes of the rows must add up to the hash in the *head*, the row of `meta` with the
-//! counters of the state. Only then does the loader return a [`Store`]. A folder that is not complete is never opened
-//! ([`Generations`](super::Generations)).
+//! the trailer. At the end, the hashes of the rows must add up to the hash in the *head*, the row of the table `meta`
+//! that holds the state's counters. Only then does the loader return a [`Store`]. A folder that is not complete is
+//! never opened ([`Generations`](super::Generations)).
 //!
 //! ```text
 //! bytes in pieces of any size ──▶ SnapshotParser::push ──▶ next ──▶ row ──▶ row ──▶ … ──▶ finish
@@ -27,7 +27,7 @@
 //! A [backup](super::backup) is the same stream with an additional header in front.
 //!
 //! Invariants
-//! - The table `meta` is the last one, so that a partly loaded folder has no head and cannot be opened.
+//! - The table `meta` is sent last, so that a partly loaded folder has no head and cannot be opened.
 //! - The loader holds at most [`LOAD_BYTES`] and one row in memory. Each length is checked before memory is reserved
 //!   for it.
 //! - A row is returned only if its table is known, its checksum is right, its content is valid and its key is higher
@@ -54,7 +54,7 @@ pub(super) const HEADER_BYTES: usize = MAGIC.len() + 1;
 pub(super) const TRAILER: u8 = 0xff;
 pub(super) const TRAILER_BYTES: usize = 1 + 8 + 4;
 pub(super) const ROW_HEADER_BYTES: usize = 1 + 2;
-/// The maximum size of a row. The largest rows hold a large value, or the answers kept for the retries of a client.
+/// The maximum size of a row. The largest rows hold a user's value, or the answers kept for a client's retries.
 pub(super) const ROW_BYTES_MAX: usize = 2 * limits::VALUE_BYTES_MAX;
 /// The maximum size of the data that the loader writes in one transaction.
 pub(super) const LOAD_BYTES: usize = 8 * 1024 * 1024;
@@ -82,7 +82,7 @@ enum Next {
 }
 
 impl SnapshotReader {
-    /// Creates a reader. The view must contain only flushed data, because the reader reads the tables and no memtable.
+    /// Creates a reader. All data of the view must be flushed to disk, because the reader ignores changes in memory.
     pub(crate) fn new(view: View) -> Self {
         assert!(view.is_flushed(), "a snapshot needs a view of flushed data");
         let mut ready = BytesMut::from(&MAGIC[..]);
@@ -202,7 +202,7 @@ pub(crate) const ANOTHER_VERSION: &str =
 /// Why a snapshot was not loaded.
 #[derive(Clone, Debug)]
 pub(crate) enum LoadError {
-    /// The stream is invalid. The sender or the connection has caused this, and not this member.
+    /// The stream is invalid. The cause is the sender or the connection, and not the receiving member.
     Malformed(&'static str),
     /// The receiving member itself has failed, for example because of a disk error.
     Fault(Fault),
@@ -385,7 +385,7 @@ pub(super) struct SnapshotRow {
 pub(super) enum SnapshotRefusal {
     /// The stream or a row has an unsupported version. The string is the error message, which names the version.
     Version(String),
-    /// The stream is damaged at this offset, and in this row if it is known.
+    /// The stream is damaged at byte `offset`. `row` is the table and key of the damaged row, if they are known.
     Damaged { what: &'static str, offset: u64, row: Option<(Table, Bytes)> },
 }
 
@@ -484,7 +484,7 @@ impl SnapshotParser {
         Ok(None)
     }
 
-    /// Checks the content of a row and that its key follows the previous one.
+    /// Checks that a row has valid content, and that it sorts after the previous row.
     fn check(&self, row: &SnapshotRow) -> Result<(), SnapshotRefusal> {
         let SnapshotRow { table, key, row } = row;
         let row_id = || Some((*table, key.clone()));

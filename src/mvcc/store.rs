@@ -44,7 +44,7 @@ const READERS_SPARE: u32 = 16;
 /// A state on disk. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Store {
-    /// Declared before `env` so that it is dropped first: once the environment is closed, this file must be closed too.
+    /// Declared before `env` so that it is dropped first: this handle must not outlive the LMDB environment.
     file: Arc<lmdb::DataFile>,
     pub(super) env: lmdb::Env,
     pub(super) tables: Tables,
@@ -79,8 +79,8 @@ impl Store {
         Self { file: Arc::new(file), env, tables, newest, views }
     }
 
-    /// Whether `self` and `other` are handles of the same tables. Compares paths, because a node uses no folder name
-    /// twice.
+    /// Whether `self` and `other` are handles to the same tables. Comparing their paths is enough, because a node never
+    /// reuses a folder name.
     pub(crate) fn is(&self, other: &Self) -> bool {
         self.env.path() == other.env.path()
     }
@@ -135,7 +135,7 @@ impl Store {
         self.file.bytes()
     }
 
-    /// The path and identity of the LMDB file, with which a running node notices that the file was deleted or replaced.
+    /// The path and identity of the LMDB file. A running node uses them to detect that it was deleted or replaced.
     pub(crate) fn known_file(&self) -> &lmdb::KnownFile {
         self.file.known_file()
     }
@@ -148,7 +148,7 @@ impl Store {
     /// Commits the unchanged state again, so that the next sync makes it durable. Only the thread that writes the
     /// tables may call this.
     ///
-    /// A node does this at its start, in case a sync failed in its previous run. After a failed sync the kernel marks
+    /// A node calls this at startup, in case a sync failed in its previous run. After a failed sync the kernel marks
     /// the unwritten pages as clean and later syncs skip them, so the last commit may exist only in the page cache.
     pub(crate) fn commit_again(&self) -> Result<(), Fault> {
         let mut txn = self.env.write_txn()?;
@@ -315,7 +315,7 @@ impl Flush {
         std::mem::take(&mut self.recent).followed_by(&self.memtable)
     }
 
-    /// Whether this flush is the next one to write to `store`: the store contains all earlier flushes, and no others.
+    /// Whether this flush must be written to `store` next: the store contains all earlier flushes, and no others.
     pub(crate) fn is_next_for(&self, store: &Store) -> Result<bool, Fault> {
         Ok(store.read_head()?.0 == self.from)
     }
@@ -334,13 +334,13 @@ impl Flush {
 
     /// Writes the memtable to the tables. Only the thread that writes the tables may call this.
     ///
-    /// A power failure can undo the last flush as a whole, but no earlier one. [`Store::force_sync`] makes the last one
-    /// durable too.
+    /// A power failure can roll back the whole of the most recent flush, but not earlier flushes. [`Store::force_sync`]
+    /// makes the most recent flush durable too.
     pub(crate) fn write(&self) -> Result<(), Fault> {
         self.write_to(&self.store)
     }
 
-    /// Writes the memtable to `store`, which can be a copy of the tables. It must contain exactly the earlier flushes.
+    /// Writes the memtable to `store`, which can be a copy. `store` must contain exactly the flushes before `self`.
     pub(crate) fn write_to(&self, store: &Store) -> Result<(), Fault> {
         let Self { head, membership, memtable, clients, .. } = self;
         let mut txn = store.env.write_txn()?;
@@ -404,7 +404,7 @@ fn write_latest(txn: &mut RwTxn<'_>, tables: Tables, memtable: &Memtable) -> Res
             None => {
                 tables.put(txn, key, &Tombstone { at: change.at, sequence: change.sequence })?
             }
-            // The key was created, so remove the tombstone of an earlier delete, if compaction has left one.
+            // The key was newly created. Remove the tombstone of an earlier delete, unless compaction has done so.
             Some(_) if !was_there => tables.remove_if_exists(txn, Table::Tombstones, key)?,
             Some(_) => {}
         }

@@ -118,8 +118,8 @@ impl Tables {
         Ok(Self(opened.unwrap_commit()))
     }
 
-    /// Writes the rows `format` and `head` of an empty state, unless they exist. Fails if they are missing although a
-    /// table has rows, because this means that they were lost.
+    /// Writes the rows `format` and `head` of an empty state, unless they exist. If they are missing although some
+    /// table has rows, they must have been lost, and the call fails.
     fn make_empty_state(&self, env: &lmdb::Env) -> Result<(), Fault> {
         let mut txn = env.write_txn()?;
         if self.find_meta::<Format>(&txn)?.is_some() {
@@ -239,7 +239,7 @@ impl Tables {
         if change.key == key { Ok(change) } else { Err(Table::History.corrupt(key)) }
     }
 
-    /// Reads from `val` the value that the put at position `at` wrote. Fails if it is missing or not of `key`.
+    /// Reads from `val` the value of the put at position `at`. Fails if the row is missing or belongs to another key.
     pub(super) fn large_value(
         &self,
         txn: &RoTxn<'_>,
@@ -260,7 +260,7 @@ impl Tables {
         self.find(txn, R::KEY)
     }
 
-    /// A row of `meta` that every state has.
+    /// Reads a required row of the table `meta`. A missing row is a fault.
     pub(super) fn meta<R: MetaRow>(&self, txn: &RoTxn<'_>) -> Result<R, Fault> {
         self.must_find(txn, R::KEY)
     }
@@ -274,7 +274,7 @@ impl Tables {
         self.put(txn, R::KEY, record)
     }
 
-    /// Writes a row, and replaces an existing one.
+    /// Writes a row, replacing any existing row with the same key.
     pub(super) fn put<R: TableRow>(
         &self,
         txn: &mut RwTxn<'_>,
@@ -284,7 +284,7 @@ impl Tables {
         record.with_encoded(key, |row| self.put_raw(txn, R::TABLE, key, row))
     }
 
-    /// Writes an encoded row, and replaces an existing one.
+    /// Writes an already encoded row, replacing any existing row with the same key.
     pub(super) fn put_raw(
         &self,
         txn: &mut RwTxn<'_>,
@@ -295,7 +295,7 @@ impl Tables {
         Ok(self.rows(table).put(txn, key, row)?)
     }
 
-    /// Writes a row after all others of its table.
+    /// Appends a row to its table. `key` must be higher than all keys in the table.
     pub(super) fn append<R: TableRow>(
         &self,
         txn: &mut RwTxn<'_>,
@@ -305,7 +305,7 @@ impl Tables {
         record.with_encoded(key, |row| self.append_raw(txn, R::TABLE, key, row))
     }
 
-    /// Writes an encoded row after all others of its table.
+    /// Appends an already encoded row to `table`. `key` must be higher than all keys in the table.
     pub(super) fn append_raw(
         &self,
         txn: &mut RwTxn<'_>,
@@ -361,8 +361,8 @@ pub(super) const POSITION_BYTES: usize = 12;
 pub(super) const TABLE_KEY_BYTES_MAX: usize =
     limits::ESCAPED_KEY_BYTES_MAX + END.len() + POSITION_BYTES;
 
-/// Marks the end of an escaped key. It sorts before an escaped zero byte, so that a key sorts before longer keys that
-/// begin with it.
+/// Marks the end of an escaped key. The marker sorts before an escaped zero byte, so that a key sorts before the longer
+/// keys of which it is a prefix.
 const END: [u8; 2] = [0, 1];
 /// The byte that escaping inserts after each zero byte of a key, to tell that zero byte from the start of `END`.
 const ZERO: u8 = 0xff;

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Only the row counts and the recomputed hash can detect a missing row. A checksum detects only a changed row, and a
-//! lookup takes a missing row for a key that does not exist. The hashes that members compare with each other do not
+//! lookup cannot tell a lost row from a key that never existed. The hashes that members compare with each other do not
 //! change when a row is lost, because they are updated by writes and not computed from the rows on disk.
 //!
 //! [`View::verify`] also checks the references between the tables. It runs for small states at each start, and after
@@ -26,8 +26,8 @@
 //!             kidx
 //! ```
 //!
-//! Invariant: all rows come from one view of the flushed state. Otherwise the computed hash and the row counts would
-//! not match the stored ones.
+//! Invariant: all rows are read through one `View` of the state on disk. Otherwise the computed hash and the row counts
+//! would not match the stored ones.
 //!
 //! Keeping one view open has a cost: LMDB cannot reuse pages until the scan ends. The alternative is to store one hash
 //! per range of rows, and to scan each range in a short-lived view. But then every flush would have to track which rows
@@ -147,7 +147,7 @@ impl<V: Borrow<View>> FullScan<V> {
     }
 }
 
-/// Checks that the number of rows that a scan has `found` equals LMDB's own count for the table.
+/// Checks that `found`, the number of rows that a scan has seen, equals LMDB's own row count for the table.
 pub(super) fn check_count(state: &Reader<'_>, table: Table, found: u64) -> Result<(), Fault> {
     let all = state.tables.count(state.txn, table)?;
     if found == all {
@@ -327,7 +327,7 @@ fn first_kept(state: &Reader<'_>) -> Revision {
 /// wrote the current state. Each change that is not compacted must be referred to exactly once: by the key's next
 /// change, or by its row in `latest` or `gone`.
 fn check_chains(state: &Reader<'_>) -> Result<(), Fault> {
-    // `all` sums the hashed positions of all changes, and `known` those that rows refer to. The sums must be equal.
+    // Two sums of hashed positions must be equal: `all` covers every change, and `known` every reference to a change.
     let (mut all, mut known) = (0u128, 0u128);
     let sum = |sum: &mut u128, at: Position| {
         if state.is_kept(at) {
@@ -381,7 +381,7 @@ fn check_chains(state: &Reader<'_>) -> Result<(), Fault> {
     ensure(all == known, || Fault::damaged("the history contains a change that no key refers to"))
 }
 
-/// The position of the first row of the history. This row may be compacted and not yet deleted.
+/// The position of the first row of the history. It can be below the compact revision, if not yet deleted.
 fn first_there(state: &Reader<'_>) -> Result<Option<Position>, Fault> {
     let first = state.tables.seek(state.txn, Table::Events, &[0])?;
     let parse =

@@ -30,10 +30,10 @@ use std::sync::{Arc, OnceLock};
 
 /// The number of entries in a chunk of `ChunkedList`, and the minimum number of slots in a hash table.
 const CHUNK: usize = 64;
-/// The number of chunk groups, and of hash table sizes. Each doubles the previous one, so 27 cover all `u32` numbers.
+/// How many sizes of chunk groups and of hash tables there are. Sizes double, so 27 suffice for `u32::MAX` entries.
 const DOUBLINGS: usize = 27;
 
-/// The map. A newer entry of a key hides the older ones.
+/// An append-only ordered map whose older versions stay readable. A newer entry of a key hides its older entries.
 #[derive(Debug)]
 pub(super) struct VersionedMap<V> {
     entries: ChunkedList<MapEntry<V>>,
@@ -46,14 +46,14 @@ pub(super) struct MapEntry<V> {
     pub(super) key: Bytes,
     pub(super) value: V,
     back: Option<BackLinks>,
-    /// The number of the key's newest entry, kept up to date only in its first entry. It saves range scans a lookup.
+    /// The number of the key's newest entry, so that range scans need no lookup. Valid only in the key's first entry.
     newest: AtomicU32,
 }
 
 /// Links from an entry to older entries of the same key.
 #[derive(Clone, Copy, Debug)]
 struct BackLinks {
-    /// The numbers of the key's first entry, and of its previous one.
+    /// `first` is the number of the key's first entry, and `before` is the number of its previous entry.
     first: u32,
     before: u32,
     /// The number of an older entry of the key. A search follows this link to skip the entries in between.
@@ -104,7 +104,7 @@ impl<V> VersionedMap<V> {
         let back = |number: u32| self.entry(number).and_then(|entry| entry.back);
         let count = |number: u32| back(number).map_or(0, |back| back.count.get());
         // Follow the `far` link of `before`, and then the `far` link of the entry that it leads to. If both links skip
-        // equally many entries, the new `far` link leads to where the second one ends. Otherwise it leads to `before`.
+        // equally many entries, the new `far` link gets the second link's target. Otherwise it points to `before`.
         let long_links = back(before).and_then(|first| Some((first.far, back(first.far)?.far)));
         let have_equal_length = |(first, second): &(u32, u32)| {
             count(before) - count(*first) == count(*first) - count(*second)
@@ -145,7 +145,7 @@ impl<V> VersionedMap<V> {
         self.in_version(self.newest_hashed(self.key_hash(key), key)?, version)
     }
 
-    /// Goes back from the `newest` entry of a key to the newest one that exists in a version.
+    /// Searches a key's entries backwards from entry `newest`, and returns the first one that `version` contains.
     fn in_version(&self, newest: u32, version: u32) -> Option<u32> {
         let later = self.oldest(newest, |number, _| number >= version);
         later.map_or(Some(newest), |later| self.before(later))
@@ -199,8 +199,8 @@ impl<V> VersionedMap<V> {
         self.range((Bound::Unbounded, Bound::Unbounded), u32::MAX, |_, _| false)
     }
 
-    /// Returns the sorted keys of `version`, and sorts new keys first if needed. Keys of later versions can be
-    /// included.
+    /// Returns the keys of `version` in sorted runs, after sorting any keys that are not in a run yet. The result can
+    /// also include keys of later versions.
     fn ordered(&self, version: u32) -> Arc<KeyOrder> {
         let now = self.order.load_full();
         let sorted: usize = now.runs.iter().map(|run| run.len()).sum();
@@ -230,12 +230,12 @@ fn is_behind(key: &[u8], end: Bound<&[u8]>) -> bool {
     }
 }
 
-/// Iterates over a range in key order. Yields the value of each key's oldest entry, and its newest entry in `version`.
+/// Iterates over a range in key order. For each key, yields the key's first value and its newest entry in `version`.
 pub(super) struct Range<'a, V> {
     map: &'a VersionedMap<V>,
     version: u32,
     skips: fn(&V, &V) -> bool,
-    /// The sorted runs that have keys left: the next key, the run, and the positions of the keys after that one.
+    /// One tuple for each sorted run that has keys left: its next item, the run, and the positions that remain in it.
     runs: Vec<(RangeItem<'a, V>, Arc<[u32]>, Positions)>,
 }
 
@@ -243,7 +243,7 @@ type Positions = std::ops::Range<usize>;
 type RangeItem<'a, V> = (&'a V, &'a MapEntry<V>);
 
 impl<V> Range<'_, V> {
-    /// Queues a sorted run for the merge, at its first key among the positions `left` that is visible and not skipped.
+    /// Advances `left` to the next key of `run` that is in `version` and not skipped, and queues the run for merging.
     fn add(&mut self, run: Arc<[u32]>, mut left: Positions) {
         let Self { map, version, skips, .. } = *self;
         let next = left.find_map(|at| {
@@ -345,7 +345,7 @@ impl<T> ChunkedList<T> {
 #[derive(Debug)]
 struct HashIndex {
     seed: u64,
-    /// The hash table in all its sizes, each twice as large as the previous one. `current` selects the one in use.
+    /// One lazily allocated table per size, each twice as large as the previous. `current` indexes the table in use.
     tables: [Slots<AtomicU64>; DOUBLINGS],
     current: AtomicUsize,
     keys: AtomicU32,

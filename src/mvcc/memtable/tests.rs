@@ -38,7 +38,7 @@ fn shown(recent: &RecentFlushes, key: &str) -> Option<(u64, bool)> {
 }
 
 #[test]
-fn a_lookup_finds_the_newest_change_and_deletes_hide_older_ones() {
+fn a_cache_lookup_finds_the_newest_change_of_a_key_even_if_it_is_a_delete() {
     let mut recent = RecentFlushes::default();
     assert_eq!(shown(&recent, "a"), None);
     let steps: [&[FlushedChange<'_>]; 3] = [
@@ -70,7 +70,7 @@ fn many_small_flushes_are_merged_into_few_memtables() {
 }
 
 #[test]
-fn the_oldest_flushes_are_dropped_at_the_size_limit() {
+fn the_cache_evicts_its_oldest_memtables_when_it_exceeds_its_size_limit() {
     let large = vec![0; RECENT_BYTES / 11];
     let mut recent = RecentFlushes::default();
     for number in 0..30u64 {
@@ -81,8 +81,8 @@ fn the_oldest_flushes_are_dropped_at_the_size_limit() {
     }
     assert_eq!(shown(&recent, "k29"), Some((31, true)));
     assert_eq!(shown(&recent, "k0"), None);
-    // A memtable above `RECENT_BYTES` is not cached. All older ones are evicted too, or lookups would find outdated
-    // values in them.
+    // A memtable above `RECENT_BYTES` is not cached. All older memtables must then be evicted too, or lookups would
+    // find outdated values in them.
     let huge = vec![0; RECENT_BYTES];
     recent = recent.followed_by(&flushed(&[("k29", 40, Some(&huge))]));
     assert_eq!(shown(&recent, "k29"), None);
@@ -94,8 +94,8 @@ proptest! {
         cases: 48, failure_persistence: None, ..ProptestConfig::default()
     })]
 
-    /// The flushes have random sizes, so that memtables are merged, indexed and dropped. A lookup returns the newest
-    /// change of a key, or nothing if this change was dropped.
+    /// The flushes have random sizes, so that memtables are merged, indexed and dropped. A lookup must return the
+    /// newest change of a key, or nothing if that change was evicted from the cache.
     #[test]
     fn a_cache_lookup_never_returns_an_outdated_change(
         flushes in vec(vec((0u16..400, 0usize..3000, any::<bool>()), 1..60), 1..60),

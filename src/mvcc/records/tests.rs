@@ -29,7 +29,7 @@ const IMAGE: &[u8] = &[
     0, 0, 0, 2, b'v', b'w', // value
 ];
 
-/// Checks that the record has this content after a version byte and before a checksum, and that it can be decoded.
+/// Checks that `record` is encoded as a version byte, `content` and a checksum, and that decoding returns `record`.
 fn golden<R: TableRow + PartialEq + std::fmt::Debug>(record: &R, content: &[u8]) {
     let mut row = vec![1];
     row.extend(content);
@@ -51,7 +51,7 @@ fn the_checksum_is_crc32c() {
 }
 
 #[test]
-fn the_encoding_of_images_does_not_change() {
+fn the_encoding_of_the_stored_state_of_a_key_does_not_change() {
     golden(&image(b"vw"), IMAGE);
     let plain = Image { lease: None, value: StoredValue::Inline(Bytes::new()), ..image(b"") };
     let golden_plain = [&IMAGE[..28], &[0; 8], &[5], &[0; 4]].concat();
@@ -59,7 +59,7 @@ fn the_encoding_of_images_does_not_change() {
 }
 
 #[test]
-fn a_long_value_is_stored_by_reference() {
+fn a_value_longer_than_64_bytes_is_stored_in_a_separate_row() {
     let long = Image { value: StoredValue::of(&Bytes::from(vec![9; 65])), ..image(b"") };
     let digest = hash::digest(&[9; 65]).to_be_bytes();
     golden(&long, &[&IMAGE[..37], &[0, 0, 0, 65], &digest].concat());
@@ -70,7 +70,7 @@ fn a_long_value_is_stored_by_reference() {
 }
 
 #[test]
-fn the_encoding_of_changes_does_not_change() {
+fn the_encoding_of_history_rows_and_tombstones_does_not_change() {
     let key = Bytes::from_static(b"k");
     let head = |number: u8| vec![number, 0, 0, 0, 1, b'k'];
     let (new, prev) = (Some(image(b"vw")), Some(image(b"vw")));

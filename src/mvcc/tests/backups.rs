@@ -1,4 +1,4 @@
-//! Tests for backups: a damaged one is refused, and a restored state has the keys of the backup and no history.
+//! Backup tests: a damaged backup is refused, and a restored state has the keys of the backup and no history.
 
 use super::kit::{Lab, MAP_BYTES, body, cursor, rows, show, show_changes, txn};
 use crate::api::level::Level;
@@ -251,7 +251,7 @@ type Edit<'a> = dyn FnMut(u8, &mut Vec<u8>, &mut Vec<u8>) + 'a;
 
 /// A restore must refuse rows that no sequence of writes can create, even if their checksums are correct.
 #[test]
-fn manipulated_rows_with_correct_checksums_are_refused() {
+fn a_restore_refuses_impossible_rows_even_if_their_checksums_are_correct() {
     let header = whole().windows(4).position(|it| it == b"QSNP").unwrap();
     let (head, stream) = whole().split_at(header);
     let edited = |edit: &mut Edit<'_>| {
@@ -314,7 +314,7 @@ fn a_restored_state_has_current_keys_and_no_history() {
     let lease = LeaseId::from(1);
     assert_eq!(view.lease(lease).unwrap(), old.lease(lease).unwrap());
 
-    // Compare all rows: those kept from the backup, the marker row that begins the history, and the rows of `meta`.
+    // Expect exactly the rows kept from the backup, the marker row that begins the history, and the rows of `meta`.
     let values: Vec<_> =
         [3u64, 8].map(|at| tables::position_key(Position::start_of(at.into()))).into();
     let kept = |(table, key, _): &(Table, Vec<u8>, Vec<u8>)| match table {
@@ -484,7 +484,7 @@ proptest! {
 
     /// Runs the fuzz target `backup` on a backup with random bytes changed and its checksums corrected.
     #[test]
-    fn a_randomly_edited_backup_with_correct_checksums_is_refused_or_restored(
+    fn restoring_a_randomly_edited_backup_with_correct_checksums_never_panics(
         edits in proptest::collection::vec((0..whole().len(), any::<u8>()), 1..4),
         how in any::<u8>(),
     ) {

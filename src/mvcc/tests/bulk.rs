@@ -37,7 +37,7 @@ fn follow(view: &View, range: impl Into<KeyRange>, bytes_max: usize) -> (Vec<Cha
 }
 
 #[test]
-fn later_commands_of_a_batch_see_earlier_ones() {
+fn a_command_sees_the_effects_of_earlier_commands_in_the_same_batch() {
     let mut lab = Lab::new();
     let put = |key: &str, if_version: u64| {
         let when = Compare::version("a").equals(if_version);
@@ -71,7 +71,7 @@ fn later_commands_of_a_batch_see_earlier_ones() {
 }
 
 #[test]
-fn a_watch_reads_many_events_in_several_steps() {
+fn a_watch_of_a_long_history_gets_each_event_once_in_order_over_several_reads() {
     let events = if is_thorough() { 100_000 } else { 25_000 };
     let quiet = events / 2;
     let mut lab = Lab::with_map(MAP_BYTES);
@@ -101,7 +101,7 @@ fn a_watch_reads_many_events_in_several_steps() {
 }
 
 #[test]
-fn a_revision_too_large_for_one_watch_step_is_split_across_steps() {
+fn a_revision_too_large_for_one_read_of_a_watch_is_split_across_several_reads() {
     const KEYS: u64 = 10_000;
     let mut lab = Lab::with_map(MAP_BYTES);
     for first in (0..KEYS).step_by(1000) {
@@ -166,7 +166,7 @@ fn pages(lab: &Lab, op: impl Fn(Bytes) -> Op) -> Vec<Page> {
 }
 
 #[test]
-fn a_page_ends_at_its_size_limit_and_the_next_one_continues() {
+fn a_range_read_above_the_page_size_limit_is_returned_in_consecutive_pages() {
     let mut lab = Lab::with_map(MAP_BYTES);
     for number in 0..9u8 {
         lab.run(Op::put([b'k', number], vec![9 - number; limits::VALUE_BYTES_MAX])).unwrap();
@@ -187,7 +187,7 @@ fn a_page_ends_at_its_size_limit_and_the_next_one_continues() {
 }
 
 /// The newest revision deletes all keys. Compaction can free their old data only after one more write. If that data
-/// counted as used, it could keep the storage quota exceeded, and this write would be rejected forever.
+/// counted as used, the storage quota could stay exceeded, and the needed write would be rejected forever.
 #[test]
 fn data_deleted_by_the_newest_revision_does_not_count_as_used_space_after_compaction() {
     let mut lab = Lab::new();
@@ -210,7 +210,7 @@ fn data_deleted_by_the_newest_revision_does_not_count_as_used_space_after_compac
 }
 
 #[test]
-fn compaction_continues_where_it_stopped_also_after_a_restart() {
+fn deletion_of_compacted_rows_resumes_where_it_stopped_after_a_restart() {
     let mut lab = Lab::new();
     for round in 0..10u8 {
         lab.run(Op::put("large", vec![round; 1000])).unwrap();
@@ -255,7 +255,7 @@ fn a_view_does_not_change_during_later_writes() {
 }
 
 #[test]
-fn a_state_with_an_open_view_does_not_close() {
+fn closing_a_store_times_out_while_a_view_of_it_is_open() {
     let mut lab = Lab::new();
     lab.put("a", "1");
     let view = lab.view();
@@ -310,7 +310,7 @@ fn a_transaction_with_a_too_large_answer_is_rejected_without_effect() {
 }
 
 /// A transaction deletes a small entry, or moves it back in the sort order, and then reads pages with a limit of one
-/// entry. A much larger entry takes its place in each page, and the check of the answer's size must foresee this.
+/// entry. A much larger entry takes its place in each page, and must count towards the estimated answer size.
 #[test]
 fn entries_shifted_into_a_page_by_earlier_writes_count_towards_the_answer_size_limit() {
     let mut lab = Lab::with_map(MAP_BYTES);
@@ -360,7 +360,7 @@ fn a_write_that_scans_too_many_keys_is_rejected() {
     let revision = lab.view().revision();
     assert_eq!(lab.txn([exist()], [put(), Op::range(all()).limit(1)], []).map(drop), refused);
     assert_eq!(lab.txn([exist(), exist()], [put()], []).map(drop), refused);
-    // A put and a read of a range's first keys (as for a lock) skips the size check, but must not evade the scan limit.
+    // Locking (a put, then a read of a range's first keys) skips the answer size check, but not the scan limit.
     let first = RangeOp { limit: 1, shows: Shows::Entries, ..RangeOp::new(KeyRange::all()) };
     let none = RangeOp { mod_revision_max: Some(Revision::from(1)), ..first.clone() };
     let long = RangeOp { limit: limit as u32 + 1, ..first.clone() };
@@ -422,7 +422,7 @@ fn deleted(count: u64) -> OpResult {
 /// All keys of a lease are deleted in one revision, so the number of keys per lease is limited. An `Expire` command
 /// that has deleted many keys leaves its remaining leases to a later command.
 #[test]
-fn a_lease_at_its_key_limit_rejects_more_keys_and_its_expiry_defers_other_leases() {
+fn a_full_lease_rejects_more_keys_and_its_expiry_postpones_the_expiry_of_other_leases() {
     let mut lab = Lab::with_map(MAP_BYTES);
     let [full, other, last] = [lab.grant(), lab.grant(), lab.grant()];
     let limit = limits::LEASE_KEYS_MAX;

@@ -22,7 +22,7 @@ fn remove(store: &Store, table: Table, key: &[u8]) {
     txn.commit().unwrap();
 }
 
-/// Runs reads of all kinds and returns their results as text. A read that fails gives its `ErrorKind`.
+/// Runs reads of all kinds. Returns the result of each read as text, or its `ErrorKind` if the read failed.
 fn answers(view: &View) -> Vec<Result<String, ErrorKind>> {
     let mut all = Vec::new();
     let mut answer = |found: Result<String, Fault>| {
@@ -46,7 +46,7 @@ fn answers(view: &View) -> Vec<Result<String, ErrorKind>> {
 }
 
 #[test]
-fn a_flipped_byte_of_a_row_leads_to_a_fault_or_the_right_answer() {
+fn after_a_bit_flip_in_a_row_each_read_either_fails_or_returns_the_right_answer() {
     let lab = Lab::with_all_kinds_of_rows(1000);
     let store = lab.store();
     let right = answers(&lab.view());
@@ -77,7 +77,7 @@ fn a_flipped_byte_of_a_row_leads_to_a_fault_or_the_right_answer() {
 /// A range read that does not ask for the key count stops at the end of its page. The test damages a later row, so a
 /// read that goes further fails.
 #[test]
-fn a_page_without_count_reads_no_rows_after_its_end() {
+fn a_range_read_without_a_key_count_stops_scanning_at_the_end_of_its_page() {
     let mut lab = Lab::new();
     for number in 10..99 {
         lab.put(&format!("k{number}"), "v");
@@ -239,7 +239,7 @@ impl Pages {
         u16::from_ne_bytes([self.0[at], self.0[at + 1]]).into()
     }
 
-    /// The offsets of all pages of a kind that contain a key with this prefix.
+    /// The file offsets of all pages of type `kind` (`BRANCH` or `LEAF`) that contain a key with `prefix`.
     fn with(&self, kind: u16, prefix: &[u8]) -> Vec<usize> {
         let pages = (2..self.0.len() / Self::BYTES).map(|page| page * Self::BYTES);
         let is_kind = |at: &usize| self.short(at + 10) == usize::from(kind);
@@ -280,7 +280,7 @@ type Damage = fn(&Pages, usize) -> (usize, Vec<u8>);
 /// The test damages the file while it is open, so the check in `Store::open` cannot find the damage. All rows are still
 /// in the file, but lookups miss some of them.
 #[test]
-fn a_damaged_inner_page_is_found_by_a_full_scan() {
+fn a_full_scan_detects_a_damaged_lmdb_page_that_hides_keys_from_lookups() {
     use std::os::unix::fs::FileExt;
     let mut lab = Lab::new();
     let puts = (0..2000).map(|n| Command::Txn(txn([], [Op::put(format!("rot-{n:06}"), "v")], [])));

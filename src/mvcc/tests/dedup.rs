@@ -55,7 +55,7 @@ fn a_repeated_request_is_applied_once_and_gets_the_same_answer() {
     for (who, sequence) in [(client, 4), (other, 1), (client, 3), (other, 4)] {
         send(&mut lab, (who, sequence, 1), Op::put(format!("{who}.{sequence}"), "v")).unwrap();
     }
-    // With lowest outstanding number 4 the client confirms the answers 1 to 3, so the state machine forgets them.
+    // A lowest outstanding number of 4 confirms that the client has answers 1 to 3, so the state machine drops them.
     send(&mut lab, (client, 5, 4), Op::put("k", "5")).unwrap();
     for sequence in 1..4 {
         let late = send(&mut lab, (client, sequence, 1), Op::put("k", "late"));
@@ -92,7 +92,7 @@ fn requests_with_unknown_or_forgotten_client_ids_are_rejected() {
 }
 
 #[test]
-fn kept_answers_are_limited_but_the_lowest_outstanding_request_is_accepted() {
+fn at_the_limit_of_outstanding_requests_a_newer_one_is_rejected_but_the_oldest_is_accepted() {
     let mut lab = Lab::new();
     let client = register(&mut lab);
     let far = limits::OUTSTANDING_MAX as u64;
@@ -121,7 +121,7 @@ fn kept_answers_are_limited_but_the_lowest_outstanding_request_is_accepted() {
 
 /// The retry of a request with a large answer is not applied again, and gets `AnswerNotKept` with the revision.
 #[test]
-fn only_the_revision_of_a_large_answer_is_kept() {
+fn a_retry_of_a_write_with_a_large_answer_gets_only_the_revision_and_is_not_reapplied() {
     let mut lab = Lab::new();
     let client = register(&mut lab);
     lab.run(Op::put("k", vec![7; 20_000])).unwrap();

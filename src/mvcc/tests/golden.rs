@@ -1,4 +1,4 @@
-//! Tests the rules of the state machine with one numbered sequence of commands, and with edge cases observed on etcd.
+//! Tests the rules of the state machine with one long scenario in numbered steps, and with edge cases observed on etcd.
 //!
 //! The expected results were checked against a real etcd, except where quorate differs on purpose.
 
@@ -300,7 +300,7 @@ fn a_lease_ttl_is_rounded_down_to_milliseconds_and_rejected_if_too_large() {
 }
 
 #[test]
-fn leases_that_expire_together_take_one_revision_each_in_order() {
+fn leases_that_expire_together_delete_their_keys_in_one_revision_each_in_id_order() {
     let mut lab = Lab::new();
     let leases: Vec<_> = (0..4).map(|_| lab.grant()).collect();
     lab.run(Op::put("y", "1").lease(leases[2])).unwrap();
@@ -350,7 +350,7 @@ fn a_range_is_sorted_before_its_limit_is_applied() {
 }
 
 #[test]
-fn keys_only_keeps_the_lease_and_count_only_ignores_limit_and_filters() {
+fn a_keys_only_range_returns_leases_and_a_count_only_range_ignores_limit_and_filters() {
     let mut lab = Lab::new();
     let lease = lab.grant();
     lab.run(Op::put("a", "1").lease(lease)).unwrap();
@@ -458,7 +458,7 @@ fn the_space_alarm_rejects_puts_and_grants_but_allows_deletes_and_compaction() {
 }
 
 #[test]
-fn a_query_that_writes_is_refused() {
+fn a_read_only_query_with_a_put_or_an_empty_key_is_rejected() {
     let lab = Lab::new();
     let write = txn([Compare::exists("a")], [], [Op::put("a", "1")]);
     assert!(matches!(lab.view().query(&write).unwrap(), Err(Reason::BadOption { .. })));

@@ -98,14 +98,14 @@ impl Lab {
         }
     }
 
-    /// Carries out one operation. Returns its result and the revision.
+    /// Applies one operation as a transaction. Returns its result and the revision of the state afterwards.
     pub(in crate::mvcc) fn run(&mut self, op: Op) -> Result<(OpResult, u64), Reason> {
         let mut outcome = self.txn([], [op], [])?;
         assert_eq!(outcome.results.len(), 1);
         Ok((outcome.results.remove(0), outcome.revision.get()))
     }
 
-    /// Puts a key and returns the revision.
+    /// Puts a key and returns the revision that the put has created.
     pub(in crate::mvcc) fn put(&mut self, key: &str, value: &str) -> u64 {
         self.run(Op::put(key, value.to_owned())).unwrap().1
     }
@@ -136,7 +136,7 @@ impl Lab {
         }
     }
 
-    /// All events from a revision on.
+    /// Returns the watch events for the keys in `range`, starting at revision `from`.
     pub(super) fn watch(&self, range: impl Into<KeyRange>, from: u64) -> Result<Events, Reason> {
         let view = self.view();
         view.events(&cursor(range, from), view.revision(), usize::MAX).unwrap()

@@ -26,8 +26,8 @@ impl Lazy {
         View::open(|| Ok(Arc::clone(&version))).unwrap()
     }
 
-    /// Runs one background action of a member, chosen by the random bytes of `tape`: freezes the memtable, writes it to
-    /// the tables, ends the flush, compacts, or crashes and applies the unflushed entries of `log` again.
+    /// Uses the random bytes of `tape` to pick one background action of a member: begin a flush of the changes in
+    /// memory, write the flush to disk, end the flush, compact, or crash and reapply the unflushed entries of `log`.
     pub(super) fn step(&mut self, tape: &mut Tape<'_>, log: &[CommittedEntry]) {
         match tape.below(6) {
             0 if !self.core.is_flushing() => self.flush = self.core.freeze(),

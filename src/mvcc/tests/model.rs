@@ -98,7 +98,7 @@ impl Model {
         Revision::from(self.revision())
     }
 
-    /// Carries out a command. A repeated request gets the stored answer of its first attempt.
+    /// Applies a proposed command to the model. A retried request gets the stored answer of its first attempt.
     fn propose(&mut self, proposal: &Proposal) -> Outcome {
         let Some(origin) = proposal.origin else { return self.apply(&proposal.command) };
         let age = self.client_ticks;
@@ -431,7 +431,7 @@ fn page(keys: &Keys, op: &RangeOp, revision: Revision) -> Page {
     Page::new(entries, more, count, revision)
 }
 
-/// The model and two real states: `lab` flushes after each batch, and `lazy` only from time to time.
+/// The model and two real state machines: `lab` flushes to disk after each batch, and `lazy` only from time to time.
 struct Pair {
     lab: Lab,
     lazy: Lazy,

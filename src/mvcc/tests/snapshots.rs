@@ -162,7 +162,7 @@ fn refused(bytes: impl Into<Vec<u8>>) -> bool {
 }
 
 #[test]
-fn a_truncated_or_extended_stream_is_refused() {
+fn a_snapshot_that_is_truncated_or_has_trailing_bytes_is_refused() {
     assert!(!refused(whole()));
     for length in (0..whole().len()).step_by(97).chain([whole().len() - 1]) {
         assert!(refused(&whole()[..length]), "{length} bytes");
@@ -204,7 +204,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_stream_with_a_changed_byte_is_refused(at in 0..whole().len(), change in 1..=255u8) {
+    fn a_snapshot_with_a_changed_byte_is_refused(at in 0..whole().len(), change in 1..=255u8) {
         let mut bytes = whole().to_vec();
         bytes[at] ^= change;
         prop_assert!(refused(bytes));

@@ -23,7 +23,7 @@ fn check_lost(error: &Error, path: &Path, what: &str) {
 }
 
 #[tokio::test]
-async fn an_idle_member_fails_if_a_file_is_moved_away_and_starts_when_it_is_back() {
+async fn an_idle_member_fails_if_a_data_file_is_moved_and_can_restart_once_it_is_moved_back() {
     let inside = [
         "data",
         "data/raft",

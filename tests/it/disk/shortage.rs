@@ -126,7 +126,7 @@ async fn near_its_open_file_limit_a_member_refuses_new_clients_but_accepts_peers
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_follower_out_of_descriptors_tells_refused_clients_why_and_gets_its_snapshot_later() {
+async fn a_follower_out_of_file_descriptors_refuses_clients_and_installs_its_snapshot_later() {
     let mut group = three_processes();
     lead(&mut group, 0);
     let client = Client::connect([&group.addresses[0]]).await.unwrap();

@@ -66,10 +66,10 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// If openraft's core processes no message for this number of heartbeats, it is probably waiting for the disk.
+/// If openraft's main task processes no message for this many heartbeats, it is probably waiting for the disk.
 const WAITS_HEARTBEATS: u32 = if cfg!(test) { 20 } else { 600 };
 
-/// The maximum number of long reads (of ranges or of many keys) at a time. Each uses a thread.
+/// The maximum number of concurrent long reads (reads of ranges or of many keys). Each of them occupies a thread.
 const LONG_READS_MAX: usize = 8;
 
 /// A running member. Dropping it ends its tasks.
@@ -254,7 +254,7 @@ impl RaftMember {
         if leads { Ok(()) } else { Err(self.context.stopped()) }
     }
 
-    /// A channel that holds the cause once the member has failed.
+    /// A watch channel that holds `None` while the member works, and the error once the member has failed.
     pub(crate) fn failed(&self) -> watch::Receiver<Option<Error>> {
         self.context.failed.clone()
     }
@@ -274,11 +274,11 @@ impl RaftMember {
     }
 }
 
-/// Stops openraft's clock while its core waits for a disk that does not answer.
+/// Pauses openraft's timer ticks while its main task is blocked on a stalled disk.
 ///
-/// This prevents a deadlock. The clock sends ticks to a bounded queue that only the core (openraft's main task) reads.
-/// If the core stalls for most of an hour, the ticks fill the queue. The core also sends to this queue, so it would
-/// then block for ever on its own send, even after the disk works again.
+/// This prevents a deadlock. The ticks go to a bounded queue that only the main task reads. If that task is blocked for
+/// most of an hour, the ticks fill the queue. The main task also sends to this queue, so it would then block for ever
+/// on its own send, even after the disk works again.
 async fn stop_clock_while_core_waits(raft: Raft, timing: Timing) {
     let patience = timing.heartbeat * WAITS_HEARTBEATS;
     let clock = raft.runtime_config();
@@ -316,7 +316,7 @@ async fn watch_health(replica: Arc<Replica>, failed: watch::Sender<Option<Error>
                 // openraft was shut down normally.
                 return;
             }
-            // openraft has panicked, so its metrics show no error. An empty request fails with the cause.
+            // openraft has ended without an error in its metrics, so it panicked. A no-op request returns the cause.
             let asked = quietly(Library::Openraft, replica.raft.with_raft_state(|_| ()));
             let Err(end) = asked.await else { return };
             let Some(cause) = super::ended(&end, &replica.panic) else { return };

@@ -29,8 +29,8 @@
 //! | [`folders`] | the data folder and the log folder |
 //! | [`observation`] | status, health, events, metrics and traces |
 //!
-//! [`member`] builds all components from the [`mod@config`], and starts and ends their tasks. A task gets the shared
-//! [`replica`] (Raft and the state) and its own components. Request handlers get all components, as the [`context`].
+//! [`member`] builds all components from the [`mod@config`], and starts and stops their tasks. A task gets the shared
+//! [`replica`] (Raft and the state) and the components it needs. Request handlers get all of them as [`context`].
 //!
 //! openraft is hidden inside this module. Its types are converted to our own versioned ones ([`mod@format`]) before
 //! they reach a disk or a socket, and never appear in the public API. So a new version of openraft is not a breaking
@@ -40,7 +40,7 @@
 //! - A leader that restarts never resumes its term ([`mod@config`]). It may have replicated entries that had not
 //!   reached its own disk, and in the same term it would reuse their log ids for different entries. Followers compare
 //!   only ids, and would not notice the difference.
-//! - The state never becomes durable ahead of the log ([`state::state_machine`]).
+//! - An entry's effect on the state is never durable before the log entry itself is ([`state::state_machine`]).
 //! - No function here returns `Err` to openraft unless this node must stop.
 
 pub(crate) mod backup;
@@ -127,8 +127,8 @@ pub(crate) enum Cause {
     Storage(Fault),
     /// Another member was unreachable, or has refused the request.
     Network(Error),
-    /// An error that openraft has created itself. It does not prove that data is damaged: the log may not fit the
-    /// state, or an internal task of openraft may merely have ended.
+    /// An error that openraft has created itself. It does not prove that data is damaged: the log may be inconsistent
+    /// with the state, or an internal task of openraft may merely have ended.
     Openraft(String),
 }
 
@@ -172,8 +172,8 @@ fn cause(error: &StorageError<Types>) -> Option<&Cause> {
     error.source().and_then(|source| source.downcast_ref())
 }
 
-/// The reason why openraft did not start. While it starts, openraft compares the log with the state. So an error that
-/// openraft has created itself is reported as corruption here: the log and the state do not fit together.
+/// The reason why openraft did not start. While it starts, openraft compares the log with the state. So if openraft has
+/// created the error itself, the log and the state are inconsistent, and this function reports corruption.
 pub(crate) fn refused_to_start(fatal: &Fatal<Types>, panic: &Panic) -> Option<Fault> {
     match fatal {
         Fatal::StorageError(error) if panic.text().is_none() => match cause(error) {
@@ -238,7 +238,7 @@ pub(crate) fn random_part_of(time: Duration) -> Duration {
     time / 1024 * part
 }
 
-/// The content of a log entry with a command. Cloning copies only pointers.
+/// The payload of a log entry that holds a command. Cloning is cheap, because it copies only pointers.
 #[derive(Clone)]
 pub(crate) struct Payload {
     pub(crate) proposal: EncodedProposal,
@@ -251,8 +251,8 @@ impl PartialEq for Payload {
     }
 }
 
-/// Begins a tracing span if the write request of the entry is traced. The callback `span` creates it from the id of the
-/// parent span and the entry's log index.
+/// Begins a tracing span for `entry` if the write request that created the entry is traced. The callback `span` creates
+/// the span from the id of the parent span and the entry's log index.
 pub(crate) fn trace_entry(
     entry: &Entry,
     span: impl Fn(tracing::Id, u64) -> tracing::Span,

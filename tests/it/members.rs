@@ -137,7 +137,7 @@ async fn a_node_joins_and_is_promoted_to_the_fourth_voter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_data_was_lost_is_replaced_under_load() {
+async fn a_member_that_lost_its_data_can_be_replaced_while_clients_keep_writing() {
     let mut trio = Trio::start().await;
     let (leader, _) = trio.leader_and_term().await;
     let lost = (0..3).find(|member| trio.node(*member).id() != leader).unwrap();
@@ -287,7 +287,7 @@ async fn membership_changes_that_risk_the_quorum_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_leader_transfers_its_leadership_and_ends() {
+async fn a_removed_leader_stops_and_the_remaining_members_keep_accepting_writes() {
     let mut trio = Trio::start().await;
     let (leader, _) = trio.leader_and_term().await;
     let member = (0..3).find(|member| trio.node(*member).id() == leader).unwrap();
@@ -364,7 +364,7 @@ async fn joins_with_wrong_settings_or_addresses_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_joins_after_a_purge_gets_a_snapshot() {
+async fn a_node_that_joins_after_the_log_was_purged_gets_a_snapshot() {
     let group = Nodes::start_with(3, 100).await;
     let client = group.client(0);
     for number in 0..if is_thorough() { 400 } else { 200 } {

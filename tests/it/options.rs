@@ -122,7 +122,7 @@ fn the_options_documentation_lists_every_option_with_the_builders_default() {
 }
 
 #[test]
-fn values_with_other_quotes_spaces_case_or_units_parse_like_the_canonical_form() {
+fn option_values_parse_the_same_regardless_of_quotes_spaces_case_and_units() {
     let same: &[(&str, &str, &[&str])] = &[
         ("DATA_DIR", "My Data", &[" My Data\r", "\"My Data\"", "\u{feff}'My Data' ", "“My Data”"]),
         ("PLAINTEXT", "true", &["TRUE", "Yes\r\n", "\"on\"", "1"]),
@@ -165,7 +165,7 @@ fn an_empty_value_means_unset_and_the_last_of_repeated_variables_wins() {
 }
 
 #[test]
-fn a_wrong_value_is_refused_with_the_name_the_value_and_what_is_accepted() {
+fn the_error_for_an_invalid_value_names_the_option_the_value_and_the_accepted_values() {
     let wrong = [
         ("heartbeat", "200", "ambiguous: add a unit, such as 200ms or 200s"),
         ("heartbeat", "fast", "like 200ms"),
@@ -254,7 +254,7 @@ fn options_that_exclude_each_other_are_refused() {
 }
 
 #[tokio::test]
-async fn a_start_without_a_required_option_names_it_and_creates_no_data_folder() {
+async fn a_missing_required_option_is_named_in_the_error_and_no_data_folder_is_created() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     bad_option(one("SOLO", "true").start().await, &["QUORATE_DATA_DIR is not set"]);
@@ -279,7 +279,7 @@ async fn a_start_without_a_required_option_names_it_and_creates_no_data_folder()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_form_and_join_an_encrypted_group_from_variables() {
+async fn members_configured_by_environment_variables_form_and_join_a_tls_group() {
     let (folder, addresses) = (tempfile::tempdir().unwrap(), addresses(2));
     let file = |name: &str| format!("{}/tests/outside/tls/{name}", env!("CARGO_MANIFEST_DIR"));
     let member = |number: usize, start: &str| {
@@ -306,7 +306,7 @@ async fn members_form_and_join_an_encrypted_group_from_variables() {
 }
 
 #[test]
-fn a_start_and_a_backup_can_run_in_a_spawned_task() {
+fn the_futures_of_node_options_start_and_backup_from_folder_are_send() {
     fn is_send(_: impl Future + Send) {}
     is_send(NodeOptions::default().start());
     is_send(quorate::Backup::from_folder("data", None, Vec::new()));

@@ -23,7 +23,7 @@ fn assert_is_plain(error: &Error) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_majority_errors_name_the_missing_leader_and_members() {
+async fn without_a_majority_errors_say_there_is_no_leader_and_name_the_unreachable_members() {
     let mut group = Nodes::start(3).await;
     let connect = async |endpoints: &[String]| {
         Client::builder().endpoints(endpoints.to_vec()).timeout(TIMEOUT).connect().await.unwrap()

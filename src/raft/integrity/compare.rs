@@ -22,7 +22,7 @@
 //! Invariants
 //! - A member that differs marks its folder before it fails, so that no later start opens the state. If the disk does
 //!   not answer, it fails without the mark.
-//! - A member that differs fails as after any other fault: it applies no more entries, refuses reads, and leaves Raft.
+//! - A member that differs fails like any faulty member: it stops applying entries, refuses reads, and leaves Raft.
 
 use super::hash_checkpoints::{HashReport, Verdict, judge};
 use super::repair::DistrustReason;
@@ -43,7 +43,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// How often members compare, in heartbeats: every 4 s with the default.
+/// The average time between two comparisons, in heartbeats. That is 4 s with the default heartbeat interval.
 const EVERY_HEARTBEATS: u32 = 20;
 
 /// The latest results of comparing this member's state and storage quota with those of the other members.
@@ -74,7 +74,7 @@ impl Comparison {
         report
     }
 
-    /// The log index at which the members' states differ with no majority for any of them, if that is the last verdict.
+    /// If the last comparison found different states and no majority for any of them, the log index of the difference.
     pub(crate) fn states_differ_at(&self) -> Option<u64> {
         match *self.verdict.borrow() {
             Verdict::Undecided { index } => Some(index),
@@ -92,7 +92,7 @@ pub(crate) async fn compare(comparison: Arc<Comparison>, refusals: Refusals, log
     let mut peers = Peers { clients: BTreeMap::new(), refusals, log };
     let mut quotas = BTreeMap::new();
     loop {
-        // Random, so that the members do not all ask at the same time.
+        // Sleep for a random time, so that the members do not all ask for hashes at once.
         let time = replica.timing.heartbeat * EVERY_HEARTBEATS;
         tokio::time::sleep(time / 2 + random_part_of(time)).await;
         replica.state.repair_sources.drop_idle();
@@ -221,14 +221,14 @@ impl Peers {
         let asked = self.clients.iter_mut().map(|(node, (peer, client))| async move {
             let sent = Instant::now();
             let answer = client.call(method::HASH_CHECKPOINTS, Bytes::new(), patience).await;
-            // Record the round-trip time. It measures the network better than that of a heartbeat does, because this
-            // answer does not wait for a disk.
+            // Record this call's round-trip time as a metric. It measures the network better than a heartbeat does,
+            // because the answer to this call does not wait for a disk.
             if answer.is_ok() {
                 let took = sent.elapsed();
                 replica.state.meters.labelled(Labelled::RoundTrip { peer: *node, took });
             }
-            // Record a refusal, because it may say that this member was removed from the group. A learner needs this
-            // call to find that out: unlike a voter, it never sends vote requests that could be refused.
+            // Record whether the call was refused: the refusal may say that the group has removed this member. A
+            // learner finds that out through this call, because it sends no vote requests that could be refused.
             refusals.note(*node, &answer);
             log.called(*node, peer, &answer);
             Some((*node, answer.and_then(read_answer::<HashReport>).ok()?))
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn different_quotas_are_reported_only_when_they_change() {
+    fn other_members_with_different_quotas_are_reported_only_when_a_quota_changes() {
         let said = |quotas: &[(u64, Option<u64>)]| -> BTreeMap<u64, HashReport> {
             let report = |quota| HashReport { format: 1, checkpoints: Vec::new(), quota };
             quotas.iter().map(|(node, quota)| (*node, report(*quota))).collect()

@@ -19,9 +19,9 @@ use crate::raft::state::State;
 use std::collections::BTreeSet;
 
 impl State {
-    /// Stops this member because of a fault that was found while all rows were read. Exception: damaged rows are only
-    /// logged if the group would have no majority without the members in `without`. `without` lists this member, and
-    /// any other member that is known to be unable to vote.
+    /// Handles a fault that was found while reading all rows, normally by stopping this member. If the fault is damaged
+    /// rows and the group would have no majority without the members in `without`, only logs the fault. `without` lists
+    /// this member, and any other member that is known to be unable to vote.
     ///
     /// The voters are taken from the current membership, not from the rows that were read: those rows can be from a
     /// time when the group had more voters.
@@ -76,7 +76,7 @@ mod tests {
         };
         assert_eq!(spared(&[1]), [false, false, true, true, true]);
         assert_eq!(spared(&[1, 2]), [false, false, false, false, true]);
-        // A member that is not a voter can always be spared.
+        // Stopping a member that is not a voter never costs the group its majority.
         assert_eq!(spared(&[9]), [true; 5]);
         assert_eq!(spared(&[9, 1]), [false, false, true, true, true]);
         assert!(!can_be_spared(&members(&[2, 3]), &[1]) && can_be_spared(&members(&[2, 3]), &[3]));
@@ -106,7 +106,7 @@ mod tests {
             assert_eq!(error.reason(), fault.reason());
             assert_eq!(state.check().is_err(), is_end, "{fault:?} of {voters}");
         }
-        // Too many concurrent readers are not damage.
+        // An error about too many concurrent readers is not damage, so the member keeps running.
         let folder = tempfile::tempdir().unwrap();
         let state = of(folder.path(), 3);
         state.report_damage(Fault::from_reason(Reason::TooManyRequests), &[1]);

@@ -1,5 +1,5 @@
 //! Reads all rows of this member's tables and checks them: about once a day, and when another member reports damage.
-//! The rate is low enough that requests are not affected.
+//! The scan reads slowly enough not to affect client requests.
 //!
 //! ```text
 //! a day has passed ─────────────────────────────┐
@@ -9,7 +9,7 @@
 //!
 //! If a page changes on the disk, rows can become unreachable. A read of such a row reports a missing key, and no
 //! checksum fails. Only a scan of all rows finds this damage ([`FullScan`]). Small states are scanned at each start.
-//! This task is for large ones, and for members that are rarely restarted.
+//! This task is for large states, and for members that are rarely restarted.
 //!
 //! Invariants
 //! - Damaged rows stop the member only if the scanned file is still in use, and the other voters are a majority without
@@ -17,8 +17,8 @@
 //! - The scan reads from one view (an LMDB read transaction), which keeps LMDB from reusing pages. If the file grows
 //!   too much, the scan ends, and begins again later.
 //! - However many reports arrive, scans begin at least [`REST_MIN`] apart.
-//! - If a damaged page crashes the process inside LMDB, the crash does not repeat. The interrupted scan leaves a marker
-//!   file, which makes the next start check all pages before LMDB reads them.
+//! - If a damaged page crashes the process inside LMDB, the next start does not crash again. The interrupted scan
+//!   leaves a marker file, which makes that start check all pages before LMDB reads them.
 
 use crate::error::{Fault, Reason};
 use crate::lmdb::ScanMarker;
@@ -42,8 +42,8 @@ const PIECE_BYTES: usize = 256 << 10;
 /// The rate of a scan. At this rate a state of 8 GiB, the largest default quota, takes four minutes. Large values are
 /// read twice, so a state that consists of them takes eight minutes.
 const BYTES_PER_SECOND: NonZeroU64 = NonZeroU64::new(32 << 20).expect("it is more than nothing");
-/// A scan is cancelled if the LMDB file grows by more than this many bytes during it. A large file may grow by a
-/// quarter of its size instead, if that is more. Neither limit may exceed a quarter of the free space.
+/// A scan is cancelled if the LMDB file grows by more than this many bytes, or by more than a quarter of its size if
+/// that is larger. In both cases the allowed growth is capped at a quarter of the free disk space.
 const GROWTH: u64 = 1 << 30;
 
 /// The timing and the limits of scans.

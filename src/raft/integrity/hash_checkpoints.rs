@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 const KEPT: usize = 64;
 /// The distance between coarse checkpoints, in log entries.
 const COARSE: u64 = 1024;
-/// The most checkpoints in a report: the fine ones, the coarse ones, and one for the current position.
+/// The maximum number of checkpoints in a report: all fine and coarse checkpoints, plus the current hash.
 const REPORT_MAX: usize = 2 * KEPT + 1;
 const _: () = assert!(COARSE.is_multiple_of(HASH_CHECKPOINT_INTERVAL));
 
@@ -70,8 +70,8 @@ pub(crate) struct HashReport {
     pub(crate) format: u8,
     /// The checkpoints, in no particular order. A log index can occur more than once.
     pub(crate) checkpoints: Vec<HashCheckpoint>,
-    /// The reporting member's configured storage quota, which applies while it leads, in bytes. This field must be
-    /// encoded last, because older versions of quorate send reports without it.
+    /// The storage quota in bytes that the reporting member is configured with, and enforces while it is the leader.
+    /// This field must be encoded last, because older versions of quorate send reports without it.
     pub(crate) quota: Option<u64>,
 }
 
@@ -92,9 +92,9 @@ impl Layout for HashReport {
 /// The result of a comparison, in ascending order of severity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
-    /// Too few members have a hash at the same index.
+    /// Too few members have a hash for the same log index, so nothing can be concluded.
     Unknown,
-    /// A majority has the same hash, and no member has another one.
+    /// A majority has the same hash, and no member has a different hash.
     Equal,
     /// Members differ, and no hash has a majority.
     Undecided { index: u64 },
@@ -104,9 +104,9 @@ pub(crate) enum Verdict {
     OwnFault { index: u64, own: u128, others: u128 },
 }
 
-/// Compares this member's report with those of the other voters. Returns the most severe verdict at any index; among
-/// equally severe verdicts, that of the highest index. Older indexes are compared too, because too few members may have
-/// applied the newest index to form a majority.
+/// Compares this member's report with those of the other voters, index by index. Returns the most severe verdict, and
+/// on a tie the verdict for the highest index. Older indexes are compared too, because too few members may have applied
+/// the newest index to form a majority.
 pub(crate) fn judge(
     own: u64,
     voters: &BTreeSet<u64>,
@@ -171,7 +171,7 @@ mod tests {
         HashReport { format: HASH_FORMAT, checkpoints: checkpoints.collect(), quota: None }
     }
 
-    /// The result on node 1 in a group with the voters 1 to `voters`. `others` holds the reports of the members that
+    /// The verdict of node 1 in a group with the voters 1 to `voters`. `others` holds the reports of the members that
     /// answer.
     fn compared(voters: u64, own: &[(u64, u128)], others: &[(u64, &[(u64, u128)])]) -> Verdict {
         let others =
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_of_another_format_are_not_compared() {
+    fn hashes_with_a_different_format_version_are_not_compared() {
         let newer = HashReport { format: HASH_FORMAT + 1, ..report(&[(16, 2)]) };
         let others = BTreeMap::from([(2, newer.clone()), (3, newer)]);
         let found = judge(1, &[1, 2, 3].into(), &report(&[(16, 1)]), &others);

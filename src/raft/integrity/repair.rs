@@ -18,8 +18,8 @@
 //!
 //! The node finds the members to ask in the marker file `UNTRUSTED`, in the log, and in the record of the founding
 //! members. All three sources can be outdated: the log may be purged beyond the entries that name members, and a
-//! damaged state may not be readable. So if no member hands out its state, the node also asks the known addresses and
-//! its seeds (the addresses that it was started with) for the current members.
+//! damaged state may not be readable. So if no member sends its state, the node also requests the current member list
+//! from the known addresses and from its seeds (the addresses that it was started with).
 //!
 //! The fetched state can be at any log index:
 //!
@@ -80,9 +80,9 @@ use tokio::time::Instant;
 pub(crate) enum DistrustReason {
     /// A majority has a different state. This member's state is never opened again.
     Differs,
-    /// Bytes on the disk have changed, or could not be read. If no other member hands out its state, the damaged state
-    /// is checked once more, and is used again if all rows are correct. They can be correct if the disk error was
-    /// temporary, or if the file was restored.
+    /// Bytes on the disk have changed, or could not be read. If no other member sends its state, the damaged state is
+    /// checked once more, and is used again if all rows are correct. That can happen if the disk error was temporary,
+    /// or if the file was restored.
     IsDamaged,
 }
 
@@ -116,7 +116,7 @@ impl DistrustReason {
     }
 }
 
-/// The advice to the operator, in messages, for the case that no other member sends its state.
+/// Advice for the operator, appended to the messages that say that no other member has sent its state.
 const IF_NO_SOURCE: &str = "If no other member runs, start one. If none has its data any more, make a new group from a backup";
 
 /// The time limit for closing the tables of a damaged state.
@@ -175,7 +175,7 @@ fn members_in(generations: &Generations, map_bytes: usize) -> Option<Membership>
     Membership::from_bytes(members?.1).ok()
 }
 
-/// The members in the membership entries of the log.
+/// The members that the log's membership entries name.
 #[derive(Default)]
 struct InLog {
     /// The members of all membership entries.
@@ -224,7 +224,7 @@ pub(crate) struct StateRepair {
     members: Option<Membership>,
 }
 
-/// The member whose state is repaired, and how it reaches the others.
+/// The identity of the member whose state is repaired, and its settings for connecting to the other members.
 #[derive(Debug)]
 pub(crate) struct RepairClient {
     pub(crate) identity: Identity,
@@ -270,18 +270,18 @@ impl StateRepair {
         Ok(Some(Self { generations, map_bytes, why, members }))
     }
 
-    /// Replaces the state with that of another member. Asks `founders`, and the members that the log or `UNTRUSTED`
-    /// names.
+    /// Replaces the state with that of another member. Requests it from `founders` (the group's founding members), and
+    /// from the members that the log or `UNTRUSTED` names.
     ///
-    /// If no member hands out its state within `patience`, a state that was marked as damaged is checked once more. If
-    /// all its rows are correct, the mark is removed.
+    /// If no member sends its state within the timeout `patience`, a state that was marked as damaged is checked once
+    /// more. If all its rows are correct, the mark is removed.
     ///
     /// # Errors
-    /// If no member hands out its state and this member's state cannot be trusted again, or if the disk fails. The
-    /// repair can be tried again.
+    /// If no member sends its state and this member's own state is still unusable, or if the disk fails. The repair can
+    /// be retried.
     ///
     /// # Cancel safety
-    /// If this is dropped, the next start repeats the repair.
+    /// If the future is dropped, the next start repeats the repair.
     pub(crate) async fn run(
         mut self,
         log: &LogStore,
@@ -374,7 +374,7 @@ impl StateRepair {
         Ok(others)
     }
 
-    /// Fetches the state of one member and makes it the current one.
+    /// Fetches the state of the member `from`, and installs it as this member's current state.
     async fn try_from(
         &mut self,
         log: &LogStore,
@@ -392,7 +392,7 @@ impl StateRepair {
         // Before the transfer, check that the log can continue from `at`. A useless transfer would be costly: it can be
         // gigabytes, and slows the other member down.
         cut_for(log, at)?;
-        // The draft is the new LMDB file that receives the state. Create it only now: a failed check would waste it.
+        // Create the new LMDB file that receives the state only after that check, so that a refusal wastes no file.
         let draft = Draft::beside(&self.generations, self.map_bytes)?;
         let loaded = pull(&mut client, transfer, draft).await?;
         if loaded.view()?.applied().map(log_id) != Some(at) {
@@ -434,8 +434,8 @@ impl RepairClient {
         let mut members: Vec<(u64, Peer)> = members
             .into_iter()
             .flatten()
-            // Use 0 for the incarnation (the random id of a member's data folder), which the answer lacks. The node id
-            // is enough to identify the member, because ids are never reused.
+            // The answer does not include the member's incarnation (the random id of its data folder), so use 0. The
+            // node id is enough to identify the member, because ids are never reused.
             .map(|member| (member.id.get(), Peer { address: member.address, incarnation: 0 }))
             .collect();
         members.retain(|(id, _)| *id != own && known.iter().all(|(node, _)| node != id));
@@ -443,7 +443,7 @@ impl RepairClient {
     }
 }
 
-/// Fetches the other member's state chunk by chunk into `draft`, and verifies it. `transfer` must have been begun.
+/// Fetches the other member's state chunk by chunk into `draft`, and verifies it. Call this after `REPAIR_BEGIN`.
 async fn pull(client: &mut PeerClient, transfer: u64, mut draft: Draft) -> Result<Loaded, Refused> {
     let mut offset = 0u64;
     loop {
@@ -462,7 +462,7 @@ async fn call(client: &mut PeerClient, method: u16, body: Bytes) -> Result<Bytes
     client.call(method, body, CHUNK_TIMEOUT).await.map_err(Refused::Now)
 }
 
-/// Truncates the entries that conflict with a state whose last entry is `at`. Fails if the log cannot continue from it.
+/// Truncates the entries that conflict with a state whose last entry is `at`. Fails if the state does not fit the log.
 async fn fit(log: &LogStore, at: LogId) -> Result<(), Refused> {
     let Some(Cut { kept }) = cut_for(log, at)? else { return Ok(()) };
     let cut = log.clone().truncate_after(kept).await;
@@ -489,8 +489,8 @@ fn cut_for(log: &LogStore, at: LogId) -> Result<Option<Cut>, Refused> {
     }
     let kept = before(log, at.index)?;
     // Refuse the state if this log has an entry of a later term at or before the index of `at`. If `at` were committed,
-    // every later leader would have all entries up to `at`, and would write only after them. So such an entry proves
-    // that the other member has applied an entry that was never committed.
+    // every later leader would have all entries up to `at`, and would append only after them. So an entry of a later
+    // term proves that the other member has applied an entry that was never committed.
     if [own, kept].into_iter().flatten().any(|id| id.leader_id > at.leader_id) {
         return Err(unfit("the own log has entries of later terms than the state of that member"));
     }
@@ -529,7 +529,7 @@ fn unfit(what: &str) -> Refused {
     Refused::Now(Reason::Malformed { what: what.to_owned() }.into())
 }
 
-/// The error for a repair in which no member has handed out its state. `refused` holds each member's answer.
+/// The error for a repair in which no member has sent its state. `refused` holds each member's error message.
 fn no_repair_source(refused: &[String]) -> Error {
     let why = if refused.is_empty() { "there is none".to_owned() } else { refused.join("; ") };
     let detail = format!(

@@ -1,11 +1,11 @@
-//! Repair sources: the copies of this member's state with which other members replace their damaged or diverged states
-//! ([`super::repair`]).
+//! Repair sources. A repair source is a copy of this member's state that another member downloads in order to replace
+//! its own damaged or diverged state ([`super::repair`]).
 //!
 //! A repair source has the format of a snapshot. The repairing member pulls it in chunks, from any member. The leader
 //! cannot push it like a snapshot, because the repairing member takes no part in Raft before it has a state. The chunks
 //! count towards the rate limit of snapshots ([`crate::raft::replication::rate_limit`]).
 //!
-//! An example: the requests of transfer number 7, and their answers. `next` carries the byte offset of the chunk.
+//! Example: the requests and answers of transfer number 7. Each `next` request carries the chunk's byte offset.
 //!
 //! ```text
 //! begin 7 ─▶ "my state is at index 90" ─▶ next 7, 0 ─▶ chunk ─▶ next 7, 512 Ki ─▶ chunk ─▶ … ─▶ empty: the end
@@ -34,7 +34,7 @@ use tokio::time::Instant;
 
 /// How many members can pull a repair source from this member at the same time.
 const SOURCES_MAX: usize = 2;
-/// A repair source is dropped if it is not pulled for this time.
+/// A repair source is dropped if no chunk is requested from it for this long.
 const REST_MAX: Duration = Duration::from_secs(30);
 
 /// The repair sources by the id of the repairing member; `None` after the shutdown.
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn chunks_are_sent_once_and_in_order() {
+    async fn a_repair_source_sends_each_chunk_once_and_refuses_requests_out_of_order() {
         let folder = tempfile::tempdir().unwrap();
         let state = filled(folder.path());
         assert!(is_malformed(&next(&state, 2, 7, 0)), "the transfer has not begun");
@@ -210,7 +210,7 @@ mod tests {
     /// The repairing member cancels transfer 7 and begins transfer 8. A request of transfer 7 can then still be in the
     /// network, or be reading from this member's disk.
     #[tokio::test]
-    async fn a_delayed_request_does_not_affect_the_next_transfer() {
+    async fn a_delayed_request_of_a_cancelled_transfer_does_not_affect_the_next_transfer() {
         let folder = tempfile::tempdir().unwrap();
         let state = filled(folder.path());
         state.begin_repair_source(2, 7).await.unwrap();
@@ -280,7 +280,7 @@ mod tests {
 
     /// Sources are limited because each repair source keeps LMDB from reusing pages, which makes the file grow.
     #[tokio::test]
-    async fn repair_sources_are_limited_and_idle_ones_are_dropped() {
+    async fn a_third_repair_source_is_refused_until_idle_sources_are_dropped() {
         let folder = tempfile::tempdir().unwrap();
         let state = filled(folder.path());
         for to in [2, 3, 2] {

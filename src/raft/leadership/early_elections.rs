@@ -37,8 +37,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// Voters ask for votes in the order of their ids, `heartbeat / TURN_PART` apart. If two voters asked at the same time,
-/// the second could depose the first.
+/// Voters request votes in the order of their ids, `heartbeat / TURN_PART` apart. If two voters requested votes at the
+/// same time, one of them could win the election and be deposed by the other right away.
 const TURN_PART: u32 = 10;
 /// The pause between two pre-votes begins at `heartbeat / FIRST_PAUSE_PART`, because the other voters notice within
 /// milliseconds that the leader's process has exited. The pause doubles up to `heartbeat / LAST_PAUSE_PART`.
@@ -75,8 +75,8 @@ pub(crate) async fn elect_early(replica: Arc<Replica>, exits: ProcessExits) {
     }
 }
 
-/// Waits until the leader is unreachable and this member is a voter. `last` is the previous result. Its leader is not
-/// probed for two election timeouts, or this member would campaign nonstop against a leader that the others reach.
+/// Waits until the leader is unreachable and this member is a voter. The leader in `last`, the previous result, is not
+/// probed again for two election timeouts. Otherwise this member would keep challenging a leader that others can reach.
 async fn next_loss(
     replica: &Replica,
     exits: &ProcessExits,
@@ -104,7 +104,7 @@ async fn next_loss(
         }
         let again = async move {
             if is_disconnected {
-                // Probe again soon: an exiting leader may close its port some time after its connections.
+                // Probe again soon: an exiting leader may close its listening port later than its connections.
                 return sleep_until(began + heartbeat / 4).await;
             }
             if is_requested {
@@ -112,7 +112,7 @@ async fn next_loss(
             }
             replica.leader.probe_requested().await;
         };
-        // `exits` and `replica` own the senders of the two channels, so neither closes.
+        // Neither watch channel can close, because `exits` and `replica` own their senders.
         is_requested = select_biased! {
             () = again.fuse() => true,
             _ = left.changed().fuse() => false,
@@ -141,8 +141,8 @@ async fn is_unreachable(replica: &Replica, leadership: &LeadershipTerm) -> bool 
     }
 }
 
-/// For one election timeout, asks for votes whenever no member leads. `lost` is this member's vote for an unreachable
-/// leader, which does not count as leading.
+/// For one election timeout, requests votes whenever the group has no leader. `lost` is this member's vote for the
+/// unreachable leader, if any. While that vote is still current, the group counts as having no leader.
 async fn campaign(replica: &Replica, lost: Option<Vote>) -> Option<()> {
     let heartbeat = replica.timing.heartbeat;
     let until = Instant::now() + replica.timing.election_max();
@@ -170,8 +170,8 @@ async fn campaign(replica: &Replica, lost: Option<Vote>) -> Option<()> {
     Some(())
 }
 
-/// How long this member waits before it asks for votes, so that voters with lower ids, except `lost`, can ask first.
-/// `None` if this member is not a voter, or is the only voter, which openraft elects at once.
+/// How long this member waits before it requests votes, so that voters with lower ids can go first. The unreachable
+/// leader `lost` is skipped. `None` if this member is not a voter, or is the only voter (openraft elects it at once).
 fn turn(replica: &Replica, lost: Option<u64>) -> Option<Duration> {
     let own = replica.identity.node;
     let voters: BTreeSet<u64> = replica.membership().voter_ids().collect();

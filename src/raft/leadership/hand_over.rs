@@ -25,16 +25,16 @@ use tokio::time::{Instant, sleep, timeout};
 /// How many times per heartbeat the leader checks whether a successor has caught up. The checks are frequent because a
 /// follower usually needs only a round trip, and because during a shutdown all writes wait for the hand-over.
 const LOOKS_PER_HEARTBEAT: u32 = 50;
-/// After a hand-over for a stalled disk, a member waits this many heartbeats before it makes another one. Otherwise the
-/// leadership could circulate among members whose disks all stall now and then.
+/// The minimum time, in heartbeats, between two hand-overs that one member makes because its disk has stalled. Without
+/// it, the leadership could circulate among members whose disks all stall now and then.
 const STALL_PAUSE_HEARTBEATS: u32 = 100;
 
 fn metrics(replica: &Replica) -> RaftMetrics<Types> {
     replica.raft.metrics().borrow_watched().clone()
 }
 
-/// The other voters that have answered this leader within the last `within`. Each comes with the last log index that
-/// it has on its disk.
+/// Returns the id of each other voter that has answered this leader in the last `within`, together with the last log
+/// index on that voter's disk.
 fn answering(
     replica: &Replica,
     metrics: &RaftMetrics<Types>,
@@ -150,7 +150,7 @@ async fn wait_for_successor(
     }
 }
 
-/// Hands the leadership over if the disk of this leader has stalled and those of the others have not.
+/// Hands the leadership over if this leader's disk has stalled while the disks of the other voters still work.
 #[derive(Debug, Default)]
 pub(crate) struct StallGuard {
     /// The leader's last log index when it noticed the stall. If another voter has synced this entry, that voter's disk

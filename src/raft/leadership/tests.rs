@@ -4,9 +4,9 @@
 //! leader then loses power, restarts at once and resumes its term. It issues the same log id again, for another entry.
 //! Followers compare only ids, so they accept it, and the members disagree about an acknowledged write for ever.
 //!
-//! The tests run this scenario with our log, on a disk that they can stall. With our configuration the members must end
-//! with the same values. With openraft's default setting they must end with different values, which proves that the
-//! scenario triggers the error.
+//! The tests run this scenario with quorate's log, on a disk that they can stall. With quorate's openraft
+//! configuration, the members must end up with the same values. With openraft's default, they must end up with
+//! different values, which proves that the scenario triggers the bug.
 
 use crate::api::{Command, Proposal};
 use crate::raft::config::{Retention, Timing, config};
@@ -159,7 +159,7 @@ fn put(key: &str, value: &str) -> Payload {
     Proposal::from(Command::Txn(TxnOp::single(put.0))).into()
 }
 
-/// Writes through the first member that accepts the write.
+/// Sends the write to each member in turn, and retries until one of them accepts it.
 async fn write_anywhere(members: &[&Member], payload: &Payload) {
     for _ in 0..200 {
         for member in members {

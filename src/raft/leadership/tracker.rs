@@ -11,9 +11,9 @@
 //! has just started     none yet                                   known only after a message, or its own election
 //! ```
 //!
-//! The two election timeouts are measured separately: the second begins only when the task `follow_leadership` notices
-//! that the first has passed. So a pause of the whole process cannot use up both, and this member has time to read the
-//! messages that arrived during the pause before it reports that there is no leader.
+//! The second election timeout begins only when the task `follow_leadership` notices that the first has passed. So if
+//! the whole process is paused, the pause cannot use up both timeouts. This member then has time to read the messages
+//! that arrived during the pause before it reports that there is no leader.
 
 use crate::error::{Error, ErrorKind, Reason};
 use crate::logging::{Due, LoggedCondition};
@@ -40,7 +40,7 @@ use tokio::time::{Instant, sleep, timeout};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeadershipTerm {
     pub(crate) term: u64,
-    /// The leader's member id. `None` if no leader is known, or if two election timeouts have passed without a sign.
+    /// The leader's member id. `None` if no leader is known, or if there was no sign of it for two election timeouts.
     pub(crate) leader: Option<u64>,
     pub(crate) address: Option<Arc<str>>,
     /// Whether this member leads. If a majority stops answering this member, `is_me` stays true and `leader` becomes
@@ -69,8 +69,8 @@ pub(crate) struct LeaderTracker {
     /// The RPC clients for calls to other members, by address.
     clients: Mutex<HashMap<String, RpcClient>>,
     started: Instant,
-    /// When each leader has last sent a message, by member id. Two leaders can send for a moment: a replaced leader
-    /// continues until it learns of its successor.
+    /// The time of each leader's last message, by member id. Messages can briefly arrive from two leaders, because a
+    /// replaced leader keeps sending until it learns of its successor.
     heard: Mutex<BTreeMap<u64, Instant>>,
     /// For each term, when its leader has last sent a message. For a term in which this member has led, when that
     /// leadership ended.
@@ -83,12 +83,12 @@ pub(crate) struct LeaderTracker {
     relayed_since: Mutex<Option<Instant>>,
     /// The latest term whose leader has begun to hand the leadership over.
     handed_over: AtomicU64,
-    /// The latest term to whose leader this member could not connect.
+    /// The latest term in which this member failed to connect to the leader.
     unreachable: AtomicU64,
 }
 
 impl LeaderTracker {
-    /// Uses the current runtime for calls to other members.
+    /// Creates a tracker. Its calls to other members run on the current tokio runtime.
     pub(crate) fn new(identity: Identity, timing: Timing, security: Security) -> Self {
         Self {
             identity,
@@ -194,7 +194,7 @@ impl LeaderTracker {
         let is_another =
             |now: &LeadershipTerm| now.leader.is_some() && now.leader != leadership.leader;
         if changes.wait_for(is_another).await.is_err() {
-            // This member has ended. The caller gets that error elsewhere.
+            // The channel has closed because this member has stopped. The caller learns of that by another path.
             return std::future::pending().await;
         }
         sleep(self.timing.heartbeat).await;
@@ -215,7 +215,7 @@ impl LeaderTracker {
         self.heard().values().max().unwrap_or(&self.started).elapsed()
     }
 
-    /// For a member that leads: the time since it sent the last message that a majority has answered.
+    /// On the leader: the time since it sent the latest message that a majority has acknowledged.
     pub(crate) fn unanswered_for(&self, raft: &Raft) -> Duration {
         let sign = self.last_sign(raft, &self.current(), Some(self.changed_at()));
         sign.map_or(Duration::ZERO, |at| at.elapsed())
@@ -226,10 +226,10 @@ impl LeaderTracker {
         self.heard().get(&leader).is_none_or(|at| at.elapsed() >= self.timing.election_min())
     }
 
-    /// Records a message of the leader of a term.
+    /// Records that a message has arrived from `leader`, the leader of `term`.
     pub(crate) fn note_message(&self, leader: u64, term: u64) {
-        // A member that has voted in a later term rejects the message, so the sender cannot use the answer to renew a
-        // lease. Such messages arrive when the host of an earlier leader is reconnected.
+        // Do not count a message from an earlier term as a sign: this member rejects it, so its sender cannot renew a
+        // lease based on the answer. Such messages arrive when the host of an earlier leader reconnects.
         if term >= self.published.borrow().term {
             self.signs.note(term);
         }
@@ -245,28 +245,28 @@ impl LeaderTracker {
         self.signs.note(0);
     }
 
-    /// Returns a time span, ending now, in which this member has certainly not been part of the quorum of an *earlier
-    /// leader*, one whose term is below `term`.
+    /// Returns for how long this member has certainly not been part of any quorum of an *earlier leader*, that is, a
+    /// leader whose term is below `term`.
     ///
     /// Call this only after this member has voted in `term` or later. Until that vote it can still acknowledge an
     /// earlier leader, which would make the result wrong.
     pub(crate) fn earlier_silent_for(&self, term: u64) -> Duration {
         let now = self.current();
-        // The earlier leader may be this member itself. If `now` still shows that, the result is zero. Otherwise
-        // `signs` already has the time at which this member stopped leading: `follow_leadership` records it before it
-        // publishes the change.
+        // The earlier leader may be this member itself. If `now` still shows it as the leader, return zero. Otherwise
+        // `signs` already has the time at which this member stopped leading, because `follow_leadership` records that
+        // time before it publishes the change.
         if now.is_me && now.term < term { Duration::ZERO } else { self.signs.silence_before(term) }
     }
 
-    /// Converts openraft's "not the leader" error. The result names the leader that openraft suggests only if this
-    /// tracker currently reports that leader too.
+    /// Turns openraft's "not the leader" error into `Reason::NotLeader`. The error names the leader that openraft
+    /// suggests only if this tracker currently reports the same leader.
     pub(crate) fn not_leader(&self, forward: &ForwardToLeader<Types>) -> Error {
         let known = self.published.borrow().leader;
         let leader = forward.leader_id.filter(|leader| known == Some(*leader));
         Reason::NotLeader { leader: leader.map(Into::into) }.into()
     }
 
-    /// The time of the last sign of the leader. `led_since` is `Some` if this member is the leader.
+    /// The time of the last sign of the leader. `led_since` is when this member became the leader, or `None`.
     fn last_sign(
         &self,
         raft: &Raft,
@@ -302,7 +302,7 @@ impl LeaderTracker {
     }
 }
 
-/// The background task that publishes each change of the leader, and reports no leader when its signs have stopped.
+/// The background task that publishes each change of leader. It publishes "no leader" if the leader falls silent.
 pub(crate) async fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) {
     let mut changes = raft.server_metrics();
     let (limit, heartbeat) = (leader.timing.election_max(), leader.timing.heartbeat);
@@ -348,7 +348,7 @@ pub(crate) async fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) {
     }
 }
 
-/// Logs changes of the leader, with a limited rate.
+/// Writes rate-limited log messages when the leader changes, or while there is no leader.
 struct LeaderLog {
     node: u64,
     last: Option<u64>,
@@ -446,9 +446,9 @@ mod tests {
         assert_eq!(*convert_leader_error(1, refused).reason(), Reason::NoSpace);
     }
 
-    /// If it were recorded, the next leader would assume a recent renewal, and leases would outlast their time to live.
+    /// Otherwise the next leader would assume that leases were renewed recently, and they would expire too late.
     #[tokio::test(start_paused = true)]
-    async fn a_message_from_an_earlier_term_is_not_recorded_as_a_sign_of_its_leader() {
+    async fn a_message_from_an_outdated_term_does_not_reset_the_time_since_a_leader_was_heard() {
         let identity = Identity { group: 1, node: 1, incarnation: 1 };
         let tracker = LeaderTracker::new(identity, Timing::default(), Security::Loopback);
         tracker.publish_for_test(LeadershipTerm { term: 4, ..LeadershipTerm::default() });

@@ -3,12 +3,12 @@
 //! No lease can be renewed without a majority. If that time counted, all leases would expire at once when the majority
 //! returns, before their holders could renew or replace them.
 //!
-//! Invariant: the clock never runs faster than the monotonic clock, and never jumps. So it makes no lease shorter.
+//! Invariant: this clock never runs faster than the monotonic clock, and never jumps. So no lease expires early.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A clock that stops unless [`run_for`](Self::run_for) is called regularly. It shows the time that it has run.
+/// A clock that stops unless [`run_for`](Self::run_for) is called regularly. Its reading is its total running time.
 #[derive(Debug)]
 pub(super) struct LeaseClock {
     /// The time that the clock showed at the instant `since`.
@@ -51,7 +51,7 @@ mod tests {
     use tokio::time::advance;
 
     #[tokio::test(start_paused = true)]
-    async fn a_clock_that_has_stopped_continues_without_a_jump() {
+    async fn a_stopped_lease_clock_resumes_without_counting_the_time_it_was_stopped() {
         let (mut clock, second) = (LeaseClock::new(), Duration::from_secs(1));
         clock.run_for(second * 2);
         advance(second).await;

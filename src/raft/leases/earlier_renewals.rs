@@ -2,9 +2,9 @@
 //! keeps renewing. A new leader counts the time to live of sessions from that latest time, and not from its election.
 //!
 //! A leader acknowledges a renewal only after a quorum has confirmed its leadership. The new leader asks each member of
-//! a quorum when it last heard from an earlier leader. At least one of them was also in the quorum for the last
-//! renewal, and a member that has voted in the new term no longer confirms an earlier leader. So the last renewal is no
-//! later than the most recent time that they report.
+//! a quorum when that member last heard from an earlier leader. At least one of these members also confirmed the last
+//! renewal, and a member that has voted in the new term no longer confirms an earlier leader. So the last renewal
+//! happened no later than the most recent time that these members report.
 //!
 //! For example, the old leader's host is cut off, and the new leader learns that the members of a quorum last heard
 //! from the old leader 1.1 s ago. A session with a time to live of 5 s then ends 3.9 s later, unless it is renewed.
@@ -25,12 +25,12 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// An election after the leader has fallen silent takes ten heartbeats and a few round trips. A time without a leader
-/// of more than this many heartbeats counts as an outage.
+/// If the group had no leader for more than this many heartbeats, that counts as an outage, and sessions are not
+/// shortened. A normal election after the leader has fallen silent takes ten heartbeats and a few round trips.
 const ELECTION_HEARTBEATS: u32 = 15;
 
-/// Counts the time to live of sessions from the last moment at which a leader before `term` can have renewed them. Call
-/// this only after a quorum has confirmed this member as the leader of `term`.
+/// Moves the deadlines of sessions earlier, to one time to live after the last moment at which an earlier leader could
+/// have renewed them. Call this only after a quorum has confirmed this member as the leader of `term`.
 pub(super) async fn shorten_sessions(replica: &Replica, term: u64) {
     let unrenewed_for = match unrenewed_for(replica, term).await {
         _ if bug(Bug::EarlierRenewalsIgnored) => Duration::MAX,
@@ -40,9 +40,9 @@ pub(super) async fn shorten_sessions(replica: &Replica, term: u64) {
     replica.state.lessor.shorten_sessions(term, unrenewed_for, replica.sessions());
 }
 
-/// Returns a time span, ending now, in which no leader before `term` has renewed a lease. Asks the other voters, and
-/// waits until those that have answered form a quorum with this member. Returns zero if the answers take longer than
-/// an election timeout.
+/// Returns for how long no leader of a term before `term` can have renewed a lease. Asks the other voters, and waits
+/// until those that have answered form a quorum with this member. Returns zero if the answers take longer than an
+/// election timeout.
 async fn unrenewed_for(replica: &Replica, term: u64) -> Duration {
     let members = replica.membership();
     // During joint consensus a quorum needs majorities of two sets of voters. Return zero, which is always safe.

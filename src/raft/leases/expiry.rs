@@ -4,13 +4,13 @@
 //! leadership confirmed ─▶ all leases get new deadlines ─▶ a lease is due ─▶ `Expire` in the log
 //! ```
 //!
-//! Every member runs these tasks, and they wait unless the member leads. An expiry is a command in the log, so that all
-//! members make the same change.
+//! Every member runs these tasks, but they are idle unless the member is the leader. An expiry is a command in the log,
+//! so that all members make the same change.
 //!
 //! Invariants
-//! - Leases expire by the clock of one leader. The leader starts measuring only after a quorum has confirmed it, and
-//!   its decision is valid only in its term.
-//! - If a proposal fails, the leader decides again instead of repeating it.
+//! - Only the current leader's clock decides when leases expire. The leader starts the clock only after a quorum has
+//!   confirmed its leadership, and its `Expire` commands are valid only in its own term.
+//! - If an `Expire` proposal fails, the leader checks again which leases are due instead of resending the proposal.
 
 use super::earlier_renewals::shorten_sessions;
 use crate::api::{Call, Command, Proposal, Request};
@@ -82,9 +82,9 @@ async fn run_lease_clock(replica: &Replica, term: u64) {
             let mut voters = metrics.membership_config.membership().voter_ids();
             (metrics.last_quorum_acked, voters.all(|voter| voter == replica.identity.node))
         };
-        // Check whether a quorum has answered again, not how recently: with a slow disk or network every answer is old.
+        // Look for any new answer of a quorum, and ignore its age: with a slow disk or network, every answer is old.
         let has_majority = last.replace(answered) != Some(answered) || is_alone;
-        // With the bug that tests inject, the clock also runs without a majority, so a cut-off leader expires leases.
+        // Tests can inject a bug that runs the clock without a majority, so that a partitioned leader expires leases.
         if has_majority || bug(Bug::ExpireOutlivesTerm) {
             replica.state.lessor.run_clock(term, heartbeat * 2);
         }

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The maximum number of recorded terms. Above it, the records of the two lowest terms are merged.
+/// The maximum number of recorded terms. If there are more, the records of the two lowest terms are merged.
 const TERMS_MAX: usize = 16;
 
 #[derive(Debug)]
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn silence_is_measured_from_earlier_terms_only_and_the_oldest_terms_are_merged() {
+    async fn time_since_a_leader_was_heard_counts_only_earlier_terms_and_old_terms_are_merged() {
         let signs = LastSigns::new();
         let second = Duration::from_secs(1);
         tokio::time::advance(second).await;

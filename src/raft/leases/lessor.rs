@@ -1,8 +1,8 @@
 //! The deadlines of leases, on the leader.
 //!
-//! The existence of a lease is replicated, its deadline is not. Only the leader measures time, with a clock that runs
-//! while a majority answers ([`LeaseClock`]). When a lease is due, the leader *proposes* its expiry. The proposal is
-//! valid only in the term in which the leader made it.
+//! The log replicates which leases exist, but not their deadlines. Only the leader measures time, with a clock that
+//! runs while a majority answers it ([`LeaseClock`]). When a lease is due (its deadline has passed), the leader
+//! proposes its expiry. The proposal is valid only in the term in which the leader made it.
 //!
 //! A *session* is a client's handle that holds a lease and renews it in the background. With `detect_exits(true)`,
 //! the leader ends that lease early when the client's process seems to have ended. To notice this for a remote client,
@@ -18,8 +18,8 @@
 //! - A lease lasts for at least its time to live after the last renewal that any leader has acknowledged. The only
 //!   exception is the early end with `detect_exits(true)`.
 //! - A new leader does not know the earlier renewals, so it treats every lease as renewed when its leadership began.
-//!   Soon after, it shortens the sessions that it has not renewed: they count as renewed at the last moment at which an
-//!   earlier leader can have acknowledged a renewal.
+//!   Soon after, it shortens the sessions that it has not renewed itself: their time to live then counts from the last
+//!   moment at which an earlier leader could have acknowledged a renewal.
 //! - A renewal is acknowledged only after a quorum has confirmed this leader, in a round that began after the renewal
 //!   arrived.
 //! - Once a lease is due, it cannot be renewed, even if the proposal of its expiry fails.
@@ -64,9 +64,9 @@ pub(crate) struct Binding {
     pub(crate) term: u64,
 }
 
-/// The most that a new leader subtracts from a session's time to live for the time without renewals before it led.
+/// A new leader shortens sessions by the time since an earlier leader could have renewed them, but by at most this.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The most lease ids in one log message.
+/// The maximum number of lease ids in one log message.
 const LOGGED_AT_ONCE: usize = 100;
 
 #[derive(Debug)]
@@ -85,7 +85,7 @@ struct Deadline {
     due: Duration,
     /// Whether this leader has granted or renewed the lease.
     is_renewed: bool,
-    /// The id of the remote client's connection to which the lease is bound. The lease ends when it closes.
+    /// The id of the remote client's connection that the lease is bound to. The lease ends when that connection closes.
     connection: Option<u64>,
     /// The highest [`Binding::number`] among the renewals of this lease in this term.
     renewal: u64,
@@ -105,8 +105,8 @@ impl Lessor {
         changed
     }
 
-    /// Begins a leadership term, in which each lease has its whole time to live. No time passes for the leases until
-    /// [`Self::run_clock`] is called. Called by the apply thread.
+    /// Starts tracking `leases` as the leader of `term`, and gives each its full time to live. No time passes for the
+    /// leases until [`Self::run_clock`] is called. Called by the thread that applies log entries.
     pub(crate) fn begin(&self, term: u64, leases: Vec<(LeaseId, Duration)>) {
         let clock = LeaseClock::new();
         let mut begun = TermLeases { term, clock, leases: HashMap::new(), due: BTreeSet::new() };
@@ -124,9 +124,9 @@ impl Lessor {
         self.change(term, |term_leases| term_leases.clock.run_for(span));
     }
 
-    /// Caps the remaining time of each session that this leader has not renewed at its time to live minus `none_for`.
-    /// No earlier leader may have acknowledged a renewal within the last `none_for`. The cap is then safe: a session
-    /// relies on its lease only for one time to live after the last acknowledged renewal.
+    /// Shortens each session that this leader has not renewed, so that at most its time to live minus `none_for` is
+    /// left. The caller must know that no earlier leader has acknowledged a renewal in the last `none_for`. This is
+    /// then safe, because a session relies on its lease only for one time to live after the last acknowledged renewal.
     pub(crate) fn shorten_sessions(
         &self,
         term: u64,
@@ -154,7 +154,7 @@ impl Lessor {
         self.granted.lock().ignore_poison()
     }
 
-    /// Adds granted leases and removes ended ones. Called by the apply thread after each batch.
+    /// Starts tracking granted leases, and stops tracking ended leases. Called after each batch of entries is applied.
     pub(crate) fn note(&self, changes: &[LeaseChange]) {
         if changes.is_empty() {
             return;
@@ -226,8 +226,8 @@ impl Lessor {
         ids.iter().any(|id| term_leases.leases.get(id).is_some_and(|lease| !lease.is_alive(now)))
     }
 
-    /// Makes each lease due now if `has_ended` is true for it, and returns these leases. Returns `None` if this member
-    /// is not the leader of `term`, or does not know the leases yet.
+    /// Expires early every lease for which `has_ended` is true, by making it due now. Returns those leases, or `None`
+    /// if this member is not the leader of `term` or does not know the leases yet.
     pub(crate) fn end_early(
         &self,
         term: u64,
@@ -248,7 +248,7 @@ impl Lessor {
     /// Waits until leases are due, and returns them with the term in which this leader found them due.
     ///
     /// # Cancel safety
-    /// If the future is dropped, no lease is lost. Leases that were returned are returned again only after
+    /// Dropping the future loses no lease. Once a lease has been returned, it is returned again only after a call of
     /// [`Self::retry`].
     pub(crate) async fn due(&self) -> (u64, Vec<LeaseId>) {
         loop {
@@ -278,8 +278,8 @@ impl Lessor {
         }
     }
 
-    /// Makes leases due again after `pause`. Call this if the proposal to expire them has failed or has left them out.
-    /// Ignores leases that have ended.
+    /// Makes the leases `ids` due again after `pause`. Call this if the proposal to expire them has failed, or has not
+    /// expired all of them. Ignores leases that have ended.
     pub(crate) fn retry(&self, term: u64, ids: &[LeaseId], pause: Duration) {
         self.change(term, |term_leases| {
             let at = term_leases.clock.now() + pause;
@@ -339,7 +339,7 @@ impl TermLeases {
         self.due.insert((lease.due, id));
     }
 
-    /// Caps each lease's remaining time at what `left` returns for it. Returns the sorted ids of the shortened leases.
+    /// Shortens each lease to the remaining time that `left` returns for it. Returns the sorted ids of those shortened.
     fn shorten(&mut self, left: impl Fn(LeaseId, &Deadline) -> Option<Duration>) -> Vec<LeaseId> {
         let (now, mut shortened) = (self.clock.now(), Vec::new());
         for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| lease.is_alive(now)) {
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_leader_subtracts_the_time_without_renewals_from_older_sessions() {
+    async fn a_new_leader_shortens_unrenewed_sessions_by_the_time_since_the_last_renewal() {
         let lessor = Lessor::default();
         let seconds = Duration::from_secs;
         lessor.note(&[LeaseChange::Granted { id: id(1), ttl: TTL }]);
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_due_lease_cannot_be_renewed_after_a_failed_proposal() {
+    async fn an_overdue_lease_cannot_be_renewed_even_if_proposing_its_expiry_fails() {
         let lessor = Lessor::default();
         begin(&lessor, 7, vec![(id(1), TTL)]);
         let (term, due) = lessor.due().await;
@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lease_that_ends_early_is_due_at_once_and_cannot_be_renewed() {
+    async fn a_lease_that_the_leader_ends_early_expires_at_once_and_cannot_be_renewed() {
         let lessor = Lessor::default();
         assert_eq!(lessor.end_early(7, |_| true), None);
         begin(&lessor, 7, (1..4).map(|n| (id(n), TTL)).collect());
@@ -532,7 +532,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_renewal_in_another_term_is_rejected() {
+    async fn a_renewal_is_rejected_unless_this_member_is_the_leader_of_the_given_term() {
         let lessor = Lessor::default();
         assert!(lessor.renew(7, &[id(1)], None).is_none());
         begin(&lessor, 7, vec![(id(1), TTL)]);

@@ -1,5 +1,5 @@
 //! The deadlines of leases. The log replicates which leases exist, but only the leader knows when they are due.
-//! Renewals are not in the log; an expiry is.
+//! Renewals are not written to the log, but expiries are.
 //!
 //! | file | what it does |
 //! |---|---|
@@ -7,8 +7,8 @@
 //! | [`clock`] | the clock that measures the deadlines, which stops while no majority answers the leader |
 //! | [`renewals`] | handles the requests that renew leases |
 //! | [`expiry`] | the leader's tasks that load the leases, run the clock, and propose expiries |
-//! | [`earlier_renewals`] | a new leader finds out when earlier leaders can last have renewed a lease |
-//! | [`last_signs`] | each member records when it last heard from each term's leader; a new leader asks for that |
+//! | [`earlier_renewals`] | a new leader finds the latest time at which an earlier leader could have renewed a lease |
+//! | [`last_signs`] | each member records when it last heard from each term's leader, and reports it to a new leader |
 
 mod clock;
 mod earlier_renewals;

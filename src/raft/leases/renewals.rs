@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep};
 
 /// A renewal is relayed after a third of its timeout, or after this many heartbeats if that is sooner.
 const RELAY_HEARTBEATS: u32 = 3;
-/// A member stops relaying after this many heartbeats without a direct answer from the leader. Its clients cannot write
-/// or learn that they hold a lock, so renewing their sessions would keep their locks from other clients for ever.
+/// A member stops relaying renewals after this many heartbeats without a direct answer from the leader. Its clients can
+/// neither write nor learn that they hold a lock, so more renewals would keep other clients locked out for ever.
 const RELAY_HEARTBEATS_MAX: u32 = 150;
 
 impl Gateway {
@@ -43,7 +43,7 @@ impl Gateway {
         Ok(())
     }
 
-    /// Renews leases without binding them: each lasts its whole time to live, even if the caller's connection closes.
+    /// Renews leases without binding them to a connection, so they do not end early if the caller disconnects.
     pub(crate) async fn keep_alive(
         &self,
         leases: Vec<LeaseId>,
@@ -71,8 +71,8 @@ impl Gateway {
         Ok(answer)
     }
 
-    /// Waits for a moment, in which the leader may answer directly, and then asks the other voters to forward the
-    /// renewal. Retries until one of them returns the leader's answer.
+    /// Gives the leader a short time to answer directly, and then asks the other voters to forward the renewal to the
+    /// leader. Retries until one of these voters returns the leader's answer.
     async fn relay(&self, leases: &[LeaseId], deadline: Instant) -> Response {
         let (tracker, heartbeat) = (&self.context.leader, self.context.timing.heartbeat);
         let left = || deadline.saturating_duration_since(Instant::now());
@@ -99,8 +99,8 @@ impl Gateway {
         }
     }
 
-    /// Renews the sessions of a remote client. The response has the Raft term that the client must send in its next
-    /// renewal to have the sessions bound.
+    /// Renews the sessions of a remote client. The response includes the Raft term that the client must send with its
+    /// next renewal, so that the leader binds the sessions to the client's connection.
     pub(crate) async fn renew_sessions(
         &self,
         renewal: SessionRenewal,
@@ -111,9 +111,9 @@ impl Gateway {
                 return self.bind(renewal, deadline).await;
             }
             SessionRenewal { leases, .. } if leases.is_empty() => Response::KeepAlive(Vec::new()),
-            // The client knows no term, so renew its sessions without binding them, as a plain `KeepAlive`. This is
-            // always the case while the group's format level (the version of its messages) is `Level::FIRST`, because
-            // the leader may then run a version that does not know `RenewSessions`.
+            // The client sent no term, so renew its sessions like a plain `KeepAlive`, without binding them. Clients
+            // never have a term while the group's format level (the version of its messages) is `Level::FIRST`, because
+            // the leader may then run a version that does not support `RenewSessions`.
             SessionRenewal { leases, term: 0, .. } => {
                 self.keep_alive(leases, false, deadline).await?
             }
@@ -141,7 +141,7 @@ impl Gateway {
         self.on_leader(own, Request::RenewSessions(renewal.clone()), forwarded, deadline).await
     }
 
-    /// The term that clients must send to have their sessions bound, or 0 if sessions cannot be bound.
+    /// The term that a client must send to get its sessions bound to its connection, or 0 if binding is not possible.
     ///
     /// The result is also 0 while the current term has no known leader. Until a leader is elected, the leader of an
     /// earlier term can still acknowledge renewals. The new leader would not know of them, and could bind a session to
@@ -171,7 +171,7 @@ impl Gateway {
             return Err(Reason::NoLeader.into());
         }
         point(Point::LeaseConfirmed);
-        // A new leader may still be loading the leases. Wait: an error would cost a forwarded renewal two round trips.
+        // A new leader may still be loading the leases. Wait for that: failing would cost the sender two round trips.
         let renew = || self.context.state.lessor.renew(confirmed.term, leases, binding);
         let until = deadline.min(Instant::now() + self.context.timing.heartbeat);
         let mut renewed = renew();

@@ -16,11 +16,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The levels that this member supports.
+/// This member's level settings: the highest level that it supports, and whether it lets the group's level rise.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LevelOption {
     pub(crate) highest: Level,
-    /// Whether this member *holds* the level, which forbids the leader to raise it while this member is in the group.
+    /// If true, this member *holds* the level: the leader must not raise the level while this member is in the group.
     pub(crate) is_held: bool,
 }
 
@@ -59,7 +59,7 @@ impl GroupLevel {
         Self { state, own, members: Arc::default() }
     }
 
-    /// The level of the group, as far as this member has applied the log.
+    /// The group's level according to the log entries that this member has applied so far.
     pub(crate) fn current(&self) -> Level {
         // `version()` fails only after the state was closed, when the level no longer matters.
         self.state.version().map_or(Level::FIRST, |version| version.level())
@@ -91,9 +91,9 @@ impl GroupLevel {
         }
     }
 
-    /// The level to which the group can rise: the highest that this member and all `others` support. `None` if the
-    /// group has that level already, if a member holds the level, or if one of the `others` has not answered within
-    /// `fresh`. A silent member may have been restarted with another version.
+    /// The level to which the group can be raised: the highest that this member and all `others` support. `None` if the
+    /// group has that level already, if a member holds the level, or if one of the `others` has not answered in the
+    /// last `fresh`. A silent member may have been restarted with another version.
     pub(crate) fn next(&self, others: impl Iterator<Item = u64>, fresh: Duration) -> Option<Level> {
         if self.own.is_held {
             return None;

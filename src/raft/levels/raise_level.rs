@@ -1,8 +1,8 @@
 //! The leader's task that raises the format [level](crate::api::level) of the group as soon as all members support a
 //! higher level. The level says which formats of log entries, rows and messages the members may use.
 //!
-//! Learners count as well: a member that cannot read a new entry could neither follow the log nor be promoted. A member
-//! that does not answer keeps the level from rising, because it may come back with an older version.
+//! Learners must support the level too: a member that cannot read a new entry could neither follow the log nor be
+//! promoted. The level is not raised while a member does not answer, because it may come back with an older version.
 
 use crate::api::Command;
 use crate::error::{Error, Reason};
@@ -39,9 +39,9 @@ pub(crate) async fn raise_level(replica: Arc<Replica>) {
     }
 }
 
-/// Refuses a value of `bytes` bytes if it is too large for the level of the group. Members at a lower level could not
-/// apply it. In a new group, or on a member that has just joined, the level may be about to rise. So this waits for up
-/// to three times `CHECK_EVERY` before it refuses.
+/// Fails if a value of `bytes` bytes exceeds the size limit at the group's level, because members that support only
+/// that level could not apply it. In a new group, or on a member that has just joined, the level may be about to rise.
+/// So this function waits up to three times `CHECK_EVERY` for a higher level before it fails.
 pub(crate) async fn wait_for_large_values(
     replica: &Replica,
     bytes: usize,
@@ -51,7 +51,7 @@ pub(crate) async fn wait_for_large_values(
     if bytes <= limit() {
         return Ok(());
     }
-    // Catch up first. Otherwise a member without a leader would refuse the value, although the level may have risen.
+    // Catch up with the leader first. Otherwise a member that is cut off would judge the value by an outdated level.
     timeout_at(deadline, replica.catch_up()).await.map_err(|_| Reason::NoLeader)??;
     let until = deadline.min(Instant::now() + CHECK_EVERY * 3);
     let mut progress = replica.state.progress_changes();

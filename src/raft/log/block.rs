@@ -1,5 +1,5 @@
-//! Blocks: the units of 512 bytes in which the log is written. Each block shows whether it was written, and whether it
-//! has changed since.
+//! Blocks: the units of 512 bytes in which the log is written. A reader can tell from a block alone whether it was ever
+//! written, and whether it was corrupted afterwards.
 //!
 //! A disk writes a sector of 512 bytes whole or not at all, but makes no such promise about several sectors. So each
 //! write, a *batch*, is cut into blocks of that size. Each block carries the number of its segment (its log file), the
@@ -73,7 +73,7 @@ pub(super) fn write(segment: u32, batch: u32, number: u32, content: &[u8], out: 
     }
 }
 
-/// Checks and parses the block with the number `number` in its file.
+/// Verifies and parses a block. `number` is its position in the file, counted in blocks.
 pub(super) fn read(number: u32, block: &[u8; BLOCK_BYTES]) -> Block<'_> {
     if *block == [0; BLOCK_BYTES] {
         return Block::Unwritten;

@@ -1,4 +1,4 @@
-//! The log's files: replayed at the start, and appended to from then on.
+//! The log's files. They are replayed when the log is opened, and only appended to after that.
 //!
 //! Each file is a *segment*, and consists of blocks of 512 bytes. A *batch* is the data of one write and one sync. A
 //! batch is *torn* if only a part of it has reached the disk. The group's *level* is the version of the data formats
@@ -17,9 +17,9 @@
 //! - A batch is on the disk before the next one is written, and before it is acknowledged.
 //! - If the newest file ends with a torn batch, a new file is begun, which records how many blocks of the previous file
 //!   are valid. A torn batch is never overwritten.
-//! - A batch is acknowledged only if its file still has its name after the sync, so that a restart finds the batch.
-//! - Only a new file needs a free file descriptor. Without one, the newest file grows beyond its usual size. If the
-//!   batch would exceed `OVERFULL_BLOCKS_MAX` or raises the level, the writer thread waits for a descriptor.
+//! - A batch is acknowledged only if its file is still at its path after the sync, so that a restart finds the batch.
+//! - If no file descriptor is free for a new file, the newest file grows beyond its usual size. The writer thread waits
+//!   for a descriptor only if the file would exceed `OVERFULL_BLOCKS_MAX`, or if the batch raises the level.
 //! - Only complete batches with correct checksums are used. Anything else is reported as damage, with its position.
 
 use super::block::{self, BLOCK_BYTES, CONTENT_BYTES};
@@ -48,15 +48,15 @@ const AHEAD_MAX: usize = 4096;
 /// The minimum size of a file in blocks. Each file begins with a copy of all stored values, such as the vote, and must
 /// have room for entries after them.
 const SEGMENT_BLOCKS_MIN: u64 = 16;
-/// How many blocks a full file may grow to while no new file can be opened. Even with `GROWTH_BLOCKS` added, the file
-/// stays within `LOG_FILE_BYTES_MAX`, the size that was checked against the process's file size limit.
+/// The size limit, in blocks, of a full file that keeps growing because no new file can be opened. Even with
+/// `GROWTH_BLOCKS` added, the file stays within `LOG_FILE_BYTES_MAX`, which was checked against the OS's size limit.
 const OVERFULL_BLOCKS_MAX: u32 =
     (lmdb::LOG_FILE_BYTES_MAX / BLOCK_BYTES as u64) as u32 - GROWTH_BLOCKS;
 
 /// The values that the log stores beside its entries, such as the vote and the commit index, by name.
 pub(super) type StoredValues = BTreeMap<Meta, Bytes>;
 
-/// The log's files, as the writer thread appends to them.
+/// The writer thread's handle to the log's files, with the state that it needs to append to them.
 #[derive(Debug)]
 pub(super) struct Disk {
     folder: OpenFolder,
@@ -64,7 +64,7 @@ pub(super) struct Disk {
     segment_blocks: u32,
     newest: Newest,
     values: StoredValues,
-    /// The index of the next entry.
+    /// The log index that the next appended entry must have.
     next: u64,
     /// Whether an old file is waiting to be reused as the next segment.
     has_spare: bool,
@@ -85,7 +85,7 @@ struct Newest {
     size: u32,
 }
 
-/// The content of the log when it was opened.
+/// The content of the log at the time when it was opened.
 #[derive(Debug)]
 pub(super) struct OpenedLog {
     pub(super) index: LogIndex,
@@ -96,7 +96,7 @@ pub(super) struct OpenedLog {
 }
 
 impl OpenedLog {
-    /// Decodes a stored value, if there is one.
+    /// Decodes the stored value `name`, such as the vote. Returns `None` if the log has no such value.
     pub(super) fn value<T: Layout>(&self, name: Meta) -> Result<Option<T>, Fault> {
         value(&self.values, name)
     }
@@ -155,14 +155,14 @@ impl Writing {
 }
 
 impl Disk {
-    /// Opens the log in `folder`, or creates an empty one. A file is full at `segment_bytes`.
+    /// Opens the log in `folder`, or creates an empty log. A new file is begun when the newest reaches `segment_bytes`.
     pub(super) fn open(folder: &Path, segment_bytes: u64) -> Result<(Self, OpenedLog), Fault> {
         lmdb::make_folder(folder)?;
         let numbers = segment::find(folder)?;
         check_names(folder, &numbers)?;
         lmdb::sync_existing_names(folder)?;
         let Replay { mut index, values, end, level } = Replay::of(folder, &numbers)?;
-        // Remove the leftover `draft` file only now: a log in an unsupported format must be left unchanged.
+        // Remove a half-created file (`draft`) only after the replay: a log in an unsupported format must not change.
         segment::remove_draft(folder)?;
         let last = last_entry(&index, &values)?;
         let next = index.next();
@@ -202,8 +202,8 @@ impl Disk {
         Ok((disk, OpenedLog { index, last, values, level }))
     }
 
-    /// Writes a batch, and returns when it is on the disk. The caller must then apply the returned changes to the
-    /// `LogIndex`, which holds the position of each entry. A wait for a file descriptor ends if `is_closing()`.
+    /// Writes a batch, and returns when it is on the disk. The caller must apply the returned changes to the `LogIndex`
+    /// (the positions of the entries). If the write waits for a file descriptor, it fails once `is_closing()` is true.
     pub(super) fn write(
         &mut self,
         writing: Writing,
@@ -214,8 +214,8 @@ impl Disk {
         let Writing { content, mut steps, values, level } = writing;
         let blocks = block::count(content.len()) as u32;
         let is_full = self.newest.block + blocks > self.segment_blocks && self.newest.batch > 2;
-        // A higher level begins a new file with a higher format number. An older version of quorate refuses that file,
-        // and so never reads entries of a level that it does not support.
+        // If the batch raises the level, begin a new file with a higher format number. An older version of quorate
+        // refuses that file, and so never reads entries of a level that it does not support.
         let rises = level > Some(self.level);
         self.level = self.level.max(level.unwrap_or(self.level));
         let is_needed = rises || (is_full && self.newest.block + blocks > OVERFULL_BLOCKS_MAX);
@@ -267,7 +267,7 @@ impl Disk {
         Ok(steps)
     }
 
-    /// Creates the file after the newest one.
+    /// Creates the next segment file, which follows the currently newest file.
     fn next_file(&self) -> Result<Newest, Fault> {
         // Fail if the log's folder was replaced on the disk, so that no file is created in the other folder.
         self.newest.segment.known_file().check()?;
@@ -287,8 +287,8 @@ impl Disk {
         }
     }
 
-    /// Removes segments that no longer hold any entries. If no file is waiting for reuse yet, keeps one for that
-    /// purpose, provided that no reader has it open.
+    /// Deletes the files of segments that no longer hold any entries. If there is no spare file yet, keeps one of them
+    /// as the spare, to be reused for the next segment, provided that no reader has it open.
     pub(super) fn remove(&mut self, released: Vec<Arc<Segment>>) -> Result<(), Fault> {
         for segment in released {
             segment.known_file().check()?;
@@ -306,7 +306,7 @@ impl Disk {
     }
 }
 
-/// Creates the file after `before`. Its first batch repeats all stored values, such as the vote.
+/// Creates the segment file that follows `before`. Its first batch repeats all stored values, such as the vote.
 fn begin(
     folder: &OpenFolder,
     before: Option<&Newest>,
@@ -407,8 +407,8 @@ impl Replay {
         Ok(End { newest, last, is_torn })
     }
 
-    /// Checks the first record of a segment against the end of the previous one. Returns the position of the second
-    /// record.
+    /// Checks that the first record of a segment matches the end of the previous segment. Returns the byte offset of
+    /// the second record.
     fn begin(&mut self, content: &Bytes) -> Result<usize, &'static str> {
         let Ok((LogRecord::Begin { next, blocks }, at)) = record::read(content, 0) else {
             return Err("the file does not begin with a `begin` record");
@@ -478,8 +478,8 @@ fn value<T: Layout>(values: &StoredValues, name: Meta) -> Result<Option<T>, Faul
     values.get(&name).map(|value| T::from_bytes(value.clone())).transpose().map_err(unreadable)
 }
 
-/// The id of the last entry or, if the log is empty, of the last purged one. Fails if entries after the purged ones are
-/// missing.
+/// The id of the last entry or, if the log is empty, of the last purged entry. Fails if there is a gap between the last
+/// purged entry and the first entry.
 fn last_entry(index: &LogIndex, values: &StoredValues) -> Result<Option<LogId>, Fault> {
     let purged: Option<LogId> = value(values, Meta::Purged)?;
     let first = purged.map_or(0, |id| id.index + 1);

@@ -1,4 +1,4 @@
-//! The position on the disk of each entry in the log. It is kept in memory, with twelve bytes for each entry.
+//! The index of the log: where each entry is on the disk. The index is kept in memory, and takes 12 bytes per entry.
 
 use super::block::BLOCK_BYTES;
 use super::segment::Segment;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub(super) struct LogIndex {
     /// The segments, oldest first. Their numbers are consecutive.
     segments: VecDeque<Held>,
-    /// The index of the first entry in `positions`; if that is empty, of the next entry.
+    /// The log index of the first entry in `positions`, or of the next entry to be appended if `positions` is empty.
     first: u64,
     positions: VecDeque<EntryPosition>,
 }
@@ -71,23 +71,23 @@ pub(super) enum IndexChange {
 }
 
 impl LogIndex {
-    /// The index of the next entry.
+    /// The log index that the next appended entry must have.
     pub(super) fn next(&self) -> u64 {
         self.first + self.positions.len() as u64
     }
 
-    /// The index of the first entry, or of the next one if there are none.
+    /// The log index of the first entry, or of the next entry to be appended if the log is empty.
     pub(super) fn first(&self) -> u64 {
         self.first
     }
 
-    /// Removes all entries, and sets the index of the next one.
+    /// Removes all entries. The next appended entry must have the log index `next`.
     pub(super) fn begin(&mut self, next: u64) {
         self.first = next;
         self.positions.clear();
     }
 
-    /// Applies a change. Returns false, and changes nothing, for an entry whose index is not the next one.
+    /// Applies a change. Returns false, and changes nothing, if it appends an entry whose index is not `self.next()`.
     pub(super) fn take(&mut self, step: IndexChange) -> bool {
         match step {
             IndexChange::Segment(segment) => {
@@ -134,8 +134,8 @@ impl LogIndex {
         released
     }
 
-    /// The positions of the entries in `start..end`, or as many from `start` on as fit into `bytes_max`, but at least
-    /// one.
+    /// The positions of the entries in `start..end`. Stops before the total size of the entries exceeds `bytes_max`,
+    /// but always includes the first entry.
     pub(super) fn find(
         &self,
         start: u64,

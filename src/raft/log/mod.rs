@@ -1,4 +1,4 @@
-//! The Raft log and the vote, in files of their own.
+//! Stores the Raft log and the vote, in files that are separate from the applied state.
 //!
 //! One writer thread takes all queued jobs as one batch, writes the batch, syncs it once, and only then reports the
 //! jobs as done. Entries can be read from memory as soon as they are appended, so replication and apply never wait for
@@ -16,9 +16,9 @@
 //! Invariants
 //! - Votes, appends, truncations and purges reach the disk in the order in which they were submitted. Raft relies on
 //!   this order: if a vote and an append were swapped, a crash between the two writes could lose committed entries.
-//! - A job is reported as durable only after the fsync that covers it, and all jobs before it, has returned.
+//! - A job is reported as durable only after an fsync has completed for that job and for all earlier jobs.
 //! - A failed write is never retried, and every job after it fails too: the node must stop.
-//! - `tail` is always a suffix of the log, and holds every entry that is not on the disk yet.
+//! - `tail`, the entries in memory, is always a suffix of the log, and holds every entry that is not on the disk yet.
 //! - If an entry was truncated and replaced, [`LogStore::when_flushed`] waits for the replacement, even if the disk
 //!   still has the old entry at that index.
 
@@ -139,8 +139,8 @@ impl LogHealth {
 struct SharedLog {
     vote: Option<Vote>,
     committed: Option<LogId>,
-    /// A new commit index that the writer thread has not received yet. It is sent with the next job, because a job of
-    /// its own would wake that thread needlessly.
+    /// A new commit index that the writer thread has not received yet. It is sent along with the next job, because a
+    /// separate job would wake that thread needlessly.
     unsent_commit: Option<LogId>,
     purged: Option<LogId>,
     last: Option<LogId>,
@@ -199,7 +199,7 @@ impl LogStore {
         })
     }
 
-    /// The fault to return if the writer thread has not answered a job: the failed write, or why the thread ended.
+    /// The fault to return if a job got no answer: that of the failed write, or else why the writer thread has ended.
     fn cause(&self) -> Fault {
         let failed = self.inner.flushed.borrow().failed.clone();
         failed.unwrap_or_else(|| self.inner.writer.cause())
@@ -357,8 +357,7 @@ impl LogStore {
     }
 
     fn shared(&self) -> MutexGuard<'_, SharedLog> {
-        // No code panics while it holds this lock, and a panic would leave the data consistent. So poisoning is
-        // ignored.
+        // Ignore poisoning: no code panics while it holds this lock, and even a panic would leave the data consistent.
         self.inner.shared.lock().ignore_poison()
     }
 
@@ -377,8 +376,8 @@ impl LogStore {
         Ok(shared.submitted)
     }
 
-    /// Reads the entries in `start..end`, or as many from `start` on as fit into `bytes_max`. Returns at least one
-    /// entry if there is one.
+    /// Reads the entries in `start..end`, and stops before their total size exceeds `bytes_max`. The first entry is
+    /// returned even if it is larger.
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, Fault> {
         let mut batch = ReadBatch { entries: Vec::new(), bytes: 0, bytes_max };
         let (on_disk, in_memory) = {
@@ -412,7 +411,7 @@ impl LogStore {
     }
 }
 
-/// Collects entries until they reach a number of bytes.
+/// Collects the entries of one read, up to a total size of `bytes_max`.
 struct ReadBatch {
     entries: Vec<Entry>,
     bytes: usize,
@@ -420,7 +419,7 @@ struct ReadBatch {
 }
 
 impl ReadBatch {
-    /// Adds an entry if it fits into `bytes_max`. Returns whether it did, and so whether the caller should read on.
+    /// Adds an entry if it fits into `bytes_max`. Returns false if it does not fit, and the caller should stop reading.
     fn take(&mut self, entry: Entry) -> bool {
         let fits = self.count(&entry);
         self.entries.extend(fits.then_some(entry));
@@ -434,8 +433,8 @@ impl ReadBatch {
         later
     }
 
-    /// Counts the bytes of an entry, and returns whether it fits. The first entry always fits. After an entry that does
-    /// not fit, no smaller one does either, so the result has no gap.
+    /// Adds the entry's size to the total, and returns whether the entry fits. The first entry always fits. Once an
+    /// entry does not fit, all later entries are rejected too, even small ones, so the result has no gap.
     fn count(&mut self, entry: &Entry) -> bool {
         let is_first = self.bytes == 0;
         self.bytes = self.bytes.saturating_add(entry_bytes(entry));
@@ -462,7 +461,7 @@ impl SharedLog {
         self.tail.front().map_or(next, |entry| entry.log_id.index)
     }
 
-    /// Appends entries to the in-memory tail, as not yet written by `job`. Fails if they do not follow the last entry.
+    /// Appends entries to the tail in memory, as pending until `job` is written. Fails if their indexes leave a gap.
     fn stage(&mut self, entries: &[Entry], job: u64) -> Result<(), Fault> {
         let Some(first) = entries.first() else { return Ok(()) };
         let mut bytes = 0;
@@ -496,9 +495,9 @@ impl SharedLog {
             self.tail_bytes -= self.tail.pop_back().as_ref().map_or(0, memory_bytes);
         }
         for append in &mut self.pending {
-            // Lower `start` as well as `end`. `settle` may drop all entries below the first pending `start` from
-            // memory. If `start` stayed above the truncation point, the entries appended next could be dropped before
-            // they are on the disk.
+            // Lower `start` as well as `end`, because `settle` may drop from memory all entries below the `start` of
+            // the first pending append. If `start` stayed above the truncation point, the entries appended next could
+            // be dropped before they are on the disk.
             append.indexes.start = append.indexes.start.min(end);
             append.indexes.end = append.indexes.end.min(end);
         }

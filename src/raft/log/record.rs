@@ -24,9 +24,9 @@ pub(crate) enum Meta {
     Purged = 3,
     /// The incarnation: a random number that identifies this data folder, drawn when the folder was made.
     Identity = 4,
-    /// The founding record, which lists the members that created the group. Only those members store this value.
+    /// The founding record, which lists the members that created the group. Only founding members store this value.
     Founding = 5,
-    /// The node id and address of a member that joined later, with the group's founding record.
+    /// Stored by a member that joined the group later: its node id and address, and the group's founding record.
     Joined = 6,
 }
 
@@ -66,7 +66,7 @@ pub(super) enum LogRecord {
     },
 }
 
-/// Appends an entry, and returns the position and length of its content.
+/// Appends a record with the entry to `out`. Returns the byte offset and the length of the encoded entry.
 pub(super) fn write_entry(entry: &Entry, out: &mut Vec<u8>) -> (usize, usize) {
     write(ENTRY, out, |out| entry.write(out))
 }
@@ -100,7 +100,7 @@ fn write(what: u8, out: &mut Vec<u8>, content: impl FnOnce(&mut Vec<u8>)) -> (us
     (at, length)
 }
 
-/// Parses the record at `at`. Returns it with the position of the next one.
+/// Parses the record at the byte offset `at`. Returns the record, and the offset of the next record.
 pub(super) fn read(bytes: &Bytes, at: usize) -> Result<(LogRecord, usize), Malformed> {
     let mut input = Input::new(bytes.slice(at.min(bytes.len())..));
     let (length, what) = (u32::read(&mut input)? as usize, u8::read(&mut input)?);

@@ -35,7 +35,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 4] = b"QLOG";
-/// The format number in the header of a new group's segments.
+/// The format number in the segment headers of a group that is still at the first level.
 ///
 /// The group's *level* is the version of the data formats that its members may use. Each time the level is raised by
 /// one, new segments get the next format number, although the layout of the header stays the same. A version of quorate
@@ -117,7 +117,7 @@ impl Segment {
         fs::remove_file(&self.path).map_err(tried)
     }
 
-    /// Writes a batch at block `number`, then `zeros` empty blocks. It is durable after the next [`sync`](Self::sync).
+    /// Writes a batch at block `number`, then `zeros` empty blocks. Call [`sync`](Self::sync) to make them durable.
     pub(super) fn write(
         &self,
         batch: u32,
@@ -134,8 +134,8 @@ impl Segment {
         })
     }
 
-    /// Writes blocks again with their current bytes, and returns when they are on the disk. This saves blocks that a
-    /// failed sync has left in the page cache only.
+    /// Writes blocks again with their current bytes, and returns when they are on the disk. This is needed after a
+    /// failed sync, which can leave the blocks in the page cache only.
     pub(super) fn rewrite(&self, blocks: Range<u32>) -> Result<(), Fault> {
         let mut bytes = vec![0; blocks.len() * BLOCK_BYTES];
         self.fill(&mut bytes, blocks.start)?;
@@ -164,7 +164,7 @@ impl Segment {
         Ok(u32::try_from(bytes / BLOCK_BYTES as u64).unwrap_or(u32::MAX))
     }
 
-    /// Reads blocks from number `first` on, as many as `bytes` holds.
+    /// Fills `bytes` with consecutive blocks from the file, beginning with block number `first`.
     fn fill(&self, bytes: &mut [u8], first: u32) -> Result<(), Fault> {
         let at = first as usize * BLOCK_BYTES;
         self.file.read_exact_at(bytes, at as u64).map_err(|error| match error.kind() {
@@ -215,7 +215,7 @@ pub(super) struct Window {
 
 impl Window {
     /// Returns the bytes at `range`. Offsets count only the contents of the blocks, without their headers. If the range
-    /// is not in the buffer, fills the buffer from the file, and reads ahead at most to the offset `ahead()`.
+    /// is not in the buffer, refills the buffer from the file, reading ahead no further than the offset `ahead()`.
     pub(super) fn read(
         &mut self,
         segment: &Segment,
@@ -296,7 +296,7 @@ pub(super) struct LogBatch {
 /// Reads the batches of a file in order.
 pub(super) struct LogBatches<'a> {
     segment: u32,
-    /// The level that the format number in this file's header stands for (see `FIRST_FORMAT`).
+    /// The group's format level, derived from the format number in this file's header (see `FIRST_FORMAT`).
     pub(super) level: Level,
     blocks: &'a [[u8; BLOCK_BYTES]],
     /// Whether the length of the file is not a multiple of the block size.
@@ -345,8 +345,8 @@ impl<'a> LogBatches<'a> {
         None
     }
 
-    /// Checks the blocks after the last complete batch. Returns whether they hold a torn batch; fails if they prove
-    /// damage.
+    /// Checks the blocks after the last complete batch. Returns whether they hold a torn batch. Fails if they show that
+    /// the file is damaged.
     pub(super) fn end(&self) -> Result<bool, SegmentError> {
         let mut is_torn = false;
         for (number, block) in (0..).zip(self.blocks).skip(self.block as usize) {

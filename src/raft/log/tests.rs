@@ -9,7 +9,7 @@ use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderId;
 use tempfile::TempDir;
 
-/// Lets tests control the disk under the writer thread: hold writes, make them fail, or lose power.
+/// Lets tests simulate the disk that the writer thread uses: block writes, make them fail, or cut the power.
 pub(crate) mod seam {
     use crate::error::Fault;
     use std::collections::BTreeMap;
@@ -202,7 +202,7 @@ async fn a_crash_loses_only_entries_that_were_not_acknowledged() {
 }
 
 #[tokio::test]
-async fn a_crash_leaves_a_prefix_of_the_submitted_jobs() {
+async fn after_a_crash_the_log_never_has_a_write_without_all_earlier_writes() {
     // Crash after each number of written jobs. The disk must never hold a job without all earlier jobs.
     for written in 0..6 {
         let folder = tempfile::tempdir().unwrap();
@@ -268,7 +268,7 @@ async fn after_a_failed_write_all_later_jobs_fail_even_if_the_disk_recovers() {
 }
 
 #[tokio::test]
-async fn many_appends_share_one_fsync() {
+async fn appends_that_queue_up_during_a_slow_write_share_one_fsync() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
     let seam = seam::of(folder.path());
@@ -347,7 +347,7 @@ async fn opening_fails_if_a_bit_is_flipped_or_the_format_is_unsupported() {
 }
 
 #[tokio::test]
-async fn append_waits_while_a_stalled_disk_has_too_many_unwritten_entries() {
+async fn append_blocks_when_too_many_bytes_are_waiting_for_a_stalled_disk() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = LogStore::open(folder.path(), 4 << 20).unwrap();
     seam::of(folder.path()).set(seam::Disk::Holds);
@@ -371,7 +371,7 @@ async fn append_waits_while_a_stalled_disk_has_too_many_unwritten_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_is_consistent_during_a_truncation_or_purge() {
+async fn a_read_returns_the_old_entries_if_the_log_is_truncated_or_purged_meanwhile() {
     let old: Vec<_> = (0..8).map(|index| (1, index)).collect();
     for cut in ["replaced", "truncated", "purged"] {
         let folder = tempfile::tempdir().unwrap();
@@ -418,8 +418,8 @@ fn put(index: u64, bytes: usize) -> Entry {
     Entry::new(at(1, index), payload)
 }
 
-/// The power is lost while a batch of several blocks is written. Whichever blocks reached the disk, the batch was never
-/// acknowledged, and the log continues without it.
+/// Simulates a power loss while a batch of several blocks is written. No matter which of its blocks reached the disk,
+/// the batch was never acknowledged, so the log must open without it.
 #[tokio::test]
 async fn a_partly_written_last_batch_is_ignored_and_never_overwritten() {
     let folder = tempfile::tempdir().unwrap();
@@ -475,7 +475,7 @@ async fn opening_fails_if_a_written_block_is_missing() {
 /// A log that is purged regularly keeps a constant number of files, reuses old ones, and can be opened again at any
 /// time.
 #[tokio::test]
-async fn files_of_purged_entries_are_reused() {
+async fn a_regularly_purged_log_reuses_its_files_and_keeps_at_most_three() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
     log.save_vote(&vote(7)).await.unwrap();
@@ -485,7 +485,7 @@ async fn files_of_purged_entries_are_reused() {
             log.purge(at(1, index - 5)).await.unwrap();
         }
         if index % 250 == 249 {
-            // Force the purge to the disk. The writer thread would defer it until a caller waits for another job.
+            // Flush the purge to the disk. Otherwise the writer thread would defer it until the next synced write.
             log.flush().await.unwrap();
             log = reopen(log, &folder);
             let kept: Vec<_> = (index - 4..=index).map(|index| (1, index)).collect();
@@ -501,7 +501,7 @@ async fn files_of_purged_entries_are_reused() {
     assert!(files(&folder)[0].0 > folder.path().join("log-00000006"), "{:?}", files(&folder)[0].0);
 }
 
-/// Opening fails if one of the log's files was removed.
+/// Tries two cases: the oldest file is deleted, or the second oldest.
 #[tokio::test]
 async fn opening_fails_if_a_file_is_missing() {
     for missing in 0..2 {

@@ -5,8 +5,8 @@
 //!         └────── one batch, one sync ───────┘   then all their callers are answered, in order
 //! ```
 //!
-//! Three kinds of jobs have no caller that waits for the disk: saving the commit index, purging and truncating. They
-//! cause no sync of their own, and are written, in order, together with the next job whose caller does wait.
+//! No caller waits for three kinds of jobs: saving the commit index, purging and truncating. These jobs trigger no
+//! sync. They stay queued, in order, and are written together with the next job that a caller waits for.
 
 use super::disk::{Disk, Writing};
 use super::record::Meta;
@@ -119,7 +119,7 @@ impl LogStore {
     }
 }
 
-/// A sender that the writer thread drops when it ends. `LogStore::close` waits until the channel is disconnected.
+/// The writer thread drops this sender when it ends. `LogStore::close` waits for the channel to disconnect.
 pub(super) type Alive = mpsc::Sender<Infallible>;
 
 /// Values that live until the writer thread ends. The fields are dropped in the order of their declaration.
@@ -136,7 +136,7 @@ impl Held {
     }
 }
 
-/// Returns the function that the thread calls with each batch of jobs.
+/// Returns the closure that the writer thread calls with each batch of jobs.
 pub(super) fn writer(
     mut disk: Disk,
     shared: Arc<Mutex<SharedLog>>,
@@ -211,7 +211,7 @@ fn acknowledge_too_early(jobs: &mut [LogJob]) {
 /// Writes all jobs, and records the positions of their entries in the shared log. A panic counts as a failed write, so
 /// that all callers get an answer.
 fn write(disk: &mut Disk, shared: &Arc<Mutex<SharedLog>>, jobs: &[LogJob]) -> Result<(), Fault> {
-    // If only this thread still refers to the log, the node was dropped, which counts as closing too.
+    // If only this thread still holds the shared log, the node was dropped. Treat that like a shutdown.
     let is_closing = || lock(shared).is_closing || Arc::strong_count(shared) == 1;
     let write = || {
         let (mut writing, mut begin) = (Writing::default(), 0);
@@ -247,8 +247,8 @@ fn timed<T>(shared: &Mutex<SharedLog>, write: impl FnOnce() -> T) -> T {
     written
 }
 
-/// Answers all callers. Of the `IOFlushed::Notify` callbacks only the newest is called, because openraft concludes from
-/// it that all earlier appends are durable too.
+/// Reports the result of the write to the caller of each job. Calls only the newest `IOFlushed::Notify` callback,
+/// because openraft concludes from that callback that all earlier appends are durable too.
 fn answer(jobs: Vec<LogJob>, written: &Result<(), Fault>) {
     let io = || written.clone().map_err(super::io_error);
     let mut newest = None;

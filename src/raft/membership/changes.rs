@@ -11,12 +11,12 @@
 //! Invariants
 //! - A member becomes a voter only after it has caught up. A replacement removes the old voter and adds the new one in
 //!   the same change, so the number of working voters never drops in between.
-//! - There is one change at a time. Each is applied only to the membership that it was decided for: if another
-//!   membership entry was appended meanwhile, the change fails.
+//! - Only one change runs at a time. A change applies only to the membership that the leader has checked it against: if
+//!   another membership entry was appended meanwhile, the change fails.
 //! - A change is refused if the voters that answer would not be a majority after it. Otherwise the group could commit
 //!   the change, and then be unable to commit any further entry.
 //! - A repeated request succeeds if its change has already happened, except for a replacement that names no new member.
-//! - An id is assigned once, together with the entry that adds the member ([`id_after`]). A removed member learns of
+//! - A member's id is assigned when the member is added ([`id_after`]), and is never reused. A removed member learns of
 //!   its removal from any member that it calls, and stops.
 //!
 //! A learner that never catches up stays a learner until a client removes it, and does not affect any quorum. If it
@@ -51,7 +51,7 @@ const LAG_MAX: u64 = 1000;
 /// timeout of the joining node's request, which waits for the check.
 const FIRST_ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
-/// The longest time for which `check_quorum` waits for the next regular heartbeat.
+/// If the heartbeat interval is longer than this, `check_quorum` triggers extra heartbeats instead of waiting.
 const HEARTBEAT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The steps that a requested change needs.
@@ -61,7 +61,7 @@ enum Plan {
     Vote { voters: BTreeSet<u64>, new: Option<u64> },
     /// Removes a learner.
     Forget(u64),
-    /// Nothing: the change has already happened.
+    /// No step is needed, because the change has already happened.
     Done,
 }
 
@@ -136,7 +136,7 @@ fn check(founding: &BootstrapRecord, timing: Timing, join: &Join) -> Result<(), 
     Ok(())
 }
 
-/// The id of a node that was added before. A node repeats its request to join if the answer was lost.
+/// Returns the id of the joining node if it is a member already. A node repeats its request if the answer was lost.
 fn known(members: &Membership, join: &Join) -> Result<Option<u64>, Error> {
     let Some((node, peer)) = members.nodes().find(|(_, it)| it.incarnation == join.incarnation)
     else {
@@ -152,8 +152,8 @@ fn known(members: &Membership, join: &Join) -> Result<Option<u64>, Error> {
     Err(Reason::BadMembers { detail }.into())
 }
 
-/// Refuses a joining node if an existing member answers at the same address. Calls to the node would reach that member,
-/// and the node would wait for ever.
+/// Refuses a joining node if an existing member answers at the same address. Messages for the new node would reach that
+/// member instead, so the new node would wait for ever.
 ///
 /// If that member is silent, the node may join, because it may be that member's replacement. As in [`check_quorum`],
 /// only answers after the start of this check count, so that a node can take over the address of a member that has just
@@ -213,7 +213,7 @@ pub(crate) async fn change(replica: &Replica, change: MembershipChange) -> Resul
     let founders =
         replica.bootstrap.founding().map_or(0, |founding| founding.founders.len() as u64);
     let next = settled.log_id().map_or(0, |at| id_after(at.index));
-    // If an id was assigned and is not in the membership, the member was removed.
+    // True for any id that a member has ever had. If such an id is not in the membership, the member was removed.
     let was_assigned =
         |node: u64| (1..=founders).contains(&node) || (id_after(0)..next).contains(&node);
     let change = match plan(settled.membership(), change, was_assigned)? {
@@ -270,7 +270,7 @@ fn plan(
                 return unknown(new);
             }
             if !is_member(old) {
-                // Without the id of the new member, a completed replacement cannot be told from a plain removal.
+                // A retry succeeds only if it names the new member. Otherwise `old` may merely have been removed.
                 let is_done = was_assigned(old) && new.is_some_and(|new| voters.contains(&new));
                 return if is_done { Ok(Plan::Done) } else { unknown(old) };
             }
@@ -286,7 +286,7 @@ fn plan(
     }
 }
 
-/// The only learner, for a replacement that does not name the new member.
+/// Returns the id of the group's only learner, or fails. Used if a replacement does not name the new member.
 fn only_learner(members: &Membership) -> Result<u64, Error> {
     let learners: Vec<u64> = members.learner_ids().collect();
     let detail = match learners[..] {
@@ -314,8 +314,8 @@ fn is_alive(replica: &Replica, silent_for: Option<Duration>) -> bool {
     silent_for.is_some_and(|silent| silent < replica.timing.patience())
 }
 
-/// Whether a member receives entries from the log, and lags behind by at most [`LAG_MAX`]. A member without entries, or
-/// whose log ends before the leader's log begins, needs a snapshot: the result is false, however small its lag is.
+/// Whether a member is receiving log entries, and lags behind by at most [`LAG_MAX`]. False, however small the lag, if
+/// the member needs a snapshot: if it has no entries, or if its log ends before the leader's log begins.
 fn follows(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> bool {
     if node == own {
         return true;
@@ -363,7 +363,7 @@ async fn check_quorum(replica: &Replica, voters: &BTreeSet<u64>) -> Result<(), E
             };
             return Err(Reason::QuorumAtRisk { detail }.into());
         }
-        // Send a heartbeat now: the client could time out before the next one. If this fails, so does the change later.
+        // Send a heartbeat now, or the client could time out first. Ignore an error: the proposal would fail too.
         if replica.timing.heartbeat > HEARTBEAT_WAIT_MAX {
             let _ = replica.raft.trigger().heartbeat().await;
         }
@@ -443,7 +443,7 @@ mod tests {
             members.membership().get_joint_config().len() > 1
         }
 
-        /// Begins a change of the voters, and drops it before the first of its two steps is committed.
+        /// Begins a change of the voters, and drops its future before the joint membership (step 1 of 2) is committed.
         pub(crate) async fn begin_change_for_test(&self, voters: [u64; 3]) {
             let mut change = std::pin::pin!(self.raft.change_membership(voters, false));
             while !Self::is_joint(&metrics(&self.raft).membership_config) {
@@ -452,7 +452,7 @@ mod tests {
             }
         }
 
-        /// Waits until the first step of the change is committed.
+        /// Waits until the joint membership, the first step of a change of the voters, is committed.
         pub(crate) async fn has_begun_change_for_test(&self) {
             while !Self::is_joint(&metrics(&self.raft).committed_membership_config) {
                 sleep(Duration::from_millis(10)).await;
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn repeating_a_completed_change_succeeds() {
+    fn repeating_a_promotion_or_removal_succeeds_but_an_unknown_member_id_fails() {
         let one = members(&[1030]);
         let promote = |node: u64| planned(&one, MembershipChange::Promote(node.into()));
         let remove = |node: u64| planned(&one, MembershipChange::Remove(node.into()));

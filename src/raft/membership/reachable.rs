@@ -1,4 +1,4 @@
-//! Checks, on the leader, that the advertised address of a joining node leads to that node.
+//! Checks, on the leader, that a joining node can be reached at the address that it advertises.
 //!
 //! ```text
 //! leader ── connect, preamble ──▶ the address that the node advertises
@@ -13,8 +13,8 @@
 //! port. The check reports a wrong address in two ways:
 //!
 //! - [`Reason::BadAddress`] can be temporary: a host name may not resolve yet, or the network may be slow. The node
-//!   repeats its request until its own time limit. A node of an older version does not repeat it, so the leader also
-//!   retries the connection for a while.
+//!   retries its request until its own timeout. A node of an older version does not retry, so the leader also retries
+//!   the connection for a while.
 //! - [`Reason::BadMembers`] is final: another process answers at the address.
 
 use crate::api::level::Levels;
@@ -25,9 +25,9 @@ use crate::wire::{self, Endpoint, PreambleStatus, Security};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long the leader tries to connect. This must be shorter than a joining node's time limit for an answer.
+/// How long the leader tries to connect. This must be shorter than the timeout of the joining node's request.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
-/// The pause between two attempts.
+/// The pause between two connection attempts.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 
 /// The process that answers at the address.
@@ -35,7 +35,7 @@ const RETRY_EVERY: Duration = Duration::from_millis(200);
 enum Found {
     TheNode,
     Another(String),
-    /// Possibly the node, but it cannot complete the handshake now.
+    /// The process may be the joining node, but it cannot complete the handshake now.
     Busy(PreambleStatus),
 }
 
@@ -66,7 +66,7 @@ pub(crate) async fn check(
                 Reason::VersionsDiffer { .. } => return Err(error),
                 _ => error.to_string(),
             },
-            // Prefer an earlier attempt's error: on a busy machine the last attempt may time out before it gets one.
+            // Timed out. Report the previous attempt's error if there is one, because it says more than a timeout.
             Err(_) => {
                 earlier.unwrap_or_else(|| format!("{at}: no answer within {CONNECT_LIMIT:?}"))
             }

@@ -37,15 +37,15 @@ pub(crate) async fn reconcile(replica: Arc<Replica>, refusals: Refusals) {
             tracing::info!("finishing a membership change that an earlier leader has begun");
             let no_new_voters = ChangeMembers::AddVoterIds(BTreeSet::new());
             let finished = propose(&replica, no_new_voters, members);
-            // If this fails, the next interval tries again.
+            // Ignore a failure: the next iteration of the loop retries.
             let _ = timeout(replica.timing.patience(), finished).await;
         }
         unfinished = seen;
     }
 }
 
-/// If the group began with a restored backup, purges the log once, so that a joining member has to begin with a
-/// snapshot. The backup's data is in no log entry, so a member that only replayed the log would lack it.
+/// If the group was created from a backup, purges the log once, so that a joining member has to begin with a snapshot.
+/// No log entry contains the backup's data, so a member that only replayed the log would lack that data.
 async fn purge_restored_log(replica: &Replica) {
     if replica.bootstrap.began_restored() && metrics(&replica.raft).purged.is_none() {
         cut_log(replica).await;
@@ -68,8 +68,8 @@ async fn check_removal(replica: &Replica, refusals: &Refusals) {
         let other = replica.leader.new_client(peer.address);
         let call = Call { request: Request::Status, timeout: replica.timing.patience() };
         let answer = other.call(call).await;
-        // Record only errors. Recording a success would clear an earlier refusal, but a member that answers a status
-        // request may still refuse this member's Raft messages.
+        // Record only errors. Recording a success would clear the record that this peer has refused a connection, but a
+        // peer that answers a status request may still refuse this member's Raft messages.
         if answer.is_err() {
             refusals.note(id, &answer);
         }
@@ -87,7 +87,7 @@ pub(crate) async fn leave(replica: Arc<Replica>, refusals: Refusals) {
         if replica.is_removed(node) && !replica.leader.current().is_me {
             break;
         }
-        // If this member is missing from the newest membership in the log, check often whether that entry is committed.
+        // If the newest membership entry removes this member, poll every heartbeat until that entry is committed.
         let may_be_removed = replica.membership().get_node(&node).is_none();
         let pause =
             if may_be_removed { replica.timing.heartbeat } else { Duration::from_secs(3600) };

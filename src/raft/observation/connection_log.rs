@@ -19,7 +19,7 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionLog {
     own: u64,
-    /// How long calls must fail before an outage is logged, so that one late heartbeat is not an outage.
+    /// How long calls must keep failing before an outage is logged, so that a single late heartbeat is not logged.
     tolerance: Duration,
     members: Arc<Mutex<BTreeMap<u64, Link>>>,
     meters: Meters,
@@ -37,8 +37,8 @@ impl ConnectionLog {
         Self { own, tolerance: timing.election_max(), members: Arc::default(), meters }
     }
 
-    /// The members that count as unreachable: two calls have failed that were an election timeout apart, and no call has
-    /// succeeded since the first of them.
+    /// The members that count as unreachable: the calls to them have been failing for at least an election timeout,
+    /// with no success in between.
     pub(crate) fn unreachable(&self) -> Vec<u64> {
         let members = self.members.lock().ignore_poison();
         members.iter().filter(|(_, link)| link.down.has_lasted()).map(|(id, _)| *id).collect()
@@ -67,7 +67,7 @@ impl ConnectionLog {
     /// Records the result of sending a snapshot to a member.
     pub(crate) fn sent_snapshot<T>(&self, member: u64, sent: &Result<T, Error>) {
         let node = self.own;
-        // If the member is unreachable, its heartbeats fail as well, and `called` logs the outage.
+        // Do not log an unreachable member here. Its heartbeats fail as well, so `called` logs the outage.
         if sent.as_ref().is_err_and(|error| matches!(error.reason(), Reason::Unreachable { .. })) {
             return;
         }

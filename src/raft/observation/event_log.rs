@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard};
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
-/// How many events are kept for `recent`, and for each subscriber.
+/// The number of events that are kept for `recent`, and the capacity of each subscriber's buffer.
 const EVENTS_MAX: usize = 256;
 
 /// The latest events, the current alarms, and the channel to the subscribers.
@@ -30,7 +30,7 @@ struct Events {
     /// The `Failed` event, if there was one.
     failure: Option<GroupEvent>,
     alarms: BTreeSet<Alarm>,
-    /// `None` after the member has ended.
+    /// The sender that broadcasts events to the subscribers. `None` after the member has stopped.
     subscribers: Option<broadcast::Sender<GroupEvent>>,
 }
 
@@ -59,7 +59,7 @@ impl EventLog {
         if events.recent.len() == EVENTS_MAX {
             events.recent.pop_front();
         }
-        // Sending fails if there is no subscriber.
+        // Ignore a send error, which only means that there is no subscriber.
         events.subscribers.iter().for_each(|subscribers| drop(subscribers.send(event.clone())));
         events.recent.push_back((Instant::now(), event));
         events.count += 1;
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subscriber_first_gets_the_current_leader_and_alarms_and_old_events_are_dropped() {
+    fn a_new_subscriber_gets_the_current_leader_and_alarms_even_after_old_events_are_dropped() {
         let log = EventLog::new();
         let found = |term| GroupEvent::LeaderFound { leader: 1.into(), term };
         let raised = |alarm| GroupEvent::AlarmRaised { alarm };

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
-/// How often an introduction is repeated, in heartbeats: every 5 s with the default.
+/// The time between two introductions to the same member, in heartbeats: 5 s with the default heartbeat interval.
 const REPEAT_HEARTBEATS: u32 = 25;
 
 /// The connection to another member, and when the next introduction to it is due.
@@ -46,7 +46,7 @@ async fn introduce_to(replica: &Replica, profiles: &Profiles, id: u64, recipient
     let call = Call { request, timeout: replica.timing.election_max() };
     match recipient.client.call_until(call, pending()).await {
         Ok(Response::Profiles(known)) => {
-            // The recipient ignores the profile until its membership includes this member, so retry soon in that case.
+            // The recipient ignores this member's profile until it knows of this member. In that case, retry soon.
             let has_learned = known.contains(profile);
             let members = replica.membership();
             let learn = |known: MemberProfile| profiles.learn(id.into(), known, &members);

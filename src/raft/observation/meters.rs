@@ -23,7 +23,7 @@ mod nothing {
     };
     use std::time::Duration;
 
-    /// The same methods as with the feature `metrics`. They do nothing.
+    /// A stub that replaces the real `Meters` when the feature `metrics` is off. Its methods do nothing.
     #[derive(Clone, Debug, Default)]
     pub(crate) struct Meters(());
 

@@ -27,7 +27,7 @@ pub(super) mod vitals;
 
 use std::sync::Arc;
 
-/// What a member records for its operator, except the metrics: `State` owns those, as its threads record many of them.
+/// The data that a member records for its operator. The metrics are in `State` instead, whose threads record many.
 #[derive(Debug)]
 pub(crate) struct Observation {
     pub(crate) vitals: vitals::Vitals,

@@ -30,8 +30,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-/// An alarm is raised when the state uses one of these percentages of the quota. The alarm is cleared only
-/// `QUOTA_MARGIN` percentage points lower, so that it does not flap.
+/// An alarm is raised when the state's size reaches one of these percentages of the quota. The alarm is cleared only
+/// when the size falls `QUOTA_MARGIN` percentage points below that threshold, so that it does not flap.
 const QUOTA_MARKS: [u8; 2] = [80, 90];
 const QUOTA_MARGIN: u8 = 2;
 
@@ -48,7 +48,7 @@ pub(crate) struct Monitor {
     members: BTreeMap<u64, bool>,
     has_failed: bool,
     was_ready: bool,
-    /// The running request for a read index, if any, that checks whether a leader that fell silent still has a quorum.
+    /// The pending read-index request, if any. It checks whether a leader that fell silent still has a quorum.
     confirmation: JoinSet<()>,
     disk_speed: DiskSpeed,
     nearly_full: LoggedCondition,
@@ -99,9 +99,9 @@ impl Monitor {
             self.has_failed = true;
             self.report(GroupEvent::Failed { cause: error.to_string() });
         }
-        // Watches are *stale*, that is, may lack committed changes, while this member is not ready. Mark them only if
-        // it was not ready at the last inspection either. Otherwise each short election would wake all watching clients
-        // twice: to set the mark, and to clear it.
+        // While this member is not ready, its watches are *stale*: they may lack committed changes. Mark them as stale
+        // only if the member was not ready at the previous inspection either. Otherwise each short election would wake
+        // all watching clients twice: to set the mark, and to clear it.
         let is_ready = self.context.health().is_ready;
         let was_ready = std::mem::replace(&mut self.was_ready, is_ready);
         if is_ready == was_ready || is_ready {
@@ -153,11 +153,11 @@ impl Monitor {
         }
     }
 
-    /// Reports changes of the membership. Only committed ones count, because a later leader could undo the others.
+    /// Reports committed changes of the membership. Uncommitted changes are ignored: a later leader could undo them.
     fn report_members(&mut self) {
         let (committed, newest) = (self.context.committed(), self.context.membership());
-        // A new group has no committed membership yet, so use the newest one, which lists the founding members.
-        // Otherwise a node that joins within the first heartbeat would pass for a founder, and not be reported.
+        // A new group has no committed membership yet, so use the newest membership, which lists the founding members.
+        // Otherwise a node that joins within the first heartbeat would be mistaken for a founder, and not be reported.
         let membership =
             if committed.log_id().is_some() { committed.membership() } else { &newest };
         // During joint consensus use the old set of voters, so that a promotion is reported only when it is complete.

@@ -1,5 +1,5 @@
 //! The [profiles](MemberProfile) (names and client addresses) of the members, as far as this member knows them. They
-//! are not stored: each member takes its own from its options, and [introduces](super::introductions) it to the others.
+//! are kept in memory only: each member builds its profile from its options, and [sends](super::introductions) it out.
 
 use crate::poison::IgnorePoison;
 use crate::raft::Membership;
@@ -9,7 +9,7 @@ use std::sync::Mutex;
 
 #[derive(Debug)]
 pub(crate) struct Profiles {
-    /// Empty if the application has set neither a name nor client addresses.
+    /// This member's profile. Empty if the application has set neither a name nor client addresses.
     pub(crate) own: MemberProfile,
     others: Mutex<BTreeMap<NodeId, MemberProfile>>,
 }
@@ -19,7 +19,7 @@ impl Profiles {
         Self { own, others: Mutex::default() }
     }
 
-    /// Records a profile that member `from` has sent, and forgets those of nodes that are not in `members`.
+    /// Records a profile that member `from` has sent, and forgets the profiles of nodes that are not in `members`.
     ///
     /// The sender's own profile replaces the known one. Its copy of another member's profile may be outdated, so that
     /// copy is used only if no profile of that member is known.

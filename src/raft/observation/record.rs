@@ -52,7 +52,7 @@ struct Phases {
     read: Option<Duration>,
 }
 
-/// Counts and logs a request if it was slow. `phases` is called only then.
+/// If the request was slow, counts it in the metrics and logs a warning. `phases` is called only for that warning.
 fn log_if_slow(
     context: &MemberContext,
     (kind, outcome): (RequestKind, RequestOutcome),
@@ -91,8 +91,8 @@ pub(crate) fn record_immediate<T>(
     read: impl FnOnce() -> Result<T, Error>,
 ) -> Result<T, Error> {
     context.observation.vitals.count_requests(1);
-    // Read the clock only if metrics are on. A read of one key takes half a microsecond, so the clock would slow it
-    // down by a tenth.
+    // Read the clock only if metrics are on. A read of one key takes half a microsecond, and reading the clock would
+    // add about 10 % to that.
     let arrived = Meters::ARE_ON.then(Instant::now);
     let result = read();
     if let Some(arrived) = arrived {
@@ -115,8 +115,8 @@ pub(crate) fn record_invalid(context: &MemberContext, request: &Request) {
     }
 }
 
-/// The measurements of one client call that holds a batch of reads, or a request that only the leader answers. Dropping
-/// this value records them.
+/// The measurements of one client call, which is either a batch of reads or a request that only the leader answers.
+/// They are written to the metrics when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct RequestRecord<'a> {
     context: &'a MemberContext,
@@ -161,7 +161,7 @@ impl<'a> RequestRecord<'a> {
         result
     }
 
-    /// Records one failed request of the batch separately, and removes it from the count that the drop records.
+    /// Records one failed request of the batch now, and subtracts it from `count` so that `drop` skips it.
     fn record_apart(&mut self, outcome: RequestOutcome) {
         self.count = self.count.saturating_sub(1);
         self.context.observation.vitals.count_requests(1);
@@ -203,15 +203,15 @@ pub(crate) struct WriteProgress {
     pub(crate) index: Option<u64>,
 }
 
-/// The writes of one call, with their measurements. `end` records them; if `end` is not called, the drop does.
+/// The writes of one client call, with their measurements. `end` records them, or `drop` if `end` was not called.
 #[derive(Debug)]
 pub(crate) struct WriteRecord {
     context: Arc<MemberContext>,
     pub(crate) payloads: Vec<Payload>,
     /// Whether another member has forwarded the writes. If so, that member counts them, and this one does not.
     pub(crate) forwarded: bool,
-    /// Whether the client at once resends writes that fail with a retryable error and were certainly not applied. Such
-    /// writes are counted only when they are resent.
+    /// Whether the client will immediately resend a write that fails with a retryable error and was certainly not
+    /// applied. If so, the failed attempt is not counted, and only the resent write is.
     pub(crate) may_be_returned: bool,
     pub(crate) times: RequestTimes,
     pub(crate) progress: WriteProgress,
@@ -257,7 +257,7 @@ impl WriteRecord {
         }
     }
 
-    /// Records the outcome of each write, or the error that has refused all of them.
+    /// Records the outcome of each write. If the whole call has failed, records its error for every write.
     pub(crate) fn end(&mut self, outcomes: &Result<Vec<Result<Applied, Error>>, Error>) {
         self.has_ended = true;
         self.record(|at| {
@@ -287,7 +287,7 @@ impl WriteRecord {
                 }
             }
         }
-        // All writes of a call are answered together, so report a slow call only once, as its last write.
+        // All writes of a call are answered together, so log a slow call only once, with its last write's labels.
         if let Some(last) = writes.next_back() {
             log_if_slow(context, last, (took, count), || self.phases(now));
         }
@@ -342,7 +342,7 @@ fn kind_of_write(proposal: &EncodedProposal) -> RequestKind {
         CommandKind::Grant => RequestKind::LeaseGrant,
         CommandKind::Revoke => RequestKind::LeaseRevoke,
         CommandKind::Compact => RequestKind::Compact,
-        // `OfLeader` commands are refused if a client sends them, so they need no label of their own.
+        // Only the leader itself proposes `OfLeader` commands. Those of a client are refused, so any label will do.
         CommandKind::Register | CommandKind::OfLeader => RequestKind::Register,
     }
 }
@@ -354,8 +354,8 @@ pub(crate) fn kind_at_leader(request: &Request) -> Option<(RequestKind, usize)> 
         Request::KeepAlive { leases, forwarded: false } => {
             Some((RequestKind::LeaseRenew, leases.len()))
         }
-        // Do not count a renewal without leases, which is only a ping, nor one with `connection` set, which another
-        // member has forwarded.
+        // Do not count a renewal that has no leases, because it is only a ping. Do not count a renewal that has
+        // `connection` set either, because another member has forwarded it.
         Request::RenewSessions(renewal)
             if renewal.connection.is_none() && !renewal.leases.is_empty() =>
         {

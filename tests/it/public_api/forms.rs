@@ -51,7 +51,7 @@ where
 }
 
 #[tokio::test]
-async fn values_of_both_releases_decode_and_those_of_the_second_encode_to_the_same_bytes() {
+async fn values_stored_by_past_releases_decode_and_encoding_matches_the_latest_release() {
     let folder = tempfile::tempdir().unwrap();
     let node = builder(folder.path()).solo().await.unwrap();
     let client = node.client();

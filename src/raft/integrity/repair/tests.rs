@@ -40,7 +40,7 @@ async fn end_after_fitting(log: &LogStore, at: LogId) -> Option<Option<LogId>> {
 }
 
 #[tokio::test]
-async fn a_state_at_a_log_entry_or_past_the_log_is_accepted_without_truncation() {
+async fn a_fetched_state_that_matches_or_is_ahead_of_the_log_truncates_no_entries() {
     let folder = tempfile::tempdir().unwrap();
     let log = log(folder.path(), &[0, 1, 1, 2, 2]).await;
     for at in [id(0, 0), id(1, 2), id(2, 4)] {
@@ -52,7 +52,7 @@ async fn a_state_at_a_log_entry_or_past_the_log_is_accepted_without_truncation()
 }
 
 #[tokio::test]
-async fn only_entries_that_contradict_the_state_are_truncated() {
+async fn a_repair_truncates_only_the_log_entries_that_conflict_with_the_fetched_state() {
     let folder = tempfile::tempdir().unwrap();
     let cases: [(&[u64], LogId, Option<LogId>); 3] = [
         (&[0, 1, 2, 2, 2], id(3, 3), Some(id(2, 2))),
@@ -85,7 +85,7 @@ async fn a_state_is_refused_if_the_log_has_a_later_term_at_or_before_its_index()
 }
 
 #[tokio::test]
-async fn a_state_from_which_the_log_cannot_continue_is_refused() {
+async fn a_fetched_state_is_refused_if_it_leaves_a_gap_or_conflicts_with_committed_entries() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = log(folder.path(), &[0, 1, 1, 2, 2, 3]).await;
     log.purge(id(2, 3)).await.unwrap();
@@ -105,7 +105,7 @@ async fn a_state_from_which_the_log_cannot_continue_is_refused() {
 /// openraft accepts entries from any leader whose vote is at least this member's vote. After the repair, this member's
 /// vote must be high enough to reject leaders whose term is lower than that of the state.
 #[tokio::test]
-async fn the_vote_is_raised_to_the_term_of_the_state_and_never_lowered() {
+async fn a_repair_raises_the_vote_to_the_term_of_the_fetched_state_and_never_lowers_it() {
     let vote = |term: u64, node: u64, committed| Vote {
         leader_id: *log_id(LogPosition { term, node, index: 0 }).committed_leader_id(),
         committed,
@@ -137,7 +137,7 @@ async fn the_vote_is_raised_to_the_term_of_the_state_and_never_lowered() {
 }
 
 #[test]
-fn the_untrusted_file_is_readable_with_and_without_a_membership() {
+fn the_untrusted_marker_round_trips_and_a_damaged_marker_means_that_the_state_differs() {
     let peer = |id: u64| (id, Peer { address: format!("a:{id}"), incarnation: id });
     let voters = vec![BTreeSet::from([1, 2])];
     let members = Membership::new(voters, BTreeMap::from([1, 2].map(peer))).unwrap();
@@ -265,9 +265,9 @@ async fn a_repair_finds_the_current_members_if_all_known_members_have_left() {
     }
 }
 
-/// The repair must refuse such a state before the transfer, which can be gigabytes and slows the other member down.
+/// The repair must refuse an unusable state before the transfer, which can be gigabytes and slows the sender down.
 #[tokio::test]
-async fn a_state_that_does_not_fit_the_log_is_not_transferred() {
+async fn a_repair_does_not_download_a_state_that_ends_before_the_local_log_begins() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = log(&folder.path().join("raft"), &[0, 1, 1, 2, 2, 3]).await;
     log.purge(id(2, 3)).await.unwrap();

@@ -91,8 +91,8 @@ pub(crate) const FAILED_CALLS: Described = (
     "Heartbeats and other calls to another member that have failed",
 );
 
-/// A value of a metric that has a third label besides `group` and `member`. Recording it allocates, so it must not be
-/// done for each request.
+/// A measurement for a metric that has a third label besides `group` and `member`. Recording it allocates memory, so do
+/// not use this type for per-request metrics.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Labelled {
     Alarms { name: &'static str, raised: usize },

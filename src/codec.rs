@@ -129,7 +129,7 @@ impl Stack {
         Self { began: Self::position(), most }
     }
 
-    /// Whether the stack has grown by more than `most` bytes since `up_to` created this value.
+    /// Whether the stack has grown by more than the limit `most` since the call of `up_to`.
     pub(crate) fn is_used_up(self) -> bool {
         Self::position().abs_diff(self.began) > self.most
     }

@@ -1,4 +1,4 @@
-//! [`Error`], which every call returns, and `Fault`, which stops a node.
+//! The error types: [`Error`], which a failed API call returns, and `Fault`, a local failure that stops a node.
 //!
 //! A request can fail in two ways. If the request is invalid, for example because it names an unknown lease, every
 //! member refuses it with the same [`Reason`]. That is a normal answer. If the disk of one member fails, or its data is
@@ -139,7 +139,7 @@ pub enum Reason {
     },
     /// The key begins with a zero byte. Such keys are reserved for the group itself.
     ReservedKey,
-    /// The range cannot hold a key, because its end is not above its start.
+    /// The key range is empty, because its end is not greater than its start.
     EmptyRange,
     /// The value is too large.
     ValueTooLarge {
@@ -157,13 +157,13 @@ pub enum Reason {
     },
     /// The transaction would delete too many keys. Delete them in several steps.
     TooManyKeys {
-        /// The most keys that a transaction may delete.
+        /// The maximum number of keys that a transaction may delete.
         limit: u64,
     },
     /// The comparisons and range reads of a writing transaction would examine too many keys. Read the keys in a
     /// separate request, and let the transaction compare only their revisions.
     TooManyKeysRead {
-        /// The most keys that a write may examine.
+        /// The maximum number of keys that a write may examine.
         limit: u64,
     },
     /// The transaction has too many comparisons or operations.
@@ -224,7 +224,7 @@ pub enum Reason {
     LeaseFull {
         /// The lease.
         lease: LeaseId,
-        /// The most keys that one lease may have.
+        /// The maximum number of keys that can be attached to one lease.
         limit: u64,
     },
     /// A lease with this id exists already.
@@ -232,9 +232,9 @@ pub enum Reason {
         /// The lease.
         lease: LeaseId,
     },
-    /// The history of this revision was compacted away.
+    /// The requested revision was removed from the history by a compaction.
     Compacted {
-        /// The oldest revision that can be read and watched from.
+        /// The oldest revision that is still available to reads and watches.
         at: Revision,
     },
     /// The group has not reached this revision yet.
@@ -242,8 +242,8 @@ pub enum Reason {
         /// The current revision.
         current: Revision,
     },
-    /// The client could not renew the lease of its session in time, so the session counts as lost. Also the reason if
-    /// the session was closed or revoked, or if another client has deleted the key of a lock or a leadership.
+    /// The client could not renew the lease of its session in time, so the session counts as lost. Also returned if the
+    /// session was closed or revoked, or if another client has deleted the key of a lock or of an election's leader.
     SessionLost,
     /// The group has used up its storage quota, or the disk of its leader is nearly full. Deletes, compactions and
     /// reads still work.
@@ -252,7 +252,7 @@ pub enum Reason {
     TooManyRequests,
     /// The answer is too large for one response. Ask for less in one call.
     ResultTooLarge {
-        /// The most bytes in one response.
+        /// The size limit of one response, in bytes.
         limit: u64,
     },
     /// The group has no leader at the moment.
@@ -279,8 +279,8 @@ pub enum Reason {
     /// write. The group does not apply the copy. The client handles this error itself.
     AlreadyAnswered,
     /// The write was applied, but its answer was lost on the way to the client. The group normally stores an answer so
-    /// that a retry can get it, but this one was larger than 16 KiB, or too many answers were stored already. Read the
-    /// keys to see what the write did.
+    /// that a retry can get it, but this answer exceeded 16 KiB, or too many were stored already. Read the keys to see
+    /// what the write did.
     AnswerNotKept {
         /// The revision of the write.
         revision: Revision,
@@ -288,13 +288,13 @@ pub enum Reason {
     /// This client, or all clients together, have too many writes in flight. The number is limited, because the group
     /// stores the answer to each of these writes in case the client retries.
     TooManyOutstanding {
-        /// The most writes that one client may have in flight.
+        /// The maximum number of writes that one client may have in flight.
         limit: u64,
     },
     /// The group registers each client in order to recognize its retried writes, and has reached its limit of
     /// registered clients. An unregistered client can still write, but does not retry a write whose answer is lost.
     TooManyClients {
-        /// The most clients that the group remembers.
+        /// The maximum number of registered clients.
         limit: u64,
     },
     /// The deadline passed before an answer came.
@@ -337,7 +337,7 @@ pub enum Reason {
         /// How many entries it lacks; `None` if the leader has had no answer from it.
         behind: Option<u64>,
     },
-    /// Another change of the members is in progress. Call again when it is finished.
+    /// Another membership change is in progress. Call again when it is finished.
     MembersAreChanging,
     /// The leader refused a membership change, because the voters that are reachable now would not be a majority after
     /// the change, and the group would become unavailable.
@@ -347,13 +347,13 @@ pub enum Reason {
     },
     /// The nodes that form a new group do not agree about its initial members.
     FoundersDiffer {
-        /// The difference.
+        /// How the nodes disagree.
         detail: String,
     },
     /// Two members have different heartbeat intervals or election timeouts. They refuse to connect to each other,
     /// because they would disagree about when a lease expires.
     TimingDiffers,
-    /// The peer and this node have no protocol version in common. Only version 0.1.0 reports this; later ones report
+    /// The peer and this node have no protocol version in common. Only quorate 0.1.0 uses this; later releases use
     /// [`VersionsDiffer`](Self::VersionsDiffer).
     NoCommonVersion,
     /// The bytes of a message or record cannot be decoded.
@@ -369,14 +369,14 @@ pub enum Reason {
     /// A disk operation failed. If the disk is full, the error message begins with "disk full", and names the file and
     /// the space that is left.
     DiskFailed {
-        /// The operation.
+        /// The operation that failed.
         detail: String,
     },
     /// Data on the disk has changed since it was written.
     ///
-    /// The error message says whether the member can repair the damage. It can if only its state (the applied data) is
-    /// damaged and the group has other members. In that case restart the member: it fetches the state from another
-    /// member before it serves requests.
+    /// The error message says whether the member can repair the damage. Repair is possible if only the state (the
+    /// applied data) is damaged and the group has other members. In that case restart the member: it fetches the state
+    /// from another member before it serves requests.
     ///
     /// If the log is damaged, or there is no other member, acknowledged writes may be lost.
     /// [Replace](crate::Client::replace_member) the member, or restore a backup.
@@ -420,7 +420,7 @@ pub enum Reason {
         index: u64,
         /// The hash of this member's state at that index.
         own: u128,
-        /// The hash of the majority.
+        /// The hash of the majority's state at that index.
         others: u128,
     },
     /// A member has aborted sending its state to another member (as a snapshot, or to repair damage), because the
@@ -439,7 +439,7 @@ pub enum Reason {
     },
     /// An internal check failed, and stopped the node. This is a bug in quorate: please report it.
     AssertionFailed {
-        /// The check.
+        /// The message of the check that failed.
         detail: String,
     },
     /// The node or client was shut down.
@@ -455,7 +455,7 @@ pub enum Reason {
         /// The format levels of both nodes, and which node needs the upgrade.
         detail: String,
     },
-    /// The application's own [work](Work) has failed. Its error is the [`source`](std::error::Error::source).
+    /// The application's [closure or future](Work) failed. Its error is the [`source`](std::error::Error::source).
     WorkFailed,
 }
 
@@ -551,8 +551,8 @@ impl Error {
         Self(Arc::new(Inner { reason, may_have_applied: false, text: None, source: None }))
     }
 
-    /// Converts the error of the application's [work](Work). An `Error` stays as it is. Any other error becomes the
-    /// source of a new `Error` with [`WorkFailed`](Reason::WorkFailed). [`Work::new`] has an example.
+    /// Wraps an error from the application's [closure or future](Work). An `Error` is returned as is. Any other error
+    /// becomes the source of an `Error` with [`WorkFailed`](Reason::WorkFailed). [`Work::new`] has an example.
     pub fn of_work(error: impl Into<AnyError>) -> Self {
         error.into().downcast().map(|own| *own).unwrap_or_else(|other| {
             let mut failed = Self::new(Reason::WorkFailed);
@@ -630,8 +630,8 @@ impl Error {
     ///   permanent error, for example because a certificate has expired;
     /// - an answer was lost, and the group had [forgotten](Reason::ClientForgotten) the client or had reached its limit
     ///   of clients;
-    /// - the answer was lost and [not kept](Reason::AnswerNotKept): then the write was applied;
-    /// - the call was a change of the members.
+    /// - the answer was lost and [not stored](Reason::AnswerNotKept) for a retry; in this case the write was applied;
+    /// - the call was a membership change.
     #[must_use]
     pub fn may_have_applied(&self) -> bool {
         self.0.may_have_applied

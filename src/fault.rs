@@ -1,4 +1,4 @@
-//! Named points in the code where a test can interfere, and known bugs that a test can switch on.
+//! Fault injection: named points where a test can crash or pause a member, and known bugs that a test can switch on.
 //!
 //! With the feature `sim`, the functions `point` and `bug` call a *hook*: callbacks that the test has installed
 //! (`src/testing/sim.rs`). Without the feature both functions are empty, and the compiler removes them.
@@ -71,7 +71,7 @@ named! {
         LevelRaised,
         // A member reacts to the end of another member's process, or to the closed connection of a client.
         LeaderEnded, SessionsEnd,
-        // The leader hands the leadership over.
+        // Leadership transfer.
         HandOverBegins, HandOverArrives,
     }
 }
@@ -109,7 +109,7 @@ named! {
     }
 }
 
-/// Calls the hook for a point.
+/// Tells the running test that the code has reached `point`. The test may crash or suspend the member here.
 #[cfg(feature = "sim")]
 pub(crate) fn point(point: Point) {
     if let Some(hook) = crate::sim::hook() {

@@ -1,16 +1,16 @@
 //! quorate is *etcd as a crate*. Your own processes form a Raft group and share a strongly consistent, watchable
 //! key-value state, with leases, locks, leader election and live configuration. There is no server to run.
 //!
-//! - [`Node`] is a member of a group, inside this process. [`NodeBuilder`] starts one, and so do [`NodeOptions`] from a
-//!   file or the environment.
+//! - [`Node`] is a member of a group, inside this process. Start a node with [`NodeBuilder`], or with [`NodeOptions`]
+//!   loaded from a file or the environment.
 //! - [`Client`] sends requests to a group, in this process or remote. [`client`] has the types of these requests.
 //! - [`Watch`] yields changes of keys. [`Map`] is a key prefix with values of one type.
-//! - [`Session`] is a lease that the client keeps alive. Locks and elections need one.
+//! - [`Session`] is a lease that the client keeps alive. Locks and elections need a session.
 //! - [`recipes`] has locks, leader election, mirrors, shared configuration and service discovery.
 #![cfg_attr(feature = "tls", doc = "- [`Tls`] has the certificates of members and clients.")]
 //! - [`Status`], [`Health`] and [`GroupEvent`] show an operator the condition of a member and its group.
 //! - [`Backup`] inspects and restores the backups that [`Node::backup`] writes.
-//! - [`Error`] tells what to do after a failure, and its [`Reason`] what happened.
+//! - [`Error`] tells what to do after a failure, and its [`Reason`] tells what happened.
 //! - [`limits`] lists the limits of keys, values and requests.
 //!
 //! The other types at the root are plain data: revisions and ids, ranges, comparisons, operations and results.
@@ -26,7 +26,7 @@
 // docs.rs builds with a nightly compiler, which can label each optional item with its feature.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-// On systems other than Unix the modules of a member are left out too, so the user sees only this error.
+// On non-Unix systems the modules that implement a member are not compiled, so this is the only error the user sees.
 #[cfg(all(feature = "node", not(unix)))]
 compile_error!(
     "a member of a quorate group needs Linux or another Unix. On Windows, either use the client alone, with \

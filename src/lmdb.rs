@@ -1,4 +1,4 @@
-//! Opening and closing LMDB environments, and what LMDB needs around it: locks, files, disk space, and writer threads.
+//! Opens and closes LMDB environments, and provides supporting code for locks, files, disk space, and writer threads.
 //!
 //! ```text
 //! any thread ── message ──▶ Worker: one OS thread per environment ──▶ one write transaction for all queued messages
@@ -74,7 +74,7 @@ const DRAFT: &str = "draft";
 /// The version of the bundled LMDB.
 const LMDB_VERSION: (i32, i32, i32) = (0, 9, 70);
 
-/// The settings of an environment.
+/// The settings with which an LMDB environment is opened.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Options {
     /// The size of LMDB's memory map: the address space to reserve. The file grows only as it is used. The reservation
@@ -112,8 +112,8 @@ impl Sync {
     }
 }
 
-/// An open handle of an environment's data file. It is kept because heed duplicates LMDB's descriptor for each query
-/// about the file, such as its size, and that fails while the process has no free descriptor.
+/// An open handle of an environment's data file. heed duplicates LMDB's file descriptor for each query, such as the
+/// file size, which fails when the process is out of descriptors. This handle avoids that failure.
 #[derive(Debug)]
 pub(crate) struct DataFile {
     file: fs::File,
@@ -168,16 +168,16 @@ pub(crate) fn open(folder: &Path, options: Options) -> Result<Env, Fault> {
     Ok(env)
 }
 
-/// Creates an empty environment in a draft folder, and moves its file to `folder` when it is complete. If LMDB created
-/// the file in place, a loss of power could leave an incomplete file, which the next start could not tell from a
-/// damaged file that held data.
+/// Creates an empty environment in a temporary folder, and moves the complete file to `folder`. If LMDB created the
+/// file in place, a loss of power could leave an incomplete file, which the next start could not tell from a damaged
+/// file that held data.
 fn make_empty(folder: &Path, options: Options) -> Result<(), Fault> {
     let draft = folder.join(DRAFT);
     let fault = cannot("make", &draft);
     // Remove the incomplete draft that an earlier, interrupted attempt may have left.
     remove_if_there(&draft).map_err(fault)?;
     fs::create_dir(&draft).map_err(fault)?;
-    // The draft has no readers, so the smallest reader table is enough.
+    // The temporary environment has no readers, so the smallest reader table is enough.
     let env = open_mapped(&draft, Options { readers: 1, ..options })?;
     env.force_sync().map_err(failed(&env))?;
     if !close(env, CLOSE_TIMEOUT) {
@@ -197,7 +197,7 @@ fn remove_if_there(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes an environment's folder. If that fails, as without a free descriptor, deletes the known files by name.
+/// Removes an environment's folder. If that fails (e.g. no free file descriptor), deletes its files by name.
 pub(crate) fn remove(folder: &Path) -> io::Result<()> {
     fs::remove_dir_all(folder).or_else(|error| {
         let remove_by_names = |folder: &Path| {

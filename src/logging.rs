@@ -26,11 +26,11 @@ const BURST: usize = 3;
 /// Rate-limits the log records about one lasting condition, such as a member that is down.
 #[derive(Debug)]
 pub(crate) struct LoggedCondition {
-    /// A condition that is over sooner than this is not logged.
+    /// The minimum time that the condition must last before it is logged.
     patience: Duration,
-    /// When the condition began, if it holds now.
+    /// When the condition began. `None` while the condition does not hold.
     since: Option<Instant>,
-    /// When the condition was last logged, if it holds now.
+    /// When the current occurrence of the condition was last logged. `None` if it was not logged yet, or has ended.
     logged: Option<Instant>,
     /// The last `BURST` times at which a beginning of the condition was logged, the oldest first.
     begun: [Option<Instant>; BURST],
@@ -73,7 +73,7 @@ impl LoggedCondition {
         }
     }
 
-    /// Whether the condition was seen to hold for the `patience` that was passed to `new`, and has not ended since.
+    /// Whether the condition has held for at least the minimum time `patience`, and has not ended since.
     pub(crate) fn has_lasted(&self) -> bool {
         self.has_lasted
     }

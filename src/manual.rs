@@ -2,8 +2,8 @@
 
 // Only rustdoc compiles this file. It also runs the programs in the documents as doctests.
 //
-// Documents link to each other by reference-style links whose label is the file's path, defined at the document's end.
-// Markdown uses a label's first definition, so those that `links!` prepends redirect the links to these modules.
+// Documents link to each other with reference-style links, labeled with the file's path and defined at the end.
+// `links!` prepends definitions that point to these modules instead. Markdown uses a label's first definition.
 macro_rules! documents {
     ($($module:ident: $path:literal,)*) => {
         macro_rules! links {

@@ -1,4 +1,4 @@
-//! Tests of requests: what they send, what they return, and what is known after a failure.
+//! Tests of client requests: what they send, what they return, and whether a failed write may have been applied.
 
 use crate::client::fake::{Fake, Fault, Kind};
 use crate::client::{Client, RangeRead};
@@ -46,7 +46,7 @@ async fn a_read_only_transaction_does_not_enter_the_log() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_invalid_request_is_refused_without_a_call() {
+async fn the_client_refuses_an_invalid_request_without_sending_it() {
     let fake = Fake::new();
     let client = fake.client();
     let error = client.put("", "v").await.unwrap_err();
@@ -58,7 +58,7 @@ async fn an_invalid_request_is_refused_without_a_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_timeout_a_write_may_have_been_applied() {
+async fn a_timeout_error_reports_an_unknown_outcome_for_a_write_but_not_for_a_read() {
     let fake = Fake::new();
     let client = fake.client();
     (0..10).for_each(|_| fake.next(Kind::Propose, Fault::Hang));
@@ -91,7 +91,7 @@ async fn a_write_whose_answer_is_lost_is_retried_and_applied_once() {
     assert_eq!(fake.count(Kind::Register), 1);
 }
 
-/// The group needs the client id to deduplicate retries. If it forgets the id after an attempt whose answer was lost,
+/// The group needs the client id to deduplicate retries. If the group drops the id after a write's answer was lost,
 /// that write fails with an unknown outcome. Other writes get a new client id and succeed.
 #[tokio::test(start_paused = true)]
 async fn a_client_registers_again_after_the_group_has_dropped_its_id() {
@@ -122,7 +122,7 @@ async fn a_client_registers_again_after_the_group_has_dropped_its_id() {
 /// ahead of its oldest unanswered write, so later writes block. After two seconds they continue with a new client id.
 /// The write that was not polled is still applied only once.
 #[tokio::test(start_paused = true)]
-async fn a_write_that_is_not_polled_blocks_others_only_for_a_short_time() {
+async fn a_write_that_is_no_longer_polled_blocks_later_writes_for_only_two_seconds() {
     let fake = Fake::new();
     let client = fake.client();
     client.put("k", "0").await.unwrap();
@@ -226,7 +226,7 @@ async fn waiting_writes_get_free_sequence_numbers_before_new_writes() {
 
 /// The client has never written, so it has no client id yet. It must not keep asking for an id forever.
 #[test]
-fn a_first_write_fails_after_the_runtime_has_ended() {
+fn the_first_write_of_a_client_whose_runtime_has_ended_fails_instead_of_hanging() {
     let build = || tokio::runtime::Builder::new_multi_thread().enable_time().build().unwrap();
     let (one, other) = (build(), build());
     let client = one.block_on(async { Fake::new().client() });
@@ -265,7 +265,7 @@ async fn a_write_with_unknown_outcome_is_retried_until_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timeout_is_limited_to_one_minute() {
+async fn a_request_with_a_longer_timeout_times_out_after_one_minute() {
     let fake = Fake::new();
     let client = fake.client();
     fake.next(Kind::Query, Fault::Hang);
@@ -324,9 +324,9 @@ async fn a_serializable_read_is_not_older_than_what_the_client_has_seen() {
     assert_eq!(fake.world().revision_min, Some(written));
 }
 
-/// The client sorts a stream, and the member sorts a page. Both must break ties in the same way.
+/// A streamed range is sorted by the client, and a single page by the member. Both must break ties in the same way.
 #[tokio::test(start_paused = true)]
-async fn a_sorted_range_has_the_same_order_as_a_stream_and_as_a_single_page() {
+async fn a_sorted_range_has_the_same_order_whether_streamed_or_read_as_one_page() {
     let fake = Fake::new();
     let client = fake.client();
     fake.commit(vec![Op::put("a", "1"), Op::put("b", "1"), Op::put("c", "0")]);
@@ -360,7 +360,7 @@ async fn read_all_starts_again_if_its_revision_is_compacted_between_two_pages() 
     let (read, last) = futures::future::join(read, compacted).await;
     let (entries, revision) = read.unwrap();
     assert_eq!((entries.len(), revision), (5, last));
-    // A read of a past revision cannot be repeated at a newer one.
+    // A read that asks for a specific past revision must fail, because it cannot be retried at a newer revision.
     let past = client.range(KeyRange::prefix("k")).at(Revision::from(3)).await.unwrap_err();
     assert_eq!(past.kind(), ErrorKind::Compacted);
 }
@@ -384,7 +384,7 @@ async fn a_timeout_of_duration_max_causes_no_panic() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_can_be_granted_renewed_and_revoked_by_requests() {
+async fn a_client_can_grant_renew_inspect_and_revoke_a_lease_without_a_session() {
     let fake = Fake::new();
     let client = fake.client();
     let ttl = Duration::from_secs(30);

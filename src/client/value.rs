@@ -55,21 +55,21 @@ pub enum Codec {
     Bincode,
 }
 
-/// The error text for a value that would be different after bincode has written it and read it back.
+/// The error message for a value that changes in a bincode round trip.
 const READ_AS_ANOTHER_VALUE: &str = "it would come back as another value: bincode finds fields and variants by their order, \
      so the type has to read exactly what it writes: remove `skip_serializing`, `skip_deserializing` and skipped variants, \
      or use `Codec::Json`";
 
 /// The maximum number of stack bytes that decoding a value may use. Threads have 2 MiB by default.
 const READ_STACK_MAX: usize = 1536 * 1024;
-/// The maximum number of stack bytes for writing a bincode value and for reading it back as a check. It is below
+/// The stack limit, in bytes, for encoding a bincode value and for decoding it again as a check. It is below
 /// `READ_STACK_MAX`, so that a stored value is also readable by another build of the program that needs more stack.
 /// JSON needs no such margin, because its nesting is limited to 127 levels.
 const WRITE_STACK_MAX: usize = 512 * 1024;
 
 impl Codec {
     /// Encodes a value whose type may not implement `Deserialize`, so the value cannot be read back to check that
-    /// nothing is lost. The only loss that this function detects is a NaN or infinity, which JSON writes as `null`.
+    /// nothing is lost. The only loss that this function detects is that JSON writes NaN and infinity as `null`.
     ///
     /// # Errors
     ///
@@ -86,7 +86,7 @@ impl Codec {
     ///
     /// # Errors
     ///
-    /// [`WrongType`](Reason::WrongType) if the value cannot be stored, or would be read as another one.
+    /// [`WrongType`](Reason::WrongType) if the value cannot be stored, or would be read back as a different value.
     ///
     /// ```
     /// use quorate::Codec;
@@ -150,7 +150,7 @@ impl Codec {
         // Encode first, and then scan for parts that the format would lose. The order matters: both steps serialize the
         // value, and some values, such as an iterator, yield their content only the first time.
         let written = self.written(value);
-        // If both fail, the error of the scan is returned, because it contains the path of the part that failed.
+        // If encoding and scanning both fail, return the scan's error, because it has the path of the failing field.
         let scan = self.scan(value)?;
         Ok((written.map_err(|why| self.refuse::<T>("", &why))?.into(), scan))
     }
@@ -229,7 +229,7 @@ impl Codec {
         {
             return self.refuse::<T>(&finding.path, finding.loss.text());
         }
-        // An integer of more than 64 bits is mentioned only as a possible cause, because most types can read it.
+        // Report an integer of more than 64 bits only as a possible cause, because most types can decode such integers.
         let hint = find(|loss| loss == Loss::LongInteger)
             .map(|finding| format!("; is it `{}`, an integer of more than 64 bits?", finding.path));
         let hint = hint.unwrap_or_default();
@@ -248,7 +248,7 @@ impl Codec {
     }
 }
 
-/// Decodes a value again after a failure, with all numbers converted to `u64`, `i64` or `f64`. With its feature
+/// Retries a failed decoding with all numbers converted to `u64`, `i64` or `f64`. With its feature
 /// `arbitrary_precision` serde_json keeps numbers as text, which not every type can read.
 fn from_plain_numbers<T: DeserializeOwned>(json: &[u8], error: &serde_json::Error) -> Option<T> {
     // Do not try again after a syntax error or a duplicate field, which converting the numbers cannot fix. The second

@@ -10,7 +10,7 @@
 //! Invariants
 //! - A watch yields changes in the order of revisions, yields each of them once, and leaves out no change that matches.
 //!   All changes of one revision come together.
-//! - A watch that begins at the `position()` of another one continues where that one stopped, on any member.
+//! - A new watch that begins at the `position()` of an old watch continues where the old watch stopped, on any member.
 //! - A watch survives an outage of the group. It ends only if history was compacted beyond its position, if the client
 //!   or its node was shut down, or if the serving member refuses the watch permanently, because that member has failed
 //!   or was removed from the group.
@@ -283,13 +283,13 @@ impl Watch {
         self.client.multiplexer().position(&self.buffer)
     }
 
-    /// Requests a progress report from the member. Returns the revision up to which this watch has got all its changes.
-    /// [`recv`](Self::recv) yields those without waiting, and [`position`](Self::position) is then past that revision.
+    /// Requests a progress report from the member. Returns the revision up to which this watch has all its changes.
+    /// [`recv`](Self::recv) returns them without waiting, and [`position`](Self::position) is then past that revision.
     ///
     /// Without this call, the position of a watch on a quiet range can lag for many seconds. The call takes one round
-    /// trip, and advances all watches of the client. The result is the member's present revision, unless a watch is
-    /// still catching up with history, or the buffer of this one is full. In that case receive the changes, and ask
-    /// again. A watch that begins at a future revision returns the revision before that one.
+    /// trip, and advances all watches of the client. The result is the member's current revision, unless a watch is
+    /// still catching up with history, or this watch's buffer is full. In that case receive the changes, and call
+    /// again. A watch that begins at a future revision returns the revision before its start.
     ///
     /// The future does not borrow the watch, so that the application can receive changes meanwhile.
     ///
@@ -325,7 +325,7 @@ impl Watch {
     }
 
     /// Whether the group may have committed changes that cannot reach this watch at the moment. During an outage
-    /// [`recv`](Self::recv) just waits, so use this to tell an outage from a quiet range. It never waits.
+    /// [`recv`](Self::recv) just waits, so use this method to tell an outage from a quiet range. It never blocks.
     ///
     /// A watch is stale while its member is not [ready](crate::Health::is_ready), while the client cannot reach a
     /// member, and after the watch has ended. The [page on health](crate::_docs::health) says how soon the client

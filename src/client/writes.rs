@@ -480,7 +480,7 @@ fn has_range(txn: &TxnOp) -> bool {
     })
 }
 
-/// Sets `is_cut_off` in each range result of `txn` that hit the page size limit before the requested count.
+/// Sets `is_cut_off` in each range result that the page size limit has truncated to fewer entries than `txn` asked for.
 fn mark_cut_off(txn: &TxnOp, outcome: &mut TxnOutcome) {
     let ops = if outcome.succeeded { &txn.then } else { &txn.otherwise };
     for (op, result) in ops.iter().zip(&mut outcome.results) {

@@ -9,7 +9,7 @@ thread_local! {
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Lends an empty buffer of this thread to `work`. Calls can be nested; the inner call then gets a new buffer.
+/// Calls `work` with an empty thread-local buffer. Calls can be nested; the inner call then gets a new buffer.
 #[inline]
 pub(crate) fn with_scratch<T>(work: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     // `try_with` fails only while the thread is exiting. A new buffer is used then.

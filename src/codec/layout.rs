@@ -51,7 +51,7 @@ impl Input {
         self.bytes.len()
     }
 
-    /// The remaining bytes, without taking them.
+    /// Returns the remaining bytes without consuming them.
     pub(crate) fn peek(&self) -> &[u8] {
         &self.bytes
     }
@@ -84,7 +84,7 @@ impl Input {
     }
 }
 
-/// A type with an encoding in this format.
+/// A type that can be encoded in the binary format of log entries, table rows and requests.
 pub(crate) trait Layout: Sized {
     /// Appends the encoded value to `out`.
     fn write(&self, out: &mut Vec<u8>);
@@ -97,7 +97,7 @@ pub(crate) trait Layout: Sized {
         32
     }
 
-    /// The encoded value.
+    /// Encodes the value into a new buffer.
     fn to_bytes(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.size_hint());
         self.write(&mut out);
@@ -136,7 +136,7 @@ macro_rules! numbers {
 }
 numbers!(u8: get_u8, u16: get_u16, u32: get_u32, u64: get_u64, u128: get_u128);
 
-/// Encodes a length or a count.
+/// Appends a length or a count to `out`, as a `u32`.
 pub(crate) fn write_length(length: usize, out: &mut Vec<u8>) {
     u32::try_from(length).expect("limits keep every length below 4 GiB").write(out);
 }
@@ -254,9 +254,8 @@ impl<T: Layout> Layout for Vec<T> {
     fn read(input: &mut Input) -> Result<Self, Malformed> {
         let count = u32::read(input)? as usize;
         // Do not trust the count. Each item has at least one byte, so refuse a count above the number of remaining
-        // bytes. Even a lower count must not size the allocation, for two reasons: a decoded item can be larger than
-        // its encoding, and in nested lists every level could claim that count. So grow the vector as items are
-        // decoded.
+        // bytes. Do not preallocate even for a lower count, for two reasons: a decoded item can be larger than its
+        // encoding, and in nested lists every level could claim that count. So grow the vector as items are decoded.
         if count > input.remaining() {
             return Err(Malformed);
         }
@@ -386,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_bytes_are_an_error() {
+    fn decoding_fails_for_a_bad_count_an_unknown_variant_trailing_bytes_or_deep_nesting() {
         let huge_count = Bytes::from_static(&[7, 255, 255, 255, 255, 1]);
         assert_eq!(Shape::from_bytes(huge_count), Err(Malformed));
         let unknown_number = Bytes::from_static(&[9]);

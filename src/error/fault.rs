@@ -1,4 +1,4 @@
-//! Failures of one member: of its disk, its data or an internal check.
+//! Local failures of one member: a disk error, damaged data, or a failed internal check.
 
 use super::{Error, Reason};
 use std::path::Path;
@@ -35,8 +35,8 @@ impl Fault {
         Self { is_of_tables: true, ..Self::corrupt(what) }
     }
 
-    /// Marks the fault as one that fetching the tables from another member does not repair. Use this if the damage is
-    /// not in the tables that the member uses, but for example in an unfinished copy of them.
+    /// Marks the fault as not repairable by fetching the state machine's tables from another member. Use this method if
+    /// the damage is outside the live tables, for example in an unfinished copy of them.
     pub(crate) fn elsewhere(self) -> Self {
         Self { is_of_tables: false, ..self }
     }

@@ -16,7 +16,7 @@ fn an_error_message_states_the_reason_and_whether_the_write_may_have_been_applie
 /// Only `Fault::damaged` may count as damage of the state machine's tables, because a member reacts to such damage by
 /// replacing its state with that of another member.
 #[test]
-fn only_a_fault_of_damaged_tables_counts_as_repairable_from_another_member() {
+fn only_damage_to_the_state_machine_tables_counts_as_repairable_from_another_member() {
     let damaged = Fault::damaged("a row");
     assert!(damaged.is_of_tables() && !damaged.clone().elsewhere().is_of_tables());
     assert_eq!(*damaged.reason(), Reason::Corrupt { detail: "a row".to_owned() });

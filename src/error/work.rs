@@ -7,8 +7,8 @@
 //! async |_| { run_jobs().await?; Ok(()) }      nothing in the closure determines the error type
 //! ```
 //!
-//! A fixed error type would refuse the first, and a plain type parameter the second. So the parameter has a default,
-//! which [`Work`] supplies.
+//! With a fixed error type the first form would not compile, and with a plain type parameter the second form would not.
+//! So the error type is a parameter with a default, which [`Work`] supplies.
 
 use std::fmt;
 use std::future::Future;
@@ -21,7 +21,7 @@ pub(crate) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 /// The future of a call that runs the application's work, which can fail with `E`.
 ///
 /// `E` is any type that converts into `Box<dyn Error + Send + Sync>`, as `std::io::Error`, `anyhow::Error` and `String`
-/// do. If the work does not determine its error type, `E` is that box, so `?` accepts all of them.
+/// do. If the compiler cannot infer `E`, it defaults to that `Box` type, so `?` accepts all of these errors.
 ///
 /// The call returns an [`Error`](crate::Error) of this crate unchanged. Any other error becomes the
 /// [`source`](std::error::Error::source) of an error with [`WorkFailed`](crate::Reason::WorkFailed).
@@ -49,7 +49,7 @@ pub struct Work<F, E> {
 /// Gives the error type of a [`Work`] a default. Every type implements it. [`Work::new`] has an example.
 ///
 /// A call returns an `F` that is declared as `impl DefaultsTo<Box<dyn Error + Send + Sync>>`, and awaiting it requires
-/// `F: DefaultsTo<E>`. If `E` is still unknown then, the compiler uses the declared bound, which makes `E` that box.
+/// `F: DefaultsTo<E>`. If `E` is still unknown then, the compiler uses the declared bound, so `E` becomes the `Box`.
 pub trait DefaultsTo<E> {}
 
 impl<T, E> DefaultsTo<E> for T {}

@@ -1,9 +1,9 @@
-//! Checks the pages of a file before LMDB maps it.
+//! Validates the pages of an LMDB data file before LMDB maps it.
 //!
-//! LMDB trusts every number in its file. If one bit flips in the head of a page, LMDB may read beyond its map or
-//! overwrite its own memory, and the process dies or goes on with wrong data. So this module first follows everything
-//! that LMDB would follow (page numbers, offsets, sizes), and checks it. It does not check the content of the rows,
-//! which their own checksums protect.
+//! LMDB trusts every number in its file. If one bit flips in a page header, LMDB may read beyond its map or overwrite
+//! its own memory, and the process dies or goes on with wrong data. So this module first follows everything that LMDB
+//! would follow (page numbers, offsets, sizes), and checks it. It does not check the content of the rows, which their
+//! own checksums protect.
 //!
 //! ```text
 //! meta 0, meta 1 ─ the newer one ─┬─ free ──▶ leaves ─▶ lists of free pages
@@ -15,7 +15,7 @@
 //!        branch: child u48 | key size u16 | key
 //! ```
 //!
-//! The checked invariants
+//! The check verifies these invariants:
 //! - Every reachable page lies within the file and carries its own number. No page is referenced twice, and no page is
 //!   both in use and listed as free.
 //! - The nodes of a page lie within it and do not overlap. Their keys ascend, and lie within the key range that the
@@ -46,8 +46,8 @@ const PAGE_HEAD: usize = 16;
 const NODE_HEAD: usize = 8;
 const TREE_BYTES: usize = 48;
 const DEPTH_MAX: u16 = 32;
-/// By how many pages the file may be shorter than its meta page says. An intact file can be shorter, because LMDB does
-/// not write pages that were allocated and freed again within one transaction.
+/// The maximum number of pages by which the file may be shorter than its meta page says. An intact file can be shorter,
+/// because LMDB does not write pages that were allocated and freed again within one transaction.
 const UNWRITTEN_MAX: u64 = 1 << 16;
 /// The largest transaction number that the check accepts; a larger number can only come from damage. LMDB increments
 /// the number for each transaction, and the number must not wrap around to 0.
@@ -60,9 +60,9 @@ const LEAF: u16 = 0x02;
 const OVERFLOW: u16 = 0x04;
 const META: u16 = 0x08;
 
-/// The flag of a leaf's node whose data is on overflow pages.
+/// The flag of a leaf entry whose data is stored on overflow pages.
 const BIG: u16 = 0x01;
-/// The flag of a leaf's node whose data describes a table: the root page and the counts of the table's tree.
+/// The flag of a leaf entry whose data describes a table: the root page and the counts of the table's tree.
 const TREE: u16 = 0x02;
 /// The flag of a tree whose keys are integers.
 const INTEGER_KEYS: u16 = 0x08;
@@ -169,7 +169,7 @@ struct Meta {
     main: Tree,
 }
 
-/// Reads both meta pages. Returns `None` if this is not a file in the known format, which LMDB itself will refuse.
+/// Returns the newer of the two meta pages, or `None` if the file's format is unknown. LMDB itself refuses such a file.
 fn newest_meta(file: &mut File) -> Result<Option<Meta>, Finding> {
     const BYTES: usize = PAGE_HEAD + 24 + 2 * TREE_BYTES + 16;
     let mut metas = Vec::new();
@@ -401,7 +401,7 @@ impl Audit {
     }
 }
 
-/// Parses the entries (LMDB's *nodes*) of page number `at`, in offset-list order. Fails if they overlap or overrun.
+/// Parses the entries (LMDB's *nodes*) of page `at`, in stored order. Fails if they overlap or extend beyond the page.
 fn nodes(at: u64, page: &[u8], kind: u16) -> Result<Vec<Node<'_>>, Finding> {
     let (lower, upper) = (usize::from(short(&page[12..])), usize::from(short(&page[14..])));
     // In a page of 64 KiB, `upper` is 0 for the end of the page, because that offset does not fit into 16 bits.
@@ -556,7 +556,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::print_stdout, reason = "a failure can be repeated with the printed seed")]
-    fn the_audit_accepts_files_that_lmdb_wrote_and_never_panics_on_damaged_ones() {
+    fn the_page_check_accepts_intact_lmdb_files_and_never_panics_on_damaged_files() {
         use std::os::unix::fs::FileExt;
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("data.mdb");
@@ -594,7 +594,7 @@ mod tests {
             set(at, whole[at]);
         }
         assert!(found > 0, "none of 400 flipped bits was found");
-        // A file cut in half fails the audit. One cut inside its first meta page passes: LMDB itself refuses it.
+        // A file cut in half fails the audit. A file cut inside its first meta page passes; LMDB refuses it.
         std::fs::write(&file, &whole[..whole.len() / 2]).unwrap();
         audit(&file, Depth::Small).unwrap_err();
         std::fs::write(&file, &whole[..100]).unwrap();

@@ -15,7 +15,7 @@ use std::path::Path;
 
 /// The name that LMDB gives its data file.
 pub(super) const DATA: &str = "data.mdb";
-/// The small file that is written to find the cause of an EIO, and removed at once.
+/// The name of a temporary test file. It is written after an EIO to find out whether the disk is full.
 const PROBE: &str = "PROBE";
 /// The size of the `PROBE` file. It equals LMDB's largest single write, so that the probe fails if such a write does
 /// not fit on the disk.
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_error_of_a_full_disk_names_the_cause_and_the_file() {
+    fn a_disk_full_error_names_the_file_and_the_limit_that_was_reached() {
         let folder = tempfile::tempdir().unwrap();
         // Neither the file nor its folder exists.
         let path = folder.path().join("raft/log-00000001");

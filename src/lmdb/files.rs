@@ -16,7 +16,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The size of a file system and its free space, both in bytes.
+/// The total size of a file system and its free space, both in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DiskSpace {
     pub(crate) all: u64,
@@ -24,7 +24,7 @@ pub(crate) struct DiskSpace {
     pub(crate) left: u64,
 }
 
-/// The space of the file system that `folder` is on; `None` if the file system does not tell.
+/// The total and free space of the file system that `folder` is on; `None` if the file system does not report them.
 pub(crate) fn disk_space(folder: &Path) -> Option<DiskSpace> {
     let found = rustix::fs::statvfs(folder).ok().filter(|found| found.f_blocks > 0)?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
@@ -107,7 +107,7 @@ pub(crate) struct FileDraft {
 }
 
 impl FileDraft {
-    /// Writes and syncs the draft. This needs disk space, and does not change `path` yet.
+    /// Writes and syncs the temporary file. This needs disk space, and does not change `path` yet.
     pub(crate) fn write(path: &Path, content: &[u8]) -> Result<Self, Fault> {
         let write = || -> io::Result<()> {
             let mut file = File::create(draft_of(path))?;
@@ -121,8 +121,8 @@ impl FileDraft {
         Ok(Self { path: path.to_owned(), folder: path.parent().map(OpenFolder::open).transpose()? })
     }
 
-    /// Renames the draft to `path`, and syncs the folder. If this fails, it is unknown which content the file has after
-    /// a loss of power.
+    /// Renames the temporary file to `path`, and syncs the folder. If this fails, the file may have either the old or
+    /// the new content after a loss of power.
     pub(crate) fn publish(self) -> Result<(), Fault> {
         fs::rename(draft_of(&self.path), &self.path).map_err(cannot("write", &self.path))?;
         point(Point::FileRenamed);
@@ -140,12 +140,12 @@ pub(crate) fn open_files_limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// The largest file that this process may write.
+/// The size limit, in bytes, of a file that this process writes (`ulimit -f`).
 fn file_size_limit() -> u64 {
     getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX)
 }
 
-/// Fails if this process may not write files as large as those of the log.
+/// Fails if the file size limit of this process is below the maximum size of a Raft log file.
 pub(super) fn check_log(folder: &Path) -> Result<(), Fault> {
     check(folder, LOG_FILE_BYTES_MAX, file_size_limit())
 }

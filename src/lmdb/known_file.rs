@@ -1,8 +1,8 @@
 //! Notices that a file of a running member was deleted, moved or replaced.
 //!
 //! An open file can still be written and synced after its name is gone, so no write fails. But a restart finds the
-//! files by their names, and would lack everything that was written. A [`KnownFile`] remembers a path and the inode
-//! that the path referred to. The check needs no file descriptor.
+//! files by their names, so everything written to such a file would be lost. A [`KnownFile`] remembers a path and the
+//! inode that the path referred to. The check needs no file descriptor.
 
 use crate::error::{Fault, Reason};
 use std::os::unix::fs::MetadataExt;
@@ -15,7 +15,7 @@ pub(super) const LOCK: &str = "LOCK";
 /// A path at which the member expects a file when it restarts, and the identity of that file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KnownFile {
-    /// Absolute, because the process may change its working directory.
+    /// An absolute path, because the process may change its working directory.
     path: PathBuf,
     /// The device and the inode of the file. `None` if the check only requires that some file exists at the path.
     identity: Option<(u64, u64)>,
@@ -32,7 +32,7 @@ impl KnownFile {
         Self::at(&folder.join(LOCK))
     }
 
-    /// Remembers only the path: `check` then requires a file there, but allows that it was replaced.
+    /// Remembers only the path, so `check` accepts any file at that path, even a replacement.
     pub(crate) fn any_at(path: &Path) -> Self {
         Self { path: path::absolute(path).unwrap_or_else(|_| path.to_owned()), identity: None }
     }

@@ -66,7 +66,7 @@ mod tests {
         FolderLock::take(folder.path()).unwrap();
     }
 
-    /// A cloned file stands for the copy that a forked child has: both share one open file and its lock.
+    /// The test simulates a forked child with a cloned file handle, which also shares the open file and its lock.
     #[test]
     fn a_forked_child_neither_keeps_a_folder_locked_nor_unlocks_it() {
         let folder = tempfile::tempdir().unwrap();

@@ -31,7 +31,7 @@ const HEAD_SLOTS: usize = 8;
 /// The file size is a multiple of this, so that every page is written in full.
 const STEP: usize = 4096;
 
-/// The size of a table for `readers` readers.
+/// The size, in bytes, of a `lock.mdb` file with slots for `readers` readers.
 pub(super) fn table_bytes(readers: u32) -> usize {
     ((readers as usize + HEAD_SLOTS) * SLOT_BYTES).next_multiple_of(STEP)
 }
@@ -58,8 +58,8 @@ pub(super) fn reserve(folder: &Path, readers: u32) -> Result<(), Fault> {
         let before = table.len();
         table.resize(before.max(needed), 0);
         file.write_all_at(&table, 0).inspect_err(|_| {
-            // Undo the partial write. The error message reports the free disk space, which the partial write would have
-            // used up.
+            // Undo the partial write, so that the free disk space in the error message is not reduced by the bytes that
+            // were just written.
             let _ = file.set_len(before as u64);
         })
     };

@@ -30,7 +30,7 @@ pub(super) const WALK: &str = "WALK";
 const SCANNING: u64 = 0;
 /// A starting node is checking all pages, because the previous process ended during a full scan.
 const CHECKING: u64 = 1;
-/// The check of all pages at a start has found a damaged page.
+/// A starting node has checked all pages, and has found a damaged page.
 const DAMAGED: u64 = 2;
 
 /// Checks the pages of a file before LMDB maps it. If the marker says that a page may be damaged, the check covers
@@ -69,13 +69,13 @@ pub(crate) struct ScanMarker {
 /// The number of full scans of an environment that are running.
 pub(crate) type ScanCount = Arc<Mutex<usize>>;
 
-/// Sets the marker for a full scan that is about to begin.
+/// Creates the marker file before a scan of all pages, so that a crash during the scan is noticed at the next start.
 pub(crate) fn mark_full_scan<T>(env: &heed::Env<T>, running: &ScanCount) -> ScanMarker {
     let file = env.path().join(WALK);
     let mut count = running.lock().ignore_poison();
     if *count == 0 {
-        // If this fails, the scan runs without a marker. If the process then dies, the next start does not check all
-        // pages.
+        // Ignore a failed write: the scan then runs without a marker, and if the process dies during the scan, the next
+        // start does not check all pages.
         let _ = fs::write(&file, []);
     }
     *count += 1;

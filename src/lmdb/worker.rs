@@ -13,10 +13,10 @@ use std::thread;
 /// they queue. Every other message is small, and its sender waits for the answer.
 ///
 /// If the handler panics, the thread ends, and every later [`Worker::send`] fails with the cause. A dropped worker
-/// still handles the queued messages, in the background; [`Worker::join`] waits for that.
+/// still handles the queued messages, in the background; [`Worker::join`] waits until they are handled.
 pub(crate) struct Worker<M> {
     messages: mpsc::Sender<M>,
-    /// In a simulation, decides when the thread runs.
+    /// In a simulation test, the pump schedules this worker's thread.
     ///
     /// Keep this field after `messages`, because fields are dropped in order. Dropping the pump waits for the thread to
     /// end, and the thread ends only after `messages` is dropped. The other order would deadlock.
@@ -90,7 +90,7 @@ impl<M: Send + 'static> Worker<M> {
         Ok(())
     }
 
-    /// Why the thread has ended: its panic, or else `Closed`. A sender calls this if its message got no answer.
+    /// The thread's panic as a fault, or `Closed` if it did not panic. A sender calls this if it got no answer.
     pub(crate) fn cause(&self) -> Fault {
         self.cause.get().cloned().unwrap_or_else(|| Fault::from_reason(Reason::Closed))
     }

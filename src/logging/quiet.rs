@@ -29,7 +29,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::{Interest, NoSubscriber};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// A library whose records most applications do not want.
+/// A dependency whose log records are discarded by default, because most applications do not want them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Library {
     Openraft,
@@ -85,10 +85,10 @@ impl Subscriber for Silence {
 
 /// The subscriber that discards everything.
 ///
-/// `Dispatch::none()` would not do, because it could disable callsites of the application. tracing does not register
-/// it, and so would believe that the process has only one subscriber. With one subscriber, tracing asks the thread's
-/// current subscriber whether a new callsite is enabled, and caches the answer for the whole process. So a callsite
-/// that is first reached under `Dispatch::none()` would stay disabled for ever.
+/// Do not use `Dispatch::none()` instead: it could disable the application's callsites. tracing does not register that
+/// dispatcher, and so would assume that the process has only one subscriber. With one subscriber, tracing asks the
+/// thread's current subscriber whether a new callsite is enabled, and caches the answer for the whole process. So a
+/// callsite that is first reached under `Dispatch::none()` would stay disabled for ever.
 static SILENCE: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Silence));
 
 thread_local! {
@@ -138,7 +138,7 @@ pub(crate) fn quiet<T>(library: Library, work: impl FnOnce() -> T) -> T {
 
 /// Polls a future of `library` and discards its log records, unless the application has enabled DEBUG for `library`.
 ///
-/// The returned future stores `future` twice. Where its size matters, pass a pinned reference.
+/// The returned future takes twice the memory of `future`. If that matters, pass a pinned reference instead.
 pub(crate) async fn quietly<F: Future>(library: Library, future: F) -> F::Output {
     let mut future = pin!(future);
     poll_fn(|cx| quiet(library, || future.as_mut().poll(cx))).await

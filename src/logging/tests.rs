@@ -1,4 +1,4 @@
-//! How often a lasting condition is logged, and which records reach the application's log.
+//! Tests of how often a lasting condition is logged, and of which records reach the application's log.
 
 mod records;
 
@@ -67,7 +67,7 @@ async fn a_condition_that_ends_before_its_minimum_duration_is_not_logged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_condition_that_comes_and_goes_is_logged_a_few_times_a_minute() {
+async fn a_flapping_condition_is_logged_only_three_times_a_minute() {
     let mut episode = LoggedCondition::new(Duration::ZERO);
     let (mut begun, mut ended) = (0, 0);
     for _ in 0..600 {
@@ -140,7 +140,7 @@ impl<S: Subscriber> Layer<S> for Counter {
 /// remembers its "no" until the next record. That stale answer must not make the layer drop the INFO record that
 /// follows.
 #[test]
-fn a_subscriber_with_per_layer_filters_loses_no_record_after_a_call_of_quiet() {
+fn silencing_a_library_loses_no_application_record_with_per_layer_filters() {
     let (terminal, file) = (Counter::default(), Counter::default());
     let application = Registry::default()
         .with(terminal.clone().with_filter(LevelFilter::INFO))

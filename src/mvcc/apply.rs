@@ -54,8 +54,8 @@ pub(crate) struct CommittedEntry {
 }
 
 impl CommittedEntry {
-    /// Whether the entry can change many more keys than its size suggests: it deletes a range or the keys of
-    /// leases.
+    /// Whether the entry can change many more keys than its size suggests: it deletes a key range, or ends leases and
+    /// so deletes their keys.
     pub(crate) fn is_wide(&self) -> bool {
         matches!(&self.body, EntryBody::Command(proposal) if proposal.summary.is_wide)
     }
@@ -78,9 +78,9 @@ pub(crate) struct Batch {
     pub(crate) outcomes: Vec<Option<Outcome>>,
     /// The newest revision.
     pub(crate) revision: Revision,
-    /// The memtable that holds this batch's changes of keys, and their index range in its list of changes.
+    /// The memtable that holds this batch's key changes, and the index range of those changes in the memtable.
     changes: (Arc<Memtable>, Range<u32>),
-    /// The changes of leases, in order. The leader needs them to track the deadlines of leases.
+    /// The leases that were granted or ended, in log order. The leader needs them to track lease deadlines.
     pub(crate) leases: Vec<LeaseChange>,
     /// The new compact revision, if the entries changed it.
     pub(crate) compacted: Option<Revision>,
@@ -109,14 +109,14 @@ pub(crate) struct HashCheckpoint {
 }
 layout!(struct HashCheckpoint { index, hash });
 
-/// A change of a lease.
+/// The grant or the end (revocation or expiry) of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaseChange {
     Granted { id: LeaseId, ttl: Duration },
     Ended { id: LeaseId },
 }
 
-/// The newest state. It belongs to the thread that applies entries.
+/// The state machine: the flushed tables plus the newer changes in memory. The thread that applies entries owns it.
 pub(crate) struct Core {
     store: Store,
     head: Head,
@@ -128,7 +128,7 @@ pub(crate) struct Core {
     recent: RecentFlushes,
     clients: Clients,
     lease_keys: LeaseKeyCounts,
-    /// The head at the last call of [`Core::freeze`].
+    /// The value of `head` (the state's counters and settings) at the last call of [`Core::freeze`].
     frozen_at: Head,
 }
 
@@ -196,7 +196,7 @@ impl Core {
         Ok(Batch { outcomes, revision, changes, leases, compacted, checkpoints })
     }
 
-    /// The newest version of the state, for readers.
+    /// Returns a read-only view of the state as of the last applied entry.
     pub(crate) fn state_version(&self) -> StateVersion {
         let (head, membership) = (self.head, self.membership.clone());
         let (frozen, recent) = (self.frozen.clone(), self.recent.clone());
@@ -258,7 +258,7 @@ impl Core {
     /// slow, so the caller can do that on another thread.
     pub(crate) fn flushed(&mut self, recent: RecentFlushes) -> impl Send + use<> {
         if self.active.is_empty() {
-            // No writes came during the flush. Free memory: the successor of an empty memtable has a small hash table.
+            // No writes came during the flush. To free memory, switch to a memtable with a small hash table.
             self.active = Arc::new(self.active.successor());
         }
         (self.frozen.take(), std::mem::replace(&mut self.recent, recent))
@@ -298,7 +298,7 @@ impl<'core> Writer<'core> {
         }
     }
 
-    /// Applies a command. If the client's request was applied before, returns its kept answer instead.
+    /// Applies a command. If the client's request was applied before, returns the stored result instead.
     fn command_once(&mut self, proposal: &EncodedProposal, term: u64) -> Result<Outcome, Fault> {
         let Some(origin) = proposal.origin() else {
             return split_rejection(self.command(proposal, term));
@@ -335,7 +335,7 @@ impl<'core> Writer<'core> {
         if self.head.is_short_of_room && proposal.summary.needs_space {
             return Err(Reason::NoSpace.into());
         }
-        // A plain put (one key; no condition, lease or option) cannot be rejected, so it skips a transaction's checks.
+        // A plain put (one key, without a condition, lease or option) cannot be rejected, so skip the checks.
         if let Some(put) = proposal.plain_put() {
             self.put(&put)?;
             self.end_revision();
@@ -378,8 +378,8 @@ impl<'core> Writer<'core> {
     }
 
     fn transaction(&mut self, txn: &TxnOp, is_valid: bool) -> Result<TxnOutcome, OpError> {
-        // Validate again here, whatever the receiving member checked: an invalid transaction would stop every member,
-        // again after each restart. `is_valid` means that `check_txn` has already passed in this process.
+        // Do not rely on the member that received the request: an invalid transaction would stop every member, also
+        // after each restart. So validate it here, unless `check_txn` has already passed in this process (`is_valid`).
         if !is_valid {
             check_txn(txn)?;
         }
@@ -518,7 +518,7 @@ impl<'core> Writer<'core> {
         self.changes += 1;
     }
 
-    /// Moves a key from one lease to another.
+    /// Detaches a key from the lease `from` and attaches it to the lease `to`. `None` means no lease.
     fn attach(&mut self, key: &[u8], from: Option<LeaseId>, to: Option<LeaseId>) {
         if from == to {
             return;
@@ -553,7 +553,7 @@ impl<'core> Writer<'core> {
         Position { revision: self.head.revision.next(), sub: self.changes }
     }
 
-    /// Ends the revision that is being created, if it has a change.
+    /// Increments the state's revision if any key was changed since the last call.
     pub(super) fn end_revision(&mut self) {
         self.head.revision = self.revision();
         self.changes = 0;

@@ -96,7 +96,7 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 
 /// If the future of a write is dropped, the write is applied completely and once, or not at all.
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_writes_are_applied_once_or_not_at_all() {
+async fn cancelled_writes_are_applied_once_or_not_at_all() {
     let setup = Setup::start().await;
     for client in &setup.clients {
         let client = client.namespace(format!("w/{}/", client.status().await.unwrap().revision));
@@ -162,7 +162,7 @@ async fn dropped_writes_are_applied_once_or_not_at_all() {
 
 /// Dropped reads have no effect, not even on later reads that use the same connection.
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_reads_have_no_effect() {
+async fn cancelled_reads_do_not_affect_later_reads() {
     let setup = Setup::start().await;
     for client in &setup.clients {
         let revision = client.put("r/k", "5").await.unwrap();
@@ -201,7 +201,7 @@ async fn dropped_reads_have_no_effect() {
 
 /// Dropping `watch()` or `recv()` neither loses nor repeats an event.
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_watch_calls_neither_lose_nor_repeat_an_event() {
+async fn cancelled_watch_calls_neither_lose_nor_repeat_an_event() {
     const CHANGES: usize = 200;
     let setup = Setup::start().await;
     for client in &setup.clients {
@@ -271,7 +271,7 @@ async fn dropping_the_changed_future_of_a_mirror_or_config_loses_no_change() {
 /// A dropped `lock()` or `campaign()` leaves the queue. So does a lock or leadership that is dropped without
 /// `release()` or `resign()`.
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_lock_and_campaign_calls_leave_the_queue() {
+async fn cancelled_lock_and_campaign_calls_remove_their_keys_from_the_wait_queue() {
     let setup = Setup::start().await;
     for client in &setup.clients {
         let session = client.session(TTL).await.unwrap();
@@ -319,7 +319,7 @@ async fn dropped_lock_and_campaign_calls_leave_the_queue() {
 
 /// `release`, `resign`, `leave` and `close` complete in the background if their futures are dropped.
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_release_and_close_calls_complete_in_the_background() {
+async fn cancelled_release_and_close_calls_complete_in_the_background() {
     const SHORT: Duration = Duration::from_secs(2);
     let setup = Setup::start().await;
     for client in &setup.clients {
@@ -360,7 +360,7 @@ async fn dropped_release_and_close_calls_complete_in_the_background() {
 
 /// If the future of `Client::connect` is dropped, the client closes its connections.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dropped_connect_closes_its_connections() {
+async fn a_cancelled_connect_call_closes_its_connections() {
     let setup = Setup::start().await;
     let address = setup.group.addresses[0].clone();
     let client = at_each_point(|_| Client::connect([address.clone()])).await.unwrap();
@@ -384,7 +384,7 @@ async fn a_dropped_connect_closes_its_connections() {
 
 /// After a dropped start, backup or restore the folder can be used again.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_is_usable_after_a_dropped_start_backup_or_restore() {
+async fn a_data_folder_is_usable_after_a_cancelled_start_backup_or_restore() {
     let folder = tempfile::tempdir().unwrap();
     let (data, path) = (folder.path().join("data"), folder.path().join("backup"));
     let node = until_success(is_busy, || Node::builder(&data).heartbeat(HEARTBEAT).solo()).await;
@@ -446,7 +446,7 @@ async fn a_folder_is_usable_after_a_dropped_start_backup_or_restore() {
 /// Joining, promoting, replacing and removing a member each happen once, no matter how often the call was dropped
 /// before.
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_and_repeated_membership_changes_happen_once() {
+async fn membership_changes_that_are_cancelled_and_retried_take_effect_once() {
     let setup = Setup::start().await;
     let (folder, seed) = (tempfile::tempdir().unwrap(), setup.group.addresses[0].clone());
     let join = async |name: String| {
@@ -477,7 +477,7 @@ async fn dropped_and_repeated_membership_changes_happen_once() {
 
 /// Founders whose `form` is dropped and repeated still found exactly one group.
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_and_repeated_form_calls_create_exactly_one_group() {
+async fn cancelling_and_retrying_the_formation_of_a_group_creates_exactly_one_group() {
     let (folder, addresses) = (tempfile::tempdir().unwrap(), addresses(3));
     let form = async |founder: usize| {
         let data = folder.path().join(founder.to_string());
@@ -533,7 +533,7 @@ fn is_busy(error: &Error) -> bool {
 /// Concurrent writes share a call. That call must not keep a dropped write until there is a leader again, and must not
 /// cost the other writes their own deadlines and errors.
 #[tokio::test(flavor = "multi_thread")]
-async fn batched_writes_that_are_dropped_without_a_leader_are_never_applied() {
+async fn batched_writes_cancelled_while_there_is_no_leader_are_never_applied() {
     let mut group = Nodes::start(3).await;
     let alone = (group.leader().await + 1) % 3;
     let client = group.client(alone);

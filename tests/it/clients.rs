@@ -264,7 +264,7 @@ async fn calls_to_a_slow_member_do_not_fail() {
 
 /// If a result is too large for a message, only that call fails, with an error that says what to do.
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_call_with_a_too_large_result_fails() {
+async fn an_oversized_result_fails_its_own_call_but_not_concurrent_calls() {
     let group = Nodes::start(1).await;
     let client = Client::connect(group.addresses.clone()).await.unwrap();
     for n in 0..4 {

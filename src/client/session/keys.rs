@@ -1,4 +1,4 @@
-//! The keys that a recipe, such as a lock, attaches to a session: their unique names, and their background deletion.
+//! Unique names and background deletion for the keys that locks, elections and similar code attach to a session.
 
 use super::{KeyNumbers, Session};
 use crate::api;
@@ -27,8 +27,8 @@ pub struct KeySuffix {
 }
 
 impl KeySuffix {
-    /// Lets the session give this suffix out again. Call it only if the key is deleted, and no write or deletion of the
-    /// key is in flight.
+    /// Returns this suffix to the session for reuse. Call it only if the key is deleted, and no write or deletion of
+    /// the key is in flight.
     ///
     /// This is optional. A deleted key stays in the history until a compaction, and reads of its range have to skip it.
     /// So code that often creates and deletes keys, such as a lock, is faster if it reuses their names.
@@ -44,7 +44,7 @@ impl fmt::Display for KeySuffix {
 }
 
 impl Session {
-    /// Returns a [suffix](KeySuffix) that makes a key unique among those of all sessions.
+    /// Returns a [suffix](KeySuffix) that makes a key unique among the keys of all sessions.
     #[must_use]
     pub fn key_suffix(&self) -> KeySuffix {
         let numbers = Arc::clone(&self.inner.key_numbers);
@@ -54,11 +54,11 @@ impl Session {
     }
 
     /// Deletes a key that is attached to this session, without waiting. A destructor can call it. The client retries
-    /// until the key is deleted or the session is lost, and [`clear_up`](crate::Client::clear_up) waits for that.
+    /// until the key is deleted or the session is lost, and [`clear_up`](crate::Client::clear_up) waits until then.
     ///
-    /// With `created`, the key is deleted only if it has that create revision. Pass `None` if the write of the key was not
-    /// answered and may still be applied. The client then repeats the deletion for longer than any call can take, so the
-    /// key must have a [suffix](Self::key_suffix) that is never used again.
+    /// If `created` is set, the key is deleted only if that is its create revision. Pass `None` if the key's write got
+    /// no answer and may still be applied. The client then repeats the deletion until any such write has timed out, so
+    /// the key must have a [suffix](Self::key_suffix) that is never used again.
     ///
     /// ```
     /// # async fn f(session: quorate::Session) -> quorate::Result<()> {

@@ -1,12 +1,12 @@
-//! Sends the cleanups of a remote client after its runtime has ended, as at a return from `main` or after a panic.
+//! Sends the cleanups of a remote client after its runtime has ended, such as when `main` returns or panics.
 //!
 //! A *cleanup* is the revocation of a lease or the deletion of a key that a destructor has asked for. A task on the
-//! client's runtime usually sends it. But a process that ends drops its runtime at once, and other clients would have
-//! to wait for its locks until the leases expire. So from then on the destructors send the cleanups themselves, and
-//! wait for the answer. They wait for at most [`WAIT_MAX`] in total for each client.
+//! client's runtime usually sends it. But an exiting process drops its runtime at once, so other clients would wait for
+//! its locks until the leases expire. Once the runtime is gone, the destructors therefore send the cleanups themselves,
+//! and wait for the answer. They wait for at most [`WAIT_MAX`] in total for each client.
 //!
-//! Invariant: only what the application has dropped is released. The runtime drops its tasks in any order, so a task
-//! that holds a lock may still have to run destructors that need the lock. Its guard is dropped after them.
+//! Invariant: a lock is released only once the application has dropped it. The runtime drops its tasks in any order,
+//! and a task that holds a lock may still have to run destructors that need the lock before it drops the lock guard.
 
 use super::cleanup::{CLEANUPS_PER_CALL, Cleanup};
 use crate::api::Request;
@@ -15,10 +15,10 @@ use crate::poison::IgnorePoison;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// How long all destructors of one client together wait for the group.
+/// The limit on the total time that the destructors of one client wait for the group's answers.
 const WAIT_MAX: Duration = Duration::from_millis(500);
-/// After the destructors have waited this long in total, they only queue their cleanups, and the last session's
-/// destructor sends them. One connection for each of 1,000 sessions would take longer than [`WAIT_MAX`].
+/// After this much total waiting, destructors only queue their cleanups, and the last session's destructor sends them
+/// all. Each send opens a connection, so 1,000 sessions that send separately would exceed [`WAIT_MAX`].
 const SINGLY_MAX: Duration = Duration::from_millis(100);
 
 /// The cleanups of one remote client that no task can send any more.
@@ -51,16 +51,16 @@ impl LastCleanups {
         self.send([]);
     }
 
-    /// Sends cleanups and blocks until the answer. After `SINGLY_MAX` of waiting, only queues them if sessions remain.
+    /// Sends cleanups and waits for the answer. If `SINGLY_MAX` is used up and sessions remain, only queues them.
     pub(super) fn send(&self, cleanups: impl IntoIterator<Item = Cleanup>) {
-        // The lock is held during the wait, so that destructors on several threads share one limit.
+        // The lock is held during the wait, so that destructors on several threads share one time limit.
         let mut state = self.state.lock().ignore_poison();
         state.cleanups.extend(cleanups);
         if state.sessions > 0 && state.waited >= SINGLY_MAX {
             return;
         }
         let mut cleanups = std::mem::take(&mut state.cleanups);
-        // Skip leases that expire now anyway. Otherwise each client of a process would wait for an unreachable group.
+        // Skip sessions past their deadline: their leases expire anyway, and the group may well be unreachable.
         cleanups.retain(|cleanup| !cleanup.session.is_past_deadline());
         let left = WAIT_MAX.saturating_sub(state.waited);
         if cleanups.is_empty() || left.is_zero() {

@@ -9,14 +9,14 @@
 //!
 //! Invariants
 //! - The deadline is the time at which the renewal was *sent*, plus the time to live, minus a margin. The margin is a
-//!   tenth of the time to live, and at least 100 ms. So a session ends for its holder before it can end for the group,
-//!   no matter when the answer comes.
+//!   tenth of the time to live, and at least 100 ms. So the client considers a session lost before the group can expire
+//!   its lease, no matter when the answer comes.
 //! - Whenever the state is read, the deadline is compared with the clock. So a session ends at its deadline even if the
 //!   task that renews leases does not run.
 //! - Work that finishes after the deadline fails with `SessionLost`, even if it blocked its thread so that no timer
 //!   could fire.
 //! - In a forked child every session is lost.
-//! - A late answer of the group never revives a lost session.
+//! - A late answer from the group never revives a lost session.
 //! - If the connection that carried the latest renewal closes, the group may end the session early, so the client
 //!   shortens the deadline. Only a renewal sent after the client noticed the closed connection extends it again.
 //!
@@ -38,7 +38,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The margin is a tenth of the time to live, and at least [`MARGIN_MIN`].
+/// A session counts as lost one margin before its lease expires: a tenth of the time to live, at least [`MARGIN_MIN`].
 const MARGIN_PART: u32 = 10;
 pub(super) const MARGIN_MIN: Duration = Duration::from_millis(100);
 
@@ -150,8 +150,8 @@ impl SessionState {
         self.lose_because(cause);
     }
 
-    /// Whether the client must still delete this session's keys, for which others may wait. A lost session's keys end
-    /// with its lease, unless `Client::force_out` keeps them until the holder deletes them or its deadline passes.
+    /// Whether the client must still delete this session's keys, which may block other clients. A lost session's keys
+    /// expire with its lease, but after `Client::force_out` they stay until they are deleted or the deadline passes.
     pub(super) fn has_keys_to_delete(&self) -> bool {
         self.is_alive()
             || (self.may_be_forced_out.load(Ordering::SeqCst) && !self.is_past_deadline())
@@ -187,7 +187,7 @@ impl SessionState {
         *self.last_error.lock().ignore_poison() = error;
     }
 
-    /// The error for work that needs the session after its loss, with the cause if that is known.
+    /// The error to return when the application uses the session after it is lost. Includes the cause, if known.
     pub(super) fn loss(&self, sender: &RequestSender) -> Error {
         let lost = Error::new(Reason::SessionLost);
         if self.process.is_forked() {
@@ -201,7 +201,7 @@ impl SessionState {
     }
 
     /// Shortens the deadline to `until`, because the connection that carried the renewals has closed, and the group may
-    /// end the session. The client noticed that at `closed`; only a renewal sent since extends the deadline again.
+    /// end the session. `closed` is when the client noticed the close. Only a later renewal extends the deadline again.
     pub(super) fn renew_again(&self, closed: Instant, until: Instant) {
         self.liveness.send_if_modified(|liveness| match liveness {
             Liveness::Alive { deadline, closed: before } => {
@@ -229,13 +229,13 @@ impl SessionState {
     }
 }
 
-/// When a session ends for its holder if the latest successful renewal was sent at `sent`.
+/// The time at which the client considers a session lost, if the latest successful renewal was sent at `sent`.
 fn deadline(sent: Instant, ttl: Duration) -> Instant {
     sent + ttl.min(limits::TTL_MAX).saturating_sub(margin(ttl))
 }
 
-/// How long before the earliest expiry of the lease a session counts as lost, unless a closed connection has shortened
-/// the deadline. Work that needs the session has this long to stop.
+/// The time between a session's deadline and the earliest expiry of its lease (unless a closed connection has shortened
+/// the deadline). Work that needs the session has this long to stop.
 fn margin(ttl: Duration) -> Duration {
     (ttl / MARGIN_PART).max(MARGIN_MIN)
 }
@@ -269,7 +269,7 @@ mod tests {
 
     /// After a pause of the process, the future in `unless_lost` may be woken before the deadline's timer fires.
     #[tokio::test(start_paused = true)]
-    async fn work_is_not_polled_after_the_deadline_even_if_no_timer_has_fired() {
+    async fn a_future_is_not_polled_after_the_session_deadline_even_if_no_timer_has_fired() {
         let fake = crate::client::fake::Fake::new();
         let client = fake.client();
         let state = SessionState::new(LeaseId::from(1), Duration::from_secs(10), Instant::now());

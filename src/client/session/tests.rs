@@ -31,7 +31,7 @@ async fn a_session_stays_alive_while_it_is_renewed() {
 
 /// The session's deadline is measured from the time when the last successful renewal was sent.
 #[tokio::test(start_paused = true)]
-async fn a_session_is_lost_before_the_group_can_expire_it() {
+async fn in_an_outage_a_session_counts_as_lost_before_the_group_can_expire_its_lease() {
     for last_answer_takes in [0, 500, 1500].map(Duration::from_millis) {
         let fake = Fake::new();
         let session = open(&fake).await;
@@ -107,7 +107,7 @@ async fn the_renewals_of_a_thousand_sessions_are_batched_into_few_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_runs_until_it_ends_or_the_session_is_lost() {
+async fn session_run_returns_the_output_of_its_future_or_fails_when_the_session_is_lost() {
     let fake = Fake::new();
     let session = open(&fake).await;
     assert_eq!(session.run(async { 42 }).await.unwrap(), 42);
@@ -120,7 +120,7 @@ async fn work_runs_until_it_ends_or_the_session_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_that_blocks_its_thread_past_the_deadline_is_reported_as_lost() {
+async fn session_run_fails_if_its_future_blocks_the_thread_past_the_session_deadline() {
     let fake = Fake::new();
     let session = open(&fake).await;
     let in_time = TTL - TTL / 10 - Duration::from_millis(1);
@@ -147,7 +147,7 @@ async fn closing_a_session_revokes_its_lease_and_ends_all_clones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropping_the_last_clone_revokes_the_lease_after_an_outage() {
+async fn a_session_dropped_during_an_outage_is_revoked_when_the_outage_ends() {
     let fake = Fake::new();
     let client = fake.client();
     let session = client.session(TTL).await.unwrap();
@@ -208,7 +208,7 @@ async fn sessions_are_lost_when_the_node_is_shut_down() {
     assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
 }
 
-/// The first revocation fails with `Closed`. The client must retry, because another member can carry it out.
+/// The first revocation fails with `Closed`. The client must retry, because another member can still revoke the lease.
 #[tokio::test(start_paused = true)]
 async fn a_background_revocation_is_retried_if_its_member_has_shut_down() {
     let fake = Fake::new();
@@ -250,7 +250,7 @@ async fn a_failed_close_revokes_the_lease_in_the_background_even_if_a_clone_rema
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_grant_that_takes_longer_than_the_ttl_is_repeated() {
+async fn opening_a_session_retries_a_lease_grant_that_takes_longer_than_the_ttl() {
     let fake = Fake::new();
     let ttl = Duration::from_secs(1);
     for fault in [Fault::DelayAnswer(ttl), Fault::Hang] {
@@ -271,7 +271,7 @@ async fn a_session_survives_renewals_that_take_most_of_the_time_until_its_deadli
     assert!(session.is_alive());
 }
 
-/// The test calls `delete_in_background`, as the destructor of a lock guard does.
+/// The destructor of a lock guard deletes its key with `delete_in_background`, so many such calls can come at once.
 #[tokio::test(start_paused = true)]
 async fn background_deletions_are_batched_and_stop_when_the_session_is_lost() {
     let fake = Fake::new();
@@ -362,7 +362,7 @@ fn a_session_is_lost_when_the_runtime_of_its_client_ends() {
 
 /// A process calls `clear_up` before it exits, so the group must have released the keys when the call returns.
 #[tokio::test(start_paused = true)]
-async fn clear_up_completes_after_the_lease_is_revoked() {
+async fn the_clear_up_method_waits_until_the_lease_of_a_dropped_session_is_revoked() {
     let fake = Fake::new();
     let session = open(&fake).await;
     let client = session.client().clone();

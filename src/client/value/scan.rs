@@ -1,4 +1,4 @@
-//! Searches a value for parts that its format would lose, before the value is stored.
+//! Checks a value before it is stored, to find data that would not survive encoding and decoding.
 //!
 //! The *format* is JSON or bincode. A *part* is the value itself or anything nested in it, such as a field or an item.
 //! A *finding* is a part that the format may lose. The *shape* of a part is a hash of its structure: of the types and
@@ -22,7 +22,7 @@ use serde::Serialize;
 use serde::ser;
 use std::fmt::{self, Write};
 
-/// The deepest nesting of lists and objects that `serde_json` can read.
+/// The maximum nesting depth of lists and objects that `serde_json` can read.
 const JSON_DEPTH_MAX: usize = 127;
 /// The scan records the path for only this many findings, because an error message names only one finding.
 const PATHS_MAX: usize = 8;
@@ -38,8 +38,8 @@ pub(super) const NUMBERS_ARE_TEXT: bool = std::mem::needs_drop::<serde_json::Num
 #[derive(Debug)]
 pub(super) struct Scan {
     is_json: bool,
-    /// The shape of the whole value. If it differs after the value was read back, bincode may have read a part from the
-    /// wrong position.
+    /// A hash of the structure of the whole value. If the hash differs after a round trip, bincode may have read a
+    /// field from the wrong position.
     pub(super) shape: u64,
     pub(super) findings: Vec<LossyPart>,
     path: Vec<PathSegment>,
@@ -48,7 +48,7 @@ pub(super) struct Scan {
     stack: Stack,
 }
 
-/// A part of a value that its format may lose.
+/// A *finding*: a field or item of a value that may be changed or lost when the value is encoded and decoded.
 #[derive(Clone, Debug)]
 pub(super) struct LossyPart {
     /// A hash of the field names and map keys that lead to the part. It is used to find the same part in the scan of
@@ -82,7 +82,7 @@ pub(super) enum Loss {
 }
 
 impl Loss {
-    /// Whether the loss can be assumed without reading the value back. Only custom deserialization code can avoid it.
+    /// Whether this loss is certain even without decoding the value. Only custom deserialization code could avoid it.
     pub(super) fn is_certain(self) -> bool {
         matches!(self, Self::NotANumber | Self::Infinite | Self::NegativeInfinite)
     }
@@ -129,7 +129,7 @@ enum PathSegment {
 #[derive(Debug)]
 pub(super) enum ScanError {
     Cause(&'static str),
-    /// A message of serde or of the application's type.
+    /// An error message from serde or from the `Serialize` implementation of the application's type.
     Custom(String),
 }
 
@@ -268,7 +268,7 @@ impl<'a> Scanner<'a> {
     }
 
     fn float(self, value: f64, bytes: usize) -> Result<u64, ScanError> {
-        // Keys need no finding: serde_json itself refuses a key that is NaN or infinite.
+        // Do not report map keys: serde_json itself refuses a key that is NaN or infinite.
         if self.is_json() && self.role != Role::Key && (NUMBERS_ARE_TEXT || !value.is_finite()) {
             let loss = match value {
                 _ if value.is_finite() => Loss::Float,
@@ -281,7 +281,7 @@ impl<'a> Scanner<'a> {
         self.scalar(bytes, value)
     }
 
-    /// Scans a part that JSON writes as `null`. Inside a `Some` it is a finding, because it may be read back as `None`.
+    /// Scans a part that JSON writes as `null`. Reports it if it is inside a `Some`, which may decode as `None`.
     fn null(self, is_in_some: bool) -> Result<u64, ScanError> {
         if self.is_json() && is_in_some {
             self.scan.report(self.part_id, Loss::SomeNull);

@@ -1,4 +1,4 @@
-//! Tests of codecs: each value is read back unchanged or is refused, and no error contains data of a value.
+//! Tests of codecs: each value is read back unchanged or is refused, and no error reveals a value's content.
 
 use super::*;
 use crate::error::ErrorKind;
@@ -188,7 +188,7 @@ struct Limits {
 }
 
 #[test]
-fn json_refuses_nan_and_infinity_with_their_path() {
+fn json_refuses_nan_and_infinity_with_an_error_that_names_the_field() {
     for float in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
         let text = refusal(Codec::Json, &float);
         assert!(text.contains("JSON has no number") && text.contains("Codec::Bincode"), "{text}");
@@ -207,7 +207,7 @@ fn json_refuses_nan_and_infinity_with_their_path() {
 
 /// Some applications store NaN in JSON, and read `null` as NaN.
 #[test]
-fn a_type_that_reads_null_as_nan_may_hold_nan_but_not_infinity() {
+fn json_accepts_nan_but_not_infinity_in_a_type_that_decodes_null_as_nan() {
     #[derive(Debug, Serialize, Deserialize)]
     struct Sample(#[serde(deserialize_with = "null_as_nan")] f64);
     fn null_as_nan<'de, D: Deserializer<'de>>(from: D) -> Result<f64, D::Error> {
@@ -218,7 +218,7 @@ fn a_type_that_reads_null_as_nan_may_hold_nan_but_not_infinity() {
 }
 
 #[test]
-fn a_some_that_json_writes_as_null_is_refused_unless_the_type_reads_it_as_some() {
+fn json_refuses_an_option_that_would_change_from_some_to_none_in_a_round_trip() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Patch {
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "some")]
@@ -318,7 +318,7 @@ fn bincode_refuses_to_write_types_that_need_a_self_describing_format() {
 
 /// These types deliberately change a value when they read it. The read-back check of a write must not refuse them.
 #[test]
-fn types_that_normalize_their_values_are_accepted() {
+fn the_round_trip_check_accepts_types_that_normalize_their_values() {
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     struct Cached {
         #[serde(skip)]
@@ -406,7 +406,7 @@ fn a_value_that_is_nested_too_deep_is_refused_without_a_stack_overflow() {
 
 /// Editors on Windows write a byte order mark, and `>` in PowerShell writes UTF-16.
 #[test]
-fn json_is_read_in_all_encodings_that_windows_writes() {
+fn json_in_utf8_or_utf16_is_decoded_with_or_without_a_byte_order_mark() {
     let text = "{\r\n  \"ä\": 985.6906946328695\r\n}\r\n\r\n";
     let value = BTreeMap::from([("ä".to_owned(), 985.6906946328695)]);
     let bytes = |order: fn(u16) -> [u8; 2], text: &str| -> Vec<u8> {

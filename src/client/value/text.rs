@@ -1,7 +1,7 @@
 //! Converts stored JSON to UTF-8, and writes the error texts for values that cannot be stored or read.
 //!
-//! Invariant: an error text never contains data of a value, which may be secret. It can contain names of types, fields
-//! and variants, because these belong to the program.
+//! Invariant: an error text never reveals the content of a value, which may be secret. The text can contain names of
+//! types, fields and variants, because these belong to the program.
 
 use serde_json::error::Category;
 use std::borrow::Cow;
@@ -63,7 +63,7 @@ pub(super) fn describe_json_error(json: &[u8], error: &serde_json::Error) -> Str
     format!("it is not JSON: {found}{location}")
 }
 
-/// Removes the data of a stored value from `text`, an error text of serde or of the application's type. The callback
+/// Removes the content of a stored value from `text`, an error from serde or from the application's type. The callback
 /// `has` returns whether a word or number of the error text occurs in the stored value.
 pub(super) fn redact(text: &str, has: impl FnOnce(&ErrorText) -> bool) -> String {
     // serde's messages have the form `<found value>, expected <type>`. Split at the last ", expected ", because the
@@ -92,8 +92,8 @@ pub(super) fn redact(text: &str, has: impl FnOnce(&ErrorText) -> bool) -> String
         .to_owned()
 }
 
-/// If an error text of the application's type is longer than this, `redact` replaces it by a generic text without
-/// checking whether it contains data of the value.
+/// The length limit for an error message from the application's own `Deserialize`. `redact` replaces a longer message
+/// with a generic message, without searching it for the content of the stored value.
 const CUSTOM_BYTES_MAX: usize = 512;
 
 /// The words and numbers of an error text. `redact` hides the text if one of them may come from the stored value.
@@ -125,8 +125,8 @@ impl ErrorText {
         while let Some(start) = rest.find(is_start) {
             let (scalar, after) = rest[start..].split_at(scalar_length(&rest[start..]));
             rest = after;
-            // In a JSON key, only words with digits count as data of the value. Most keys are field names, which are
-            // safe to show in an error text.
+            // In a JSON key, treat only words with digits as possibly secret. Most keys are field names, which are safe
+            // to show in an error text.
             let is_key = rest.trim_start().starts_with(':');
             let is_found = match serde_json::from_str::<String>(scalar) {
                 Ok(text) => {
@@ -190,8 +190,8 @@ const SERDE_TEXTS: &[&str] = &[
     "overflow deserializing SystemTime epoch offset",
 ];
 
-/// Names the kind of value that serde has found, without the value. `found` is a part of serde's message, such as
-/// `string "abc"`.
+/// Returns the type of the value that serde has found, without its content. `found` is a part of serde's message, such
+/// as `string "abc"`.
 fn kind_of(found: &str) -> &'static str {
     let nouns = [
         ("boolean", "a boolean"),

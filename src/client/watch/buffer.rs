@@ -31,8 +31,8 @@ pub(super) const BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// The estimated memory overhead of one event, in addition to the bytes of its keys and values.
 const EVENT_BYTES: usize = 128;
 
-/// The progress of the client's stream. `step` is the number of the latest step. If a cursor got no changes in that
-/// step, it has already delivered all its changes up to and including `revision`.
+/// The progress of the client's stream. `step` counts the member's answers. A watch on the stream that got no changes
+/// in the latest answer already has all its changes up to and including `revision`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress {
     pub(super) step: u64,
@@ -58,7 +58,7 @@ impl QueuedChanges {
     }
 }
 
-/// The buffer of one watch.
+/// The queue of changes that the multiplexer task has fetched for one watch, and the position to continue from.
 #[derive(Debug)]
 pub(super) struct WatchBuffer {
     state: Mutex<BufferState>,
@@ -70,10 +70,10 @@ struct BufferState {
     bytes: usize,
     /// Every matching change before this position is in the queue, or was received.
     next: Position,
-    /// The step of the stream at which `next` was up to date; `None` while the cursor is off the stream. A step without
-    /// changes for this watch does not update `next`, so `cursor_position` also looks at the `Progress` of later steps.
+    /// The step (answer of the member) as of which `next` is valid; `None` while the cursor is off the stream. Steps
+    /// without changes for this watch do not update `next`, so `cursor_position` also uses the stream's `Progress`.
     step: Option<u64>,
-    /// The buffer was full, and is not empty yet. Its cursor is off the stream.
+    /// Whether the buffer became full and has not been drained yet. Meanwhile the member sends no changes for it.
     paused: bool,
     end: Option<Error>,
     waker: Option<Waker>,
@@ -161,7 +161,7 @@ impl WatchBuffer {
         self.lock().paused
     }
 
-    /// Advances the position to `next`, because no change before it matches.
+    /// Advances the position to `next`. The caller knows that the skipped history has no changes for this watch.
     pub(super) fn advance(&self, next: Position) {
         let mut state = self.lock();
         state.next = state.next.max(next);
@@ -178,8 +178,8 @@ impl WatchBuffer {
         (state.queue.len(), state.bytes)
     }
 
-    /// Adds complete revisions that arrived in `step`, after which the cursor is at `next`. Returns `false` if the
-    /// buffer is full.
+    /// Appends the complete revisions that arrived in `step`, and advances the position to `next`. Returns `false` if
+    /// the buffer is now full.
     pub(super) fn fill(
         &self,
         complete: impl Iterator<Item = QueuedChanges>,
@@ -241,7 +241,7 @@ impl BufferState {
     }
 }
 
-/// About how much memory the changes take.
+/// The approximate memory usage of the changes, in bytes.
 pub(super) fn memory_of(changes: &Changes) -> usize {
     let of = |kv: &KeyValue| kv.key.len() + kv.value.len();
     let of_event = |event: &Event| match event {

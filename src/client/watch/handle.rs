@@ -1,4 +1,4 @@
-//! The watches' handle to the [multiplexer](super::multiplexer), the background task that receives their changes.
+//! The handle through which watches use the [multiplexer](super::multiplexer), the task that fetches their changes.
 
 use super::buffer::{Progress, WatchBuffer, lock};
 use super::messages::{Message, WatchId, WatchPlan};
@@ -36,7 +36,7 @@ pub(crate) struct WatchMultiplexer {
     answered_prompt: watch::Receiver<u64>,
     pub(crate) staleness: Arc<Staleness>,
     runtime: RuntimeHandle,
-    /// Owns the task, which ends when this is dropped.
+    /// Owns the task. Dropping this field aborts the task.
     _task: JoinSet<()>,
 }
 
@@ -66,7 +66,7 @@ impl WatchMultiplexer {
         }
     }
 
-    /// Opens a watch that fills `buffer` from its position on.
+    /// Registers a watch with the task, which then fills `buffer` with changes, starting at the buffer's position.
     pub(super) fn open(&self, buffer: Arc<WatchBuffer>, plan: WatchPlan) -> Result<WatchId> {
         let bytes = plan.range.bytes();
         let are_many = self.open.fetch_add(1, Ordering::Relaxed) >= WATCHES_MAX;
@@ -102,7 +102,7 @@ impl WatchMultiplexer {
         let Poll::Ready(taken) = buffer.poll_take(context) else { return Poll::Pending };
         let (changes, resume) = taken?;
         if resume {
-            // If this fails, the task has ended, and has put an error into the buffer.
+            // Sending fails only if the task has ended. The task has then already put an error into the buffer.
             let _ = self.messages.send(Message::Resume(id));
         }
         Poll::Ready(Ok(changes))
@@ -113,11 +113,11 @@ impl WatchMultiplexer {
         buffer.position(*lock(&self.progress))
     }
 
-    /// Makes the member answer at once, and returns the revision up to which changes have then arrived in `buffer`.
+    /// Requests an immediate answer from the member. Returns the revision up to which `buffer` then has all changes.
     pub(super) async fn prompt(&self, buffer: &WatchBuffer) -> Result<Revision> {
         let (number, wakes) = self.prompts.add();
         if wakes {
-            // If this fails, the task has ended, and so does the wait below.
+            // Sending fails only if the task has ended. The wait below then fails too.
             let _ = self.messages.send(Message::Prompt);
         }
         let mut answered = self.answered_prompt.clone();

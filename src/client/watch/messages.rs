@@ -17,7 +17,7 @@ pub(super) struct WatchPlan {
     pub(super) prev: bool,
 }
 
-/// A message to the task.
+/// A message from a watch to the client's background task that fetches the changes for all watches.
 #[derive(Debug)]
 pub(super) enum Message {
     Open(WatchId, Arc<WatchBuffer>, WatchPlan),

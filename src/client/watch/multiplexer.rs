@@ -1,4 +1,4 @@
-//! One background task receives the changes for all watches of a client, in a single waiting call.
+//! One background task receives the changes for all watches of a client, in a single long poll to a member.
 //!
 //! A *cursor* is a range and a position in the history. The member keeps the cursors of a client on one *stream*. Each
 //! answer of the member is one *step* of the stream, and carries the new changes of the cursors. A large revision is
@@ -20,10 +20,10 @@
 //! cursor until the buffer is empty.
 //!
 //! A *waiting call* returns only when there are changes or its wait is over. So when a new watch needs a cursor, the
-//! task interrupts that call, and sends an *updating call*, which adds and removes cursors. This is safe, because a
+//! task cancels the waiting call, and sends an *updating call*, which adds and removes cursors. This is safe, because a
 //! waiting call changes nothing at the member: if its answer is lost, the next call asks for the same step again. An
 //! updating call is never interrupted. Otherwise a program that opens watches fast enough would interrupt every call,
-//! and never get an answer. A [prompt](super::prompts) causes an updating call too, which may change no cursor.
+//! and never get an answer. A [prompt](super::prompts) (progress request) also causes an updating call.
 //!
 //! Invariants
 //! - A watch receives each revision once, complete and in order, and misses none. The task drops changes before the
@@ -33,8 +33,8 @@
 //!   buffer is empty.
 //! - Positions advance with the stream even if nothing matches. One shared `Progress` records that for all watches.
 //! - The channel to the task is unbounded, so that destructors can send without waiting. Its length is still limited:
-//!   the number of watches has a maximum, and each watch has at most three messages in the channel. All prompts
-//!   together have one.
+//!   the number of watches has a maximum, and each watch has at most three messages in the channel. All pending
+//!   progress requests share one message.
 //! - When the task ends, for whatever reason, every watch ends with [`Reason::Closed`].
 
 use super::buffer::{BUFFER_BYTES_MAX, Progress, QueuedChanges, WatchBuffer, lock, memory_of};
@@ -59,8 +59,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-/// In each call the task tells the member how many bytes of events the answer may have. These are the upper and lower
-/// limit of that size. The task halves the requested size after a timeout, and doubles it after a fast answer.
+/// The upper and lower bound of the answer size, in bytes of events, that the task requests in each call. The task
+/// halves the requested size after a timeout, and doubles it after a fast answer.
 const ANSWER_BYTES_MAX: u32 = 1024 * 1024;
 const ANSWER_BYTES_MIN: u32 = 16 * 1024;
 /// A watch does not share a cursor that is more than this many revisions behind it, because the watch would have to
@@ -70,14 +70,14 @@ const BEHIND_MAX: u64 = 1000;
 const ADDED_BYTES_MAX: usize = 256 * 1024;
 /// The longest pause before the next call if a waiting call has returned no changes.
 const EMPTY_ANSWER_PAUSE: Duration = Duration::from_millis(20);
-/// A range is *busy* if one answer has this many revisions of it. A remote client then waits [`BUSY_PAUSE`] before its
-/// next call, to get more events with it: the overhead of a call is as large as that of dozens of events.
+/// A range is *busy* if one answer has at least this many revisions for it. A remote client then delays its next call
+/// by [`BUSY_PAUSE`] to batch more events, because one call costs as much as dozens of events.
 const BUSY_REVISIONS: usize = 8;
 const BUSY_PAUSE: Duration = Duration::from_millis(1);
-/// The client skips `BUSY_PAUSE` after an answer this large: larger ones would save little, and fill the buffers.
+/// The client skips `BUSY_PAUSE` after an answer of this size: larger batches would save little, and fill the buffers.
 const BUSY_BYTES_MAX: usize = BUFFER_BYTES_MAX / 4;
 
-/// The state of the task.
+/// The state of the background task that fetches the changes for all watches of a client.
 pub(super) struct MultiplexerLoop {
     sender: RequestSender,
     messages: mpsc::UnboundedReceiver<Message>,
@@ -85,7 +85,7 @@ pub(super) struct MultiplexerLoop {
     watches: BTreeMap<WatchId, WatchEntry>,
     /// The cursors that are on the stream, or are being added to it.
     cursors: HashMap<CursorId, SharedCursor>,
-    /// The newest cursor of each plan. New watches with that plan can share it.
+    /// The newest cursor for each plan (range and options). New watches with the same plan can share the cursor.
     cursor_by_plan: HashMap<WatchPlan, CursorId>,
     /// Watches that need a cursor. Some of them may be closed already.
     joining: VecDeque<WatchId>,
@@ -99,14 +99,14 @@ pub(super) struct MultiplexerLoop {
     cursor_ids: u64,
     /// The size limit that the next call sets for its answer. The task adapts it to how long answers take.
     bytes_max: u32,
-    /// Whether the next call waits [`BUSY_PAUSE`], if it is a waiting call.
+    /// Whether to delay the next call by [`BUSY_PAUSE`] to batch events. Only waiting calls (long polls) are delayed.
     is_busy: bool,
     /// The progress of the stream. Only this task writes it; watches read it to compute their positions.
     progress: Arc<Mutex<Progress>>,
     pub(super) prompts: Arc<Prompts>,
     /// The number of the latest prompt (a call of `Watch::progress`) that the task has noticed.
     latest_prompt: u64,
-    /// The number of the latest prompt that the task has answered.
+    /// The number of the latest prompt (a call of `Watch::progress`) that the task has answered.
     pub(super) answered_prompt: watch::Sender<u64>,
     pub(super) staleness: Arc<Staleness>,
     backoff: Backoff,
@@ -117,7 +117,7 @@ struct WatchEntry {
     buffer: Arc<WatchBuffer>,
     plan: WatchPlan,
     cursor: Option<CursorId>,
-    /// If the watch left its cursor in the middle of a revision, the fragments of that revision received so far.
+    /// The fragments received so far of an incomplete revision, if the watch left its cursor in the middle of it.
     partial: Option<Arc<Changes>>,
 }
 
@@ -151,7 +151,7 @@ struct WatchCall {
     joining: Vec<CursorId>,
     /// Whether this is a waiting call: it adds and removes no cursors, waits for changes, and can be interrupted.
     is_waiting: bool,
-    /// The number of the latest prompt that this call answers.
+    /// The number of the latest prompt (a call of `Watch::progress`) that this call answers.
     prompt: u64,
 }
 
@@ -239,8 +239,8 @@ impl MultiplexerLoop {
                 cursor.is_some_and(|cursor| self.leave_cursor(id, cursor))
             }
             Message::Prompt => {
-                // A watch sends its `Open` before it can ask for progress. `run` handles all queued messages before the
-                // next call, so no such watch is still unknown when that call answers the prompts.
+                // A watch sends `Open` before it can request progress, and `run` handles all queued messages before the
+                // next call. So the task already knows every requesting watch when that call answers the requests.
                 self.latest_prompt = self.prompts.take();
                 true
             }
@@ -457,7 +457,7 @@ impl MultiplexerLoop {
         Err(self.backoff.next())
     }
 
-    /// Applies one step of the stream: delivers its changes, and advances the positions of watches without changes.
+    /// Applies one answer of the member: delivers its changes, and advances the positions of watches without changes.
     fn apply_step(
         &mut self,
         call: &WatchCall,
@@ -481,7 +481,7 @@ impl MultiplexerLoop {
             let Some(shared) = self.cursors.get_mut(cursor) else { continue };
             shared.is_on_stream = true;
             for entry in shared.watches.iter().filter_map(|id| self.watches.get(id)) {
-                // Join as of the previous step, so that the current step already advances the position.
+                // Record the previous step as the joining step, so that the current step advances the watch's position.
                 entry.buffer.join_stream(before.step);
             }
         }

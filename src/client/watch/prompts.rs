@@ -21,7 +21,7 @@ impl Prompts {
         (number, !self.is_signalled.swap(true, Ordering::SeqCst))
     }
 
-    /// Returns the number of the latest prompt. The task calls this when it is woken, and the next prompt wakes it again.
+    /// Returns the number of the latest prompt. The task calls this when it is woken, which re-enables the wake-up.
     pub(super) fn take(&self) -> u64 {
         self.is_signalled.store(false, Ordering::SeqCst);
         self.latest.load(Ordering::SeqCst)

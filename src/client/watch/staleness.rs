@@ -20,7 +20,7 @@ const WAIT: Duration = Duration::from_secs(20);
 /// Replaces `WAIT` once the application has asked whether its watches are stale. With the shorter wait the client
 /// notices a dropped connection sooner, at the cost of more calls.
 const WAIT_IF_ASKED: Duration = Duration::from_secs(2);
-/// An answer is overdue if it has not come this long after the end of the member's wait.
+/// The grace period after the long poll's wait has ended. An answer that has not arrived by then is overdue.
 const LATE: Duration = Duration::from_secs(2);
 
 /// Tells whether the watches of a client are stale. The task that makes the calls records their results here, and the
@@ -33,7 +33,7 @@ struct Calls {
     was_asked: bool,
     is_member_stale: bool,
     has_failed: bool,
-    /// When the answer to the current call is overdue. `None` once it has come.
+    /// The time at which the answer to the current call becomes overdue. `None` once the answer has arrived.
     overdue: Option<Instant>,
 }
 
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn watches_are_stale_after_a_failed_an_overdue_or_a_stale_answer() {
+    async fn watches_are_stale_if_a_call_fails_or_is_overdue_or_the_member_is_not_ready() {
         let staleness = Staleness::default();
         assert_eq!(staleness.wait(), WAIT);
         assert!(!staleness.is_stale());

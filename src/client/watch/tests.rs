@@ -45,7 +45,7 @@ async fn is_quiet(watch: &mut Watch) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_from_now_on_yields_later_writes() {
+async fn a_watch_without_a_start_revision_yields_only_writes_made_after_it_opened() {
     let fake = Fake::new();
     let client = fake.client();
     fake.put("k", "before");
@@ -117,7 +117,7 @@ async fn a_read_is_not_older_than_a_received_event_even_if_another_watch_lags() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_total_size_of_watched_ranges_is_limited() {
+async fn opening_a_watch_fails_when_the_range_bounds_of_all_watches_exceed_the_size_limit() {
     let fake = Fake::new();
     let client = fake.client();
     let open =
@@ -136,7 +136,7 @@ async fn the_total_size_of_watched_ranges_is_limited() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn filters_leave_out_puts_or_deletes() {
+async fn a_watch_with_puts_only_or_deletes_only_skips_the_other_kind_of_event() {
     let fake = Fake::new();
     let client = fake.client();
     let mut puts = client.watch("k").puts_only().await.unwrap();
@@ -208,7 +208,7 @@ async fn a_watch_survives_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn fragments_of_a_revision_are_delivered_together() {
+async fn a_revision_split_over_several_answers_is_delivered_in_one_piece() {
     let fake = Fake::new();
     let client = fake.client();
     fake.world().fragment = 2;
@@ -230,7 +230,7 @@ async fn fragments_of_a_revision_are_delivered_together() {
 /// Only the first fragment of a revision has keys in the watched range. The client must deliver the revision as soon as
 /// the stream has passed it, and must not wait for the next change in the range.
 #[tokio::test(start_paused = true)]
-async fn a_revision_is_delivered_at_once_if_the_remaining_fragments_do_not_match() {
+async fn a_split_revision_is_delivered_at_once_if_its_later_parts_have_no_watched_key() {
     let fake = Fake::new();
     let client = fake.client();
     let mut watch = client.watch("k0".."k2").await.unwrap();
@@ -290,7 +290,7 @@ async fn the_position_of_a_watch_does_not_decrease_when_another_watch_begins_in_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_watch_does_not_wait_for_changes_of_other_watches() {
+async fn a_new_watch_gets_its_changes_at_once_while_another_watch_is_idle() {
     let fake = Fake::new();
     let client = fake.client();
     let _quiet = client.watch("quiet").await.unwrap();
@@ -362,7 +362,7 @@ async fn the_client_backs_off_if_the_member_forgets_each_watch_stream() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_of_compacted_history_fails_and_others_continue() {
+async fn a_watch_from_a_compacted_revision_fails_and_other_watches_continue() {
     let fake = Fake::new();
     let client = fake.client();
     for value in ["1", "2", "3"] {
@@ -399,7 +399,7 @@ async fn watches_end_when_the_node_is_shut_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_watch_delays_no_other_and_loses_no_changes() {
+async fn a_slow_watch_does_not_delay_other_watches_and_loses_no_changes() {
     let fake = Fake::new();
     let client = fake.client();
     let mut slow = client.watch("k").await.unwrap();
@@ -422,7 +422,7 @@ async fn a_slow_watch_delays_no_other_and_loses_no_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_position_advances_without_matching_changes_and_can_be_resumed() {
+async fn an_idle_watch_advances_its_position_and_a_new_watch_can_resume_from_it() {
     let fake = Fake::new();
     let client = fake.client();
     let mut watch = client.watch("k").await.unwrap();
@@ -441,7 +441,7 @@ async fn a_position_advances_without_matching_changes_and_can_be_resumed() {
     assert_eq!(resumed.recv().await.unwrap().revision, next);
 }
 
-/// The test replaces the member's state by an older one, so it reports a lower revision than the client has seen.
+/// The test replaces the member's state by an older one, so the member's revision is below the client's.
 #[tokio::test(start_paused = true)]
 async fn a_watch_at_a_lagging_member_misses_no_changes() {
     let fake = Fake::new();
@@ -471,7 +471,7 @@ async fn a_watch_at_a_lagging_member_misses_no_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ten_thousand_watches_share_one_waiting_call() {
+async fn ten_thousand_watches_share_one_long_poll_to_the_member() {
     let fake = Fake::new();
     let client = fake.client();
     let open = async |index: usize| {
@@ -524,7 +524,7 @@ async fn opening_watches_does_not_delay_other_watches() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropping_recv_loses_no_changes() {
+async fn cancelling_the_recv_future_of_a_watch_loses_no_changes() {
     let fake = Fake::new();
     let client = fake.client();
     let mut watch = client.watch("k").await.unwrap();
@@ -536,9 +536,9 @@ async fn dropping_recv_loses_no_changes() {
     }
 }
 
-/// The removal of the cursor does not wait until another watch has changes.
+/// The client must remove the cursor from the member without waiting until another watch has changes.
 #[tokio::test(start_paused = true)]
-async fn the_cursor_of_a_dropped_watch_is_removed_at_once() {
+async fn a_dropped_watch_is_unregistered_from_the_member_at_once() {
     let fake = Fake::new();
     let client = fake.client();
     let (one, mut other) = (client.watch("a").await.unwrap(), client.watch("b").await.unwrap());

@@ -8,8 +8,8 @@ use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// Stores records and spans up to a level, as `tracing_subscriber::fmt` prints them without a filter. Clones share the
-/// records.
+/// Collects the records and spans of all targets up to a log level, as an unfiltered `tracing_subscriber::fmt` would
+/// print them. Clones share the records.
 #[derive(Clone)]
 pub(crate) struct Records {
     level: Level,

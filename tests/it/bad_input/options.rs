@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// Invalid options are refused before the data folder is created.
 #[tokio::test]
-async fn an_invalid_option_is_refused_and_creates_nothing() {
+async fn an_invalid_option_is_refused_before_the_data_folder_is_created() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let node = || builder(&data);
@@ -115,7 +115,7 @@ async fn an_invalid_listen_address_is_refused() {
 }
 
 #[tokio::test]
-async fn plain_text_on_a_public_address_needs_an_explicit_option() {
+async fn listening_on_a_public_address_without_tls_needs_the_plaintext_option() {
     let folder = tempfile::tempdir().unwrap();
     let text = "0.0.0.0:0 is not loopback: give it certificates with tls(), or allow unencrypted traffic with plaintext()";
     let started = builder(folder.path()).listen("0.0.0.0:0").solo().await;

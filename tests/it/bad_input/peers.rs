@@ -186,7 +186,7 @@ fn vote_request(term: u64, node: u64) -> Vec<u8> {
 
 /// A member accepts a vote or an append only for the node that the connection belongs to.
 #[tokio::test]
-async fn messages_with_the_id_of_another_node_are_refused() {
+async fn raft_messages_that_claim_the_id_of_another_node_are_refused() {
     let group = LoadedGroup::start().await;
     for member in 0..3 {
         let to = member as u64 + 1;
@@ -402,7 +402,7 @@ async fn connections_without_a_handshake_are_closed_and_do_not_disturb_the_group
 /// The number of connections is limited for each kind, so that clients cannot use up those of members. A connection
 /// above the limit is refused with a reason.
 #[tokio::test]
-async fn connections_above_the_limit_of_their_kind_are_refused() {
+async fn excess_snapshot_connections_are_refused_while_other_connections_are_accepted() {
     let solo = Solo::shared().await;
     let kept = Kept::write(&solo.client(), "places").await;
     let group = solo.node.status().group;

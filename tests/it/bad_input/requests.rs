@@ -170,7 +170,7 @@ async fn an_oversized_transaction_is_refused_and_none_of_its_operations_is_appli
 }
 
 #[tokio::test]
-async fn a_put_with_ignore_value_and_a_value_or_ignore_lease_and_a_lease_is_refused() {
+async fn a_put_that_both_sets_and_ignores_its_value_or_lease_is_refused() {
     let solo = Solo::shared().await;
     let client = solo.client();
     let kept = Kept::write(&client, "contradiction").await;
@@ -294,7 +294,7 @@ async fn a_time_to_live_below_or_above_the_limits_is_refused() {
 }
 
 #[tokio::test]
-async fn the_error_for_a_compacted_revision_names_the_start_of_history() {
+async fn the_error_for_a_compacted_revision_names_the_oldest_available_revision() {
     let solo = Solo::shared().await;
     let client = solo.client();
     let kept = Kept::write(&client, "compacted").await;

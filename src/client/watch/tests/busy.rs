@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Lets a watch receive `burst` revisions at once, then writes one more change. Returns how long it takes to arrive.
+/// Lets a watch receive `burst` revisions at once, then writes one more change. Returns that change's delivery time.
 async fn delay_after(fake: &Fake, client: &Client, burst: u64, value: &str) -> Duration {
     let mut watch = client.watch("k").await.unwrap();
     assert!(is_quiet(&mut watch).await);

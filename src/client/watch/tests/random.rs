@@ -1,5 +1,5 @@
-//! Random test: many watches of the same and of different keys, fast and slow ones, while calls and streams fail. Each
-//! watch must yield its changes once and in order.
+//! Randomized test: many fast and slow watches run on the same and on different keys, while calls to the member fail.
+//! Each watch must yield its changes once and in order.
 
 use crate::client::fake::{Fake, Fault, Kind};
 use crate::client::{Client, Watch};
@@ -19,7 +19,7 @@ impl Dice {
     }
 }
 
-/// A watch and what it has yielded.
+/// A watch, its options, and the changes that it has yielded so far.
 struct Watched {
     watch: Watch,
     range: KeyRange,

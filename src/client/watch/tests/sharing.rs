@@ -160,7 +160,7 @@ async fn watches_share_a_cursor_again_after_the_stream_is_lost_in_the_middle_of_
 /// A new watch begins at a past revision, and shares the cursor of `_other`. That cursor has reached the newest
 /// revision without finding a change of the key, so the new watch can skip to the cursor's position.
 #[tokio::test(start_paused = true)]
-async fn a_watch_from_the_past_advances_to_the_position_of_its_shared_cursor() {
+async fn a_watch_from_a_past_revision_skips_ahead_if_it_shares_an_idle_cursor() {
     let fake = Fake::new();
     let client = fake.client();
     let _other = client.watch("k").await.unwrap();

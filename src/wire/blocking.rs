@@ -11,15 +11,15 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::timeout;
 
-/// Sends `Propose` requests to all `addresses` at once, so they must be harmless to apply more than once. Blocks until
-/// the group has applied them through one address, until all addresses have failed, or for `limit`. Never panics.
+/// Sends `Propose` requests to all `addresses` at once, so the requests must be idempotent. Blocks until they have
+/// succeeded at one address, all addresses have failed, or the timeout `limit` has expired. Never panics.
 pub(crate) fn propose_blocking(
     addresses: Vec<String>,
     (caller, security): (Endpoint, Security),
     requests: Vec<Request>,
     limit: Duration,
 ) {
-    // The simulation has only one thread.
+    // Send nothing in a simulation: it runs on a single thread, and this function needs a second thread.
     #[cfg(feature = "sim")]
     if crate::sim::world().is_some() {
         return;
@@ -36,7 +36,7 @@ pub(crate) fn propose_blocking(
     let thread = std::thread::Builder::new().name("quorate-end".to_owned()).spawn(move || {
         if let Ok(runtime) = Builder::new_current_thread().enable_all().build() {
             runtime.block_on(send);
-            // Do not wait for the lookup of a host name.
+            // Shut down without waiting for a DNS lookup that may still be running.
             runtime.shutdown_background();
         }
     });
@@ -47,7 +47,7 @@ pub(crate) fn propose_blocking(
 
 /// Sends the requests to one member, one after the other. Returns `false` as soon as a request fails.
 async fn propose(client: RpcClient, requests: &[Request], timeout: Duration) -> bool {
-    // `LeaseNotFound` is no failure: the lease was already revoked through another address, or has expired.
+    // `LeaseNotFound` is not a failure: the lease was already revoked through another address, or has expired.
     let has_failed = |error: &Error| !matches!(error.reason(), Reason::LeaseNotFound { .. });
     for request in requests {
         match client.call(Call { request: request.clone(), timeout }).await {

@@ -1,4 +1,4 @@
-//! Frames over a byte stream, with a timeout in each direction.
+//! Sends and receives frames (length-prefixed messages) over a byte stream, with a timeout in each direction.
 //!
 //! ```text
 //!            ┌───────────────── Connection ──────────────────┐
@@ -106,7 +106,7 @@ pub(super) struct Connection<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Call this within a tokio runtime, which provides the timers.
+    /// Wraps `stream`. Must be called inside a tokio runtime, because it creates timers.
     pub(super) fn new(stream: S, limits: FrameLimits, timeouts: ConnectionTimeouts) -> Self {
         Self {
             stream,
@@ -120,7 +120,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// A counter that can be read while another task uses the connection.
+    /// Returns the counter of successful socket reads. It can be read while another task uses the connection.
     pub(super) fn receive_counter(&self) -> ReceiveCounter {
         self.received.clone()
     }
@@ -171,7 +171,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// not with the last frame.
     ///
     /// # Cancel safety
-    /// Nothing is lost if this is dropped.
+    /// No received data is lost if the future is dropped.
     pub(super) async fn next(&mut self) -> Result<Frame, ConnectionError> {
         self.reading.reset();
         poll_fn(|cx| self.poll_next(cx)).await
@@ -212,7 +212,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Sends a frame.
     ///
     /// # Cancel safety
-    /// Not cancel safe: if this is dropped, a part of the frame may have been sent.
+    /// Not cancel safe: if the future is dropped, a part of the frame may have been sent.
     pub(super) async fn send(&mut self, frame: &Frame) -> Result<(), ConnectionError> {
         self.push(frame);
         poll_fn(|cx| self.poll_flush(cx)).await

@@ -1,7 +1,7 @@
 //! The caller's side of a handshake: connect, send the *preamble*, and read the reply. The preamble holds the caller's
 //! group id and node id, and the *format levels* (protocol versions) that the caller accepts.
 //!
-//! All errors of this file occur before a request is sent, so a write that fails here was certainly not applied.
+//! All errors in this file occur before a request is sent, so a write that fails here was certainly not applied.
 
 use super::preamble::{
     ConnectionKind, Endpoint, PREAMBLE_REPLY_BYTES, Preamble, PreambleReply, PreambleStatus,
@@ -27,7 +27,7 @@ impl Dialer {
     /// level. `expected` is the id of the node that should answer, or 0 for any node.
     ///
     /// # Cancel safety
-    /// If this is dropped, the socket is closed.
+    /// Dropping the future closes the socket.
     pub(super) async fn open(
         &self,
         kind: ConnectionKind,
@@ -49,12 +49,12 @@ impl Dialer {
         Ok((socket, reply.callee))
     }
 
-    /// The error of a request that was not sent, with the cause.
+    /// Builds the `Unreachable` error for a request that was not sent. The message names the address and `cause`.
     pub(super) fn unreachable(&self, cause: &(impl std::fmt::Display + ?Sized)) -> Error {
         Reason::Unreachable { detail: format!("{}: {cause}", self.address) }.into()
     }
 
-    /// The error of a request that could not be sent before its deadline.
+    /// Builds the `Unreachable` error for a request that could not be sent before its deadline.
     pub(super) fn timed_out(&self) -> Error {
         self.unreachable(&io::Error::from(io::ErrorKind::TimedOut))
     }
@@ -76,7 +76,7 @@ pub(crate) async fn show_life(
 /// If no connection can be made, if the reply is not that of a node, or if the node supports none of `levels`.
 ///
 /// # Cancel safety
-/// If this is dropped, the socket is closed.
+/// Dropping the future closes the socket.
 pub(crate) async fn identify(
     address: &str,
     security: &Security,

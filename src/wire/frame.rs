@@ -35,7 +35,7 @@ const FLAG_CRC: u8 = 1;
 /// The decoder returns a payload of at least this size as a slice of the receive buffer. It copies smaller payloads.
 const OWN_BUFFER_BYTES: usize = 128 * 1024;
 
-/// The type of a frame. The module's table has the details.
+/// The type of a frame. The table at the top of this file describes each type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum FrameType {
@@ -96,7 +96,7 @@ impl FrameType {
 }
 
 impl Frame {
-    /// A frame with neither method, id nor payload.
+    /// Creates a frame with method 0, id 0 and an empty payload.
     pub(super) fn bare(frame_type: FrameType) -> Self {
         Self { frame_type, method: 0, id: 0, payload: Bytes::new() }
     }
@@ -155,7 +155,7 @@ impl Frame {
     }
 }
 
-/// The length field, or `None` if it has not arrived yet. Fails if no acceptable frame has this length.
+/// Returns the frame's length field, or `None` if it has not arrived yet. Fails if the length is out of range.
 fn check_length(mut head: &[u8], limits: FrameLimits) -> Result<Option<usize>, InvalidFrame> {
     if head.len() < LEN_BYTES {
         return Ok(None);
@@ -183,13 +183,13 @@ pub(super) fn checksum(head: &[u8], payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(head), payload)
 }
 
-/// Appends a request frame with this payload to `out`. For `crate::bench`.
+/// Appends a request frame with this payload to `out`. Used only by `crate::bench`.
 #[cfg(feature = "bench")]
 pub(crate) fn framed(payload: Bytes, out: &mut BytesMut) {
     Frame { frame_type: FrameType::Request, method: 1, id: 1, payload }.encode(out);
 }
 
-/// The payload of the frame at the front of `buffer`, decoded with the limits between members. For `crate::bench`.
+/// Decodes the first frame in `buffer` as a Raft connection would, and returns its payload. Used by `crate::bench`.
 #[cfg(feature = "bench")]
 pub(crate) fn unframed(buffer: &mut BytesMut) -> Option<Bytes> {
     let limits = FrameLimits { payload_max: super::limits::RAFT_BYTES_MAX, crc_required: true };
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_have_the_golden_bytes() {
+    fn frames_encode_to_and_decode_from_their_golden_bytes() {
         let golden: &[u8] = &[
             0, 0, 0, 18, 1, 1, 1, 2, // len, type, flags, method
             0, 0, 0, 0, 0, 0, 0, 9, // id

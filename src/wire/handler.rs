@@ -11,16 +11,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::watch;
 use tower::util::BoxCloneSyncService;
 
-/// Answers calls: a member in this process, or the stub of a remote one.
+/// A tower service that answers calls. It is either a member in this process, or a stub that calls a remote member.
 pub(crate) type Service = BoxCloneSyncService<Call, Response, Error>;
 
 /// Decides which connections a server accepts, and answers their calls. If a method panics, only that call or that
-/// connection fails, and the server goes on.
+/// connection fails, and the server keeps running.
 pub(crate) trait Handler: Send + Sync + 'static {
     /// Decides whether to accept a connection, given the caller's first handshake message.
     fn welcome(&self, preamble: &Preamble) -> Welcome;
 
-    /// Creates the service that handles the calls of one Rpc connection. `from` is the member id that the caller has
+    /// Creates the service that handles the calls of one client connection. `from` is the member id that the caller has
     /// sent, or 0 for a client. `is_member` tells whether the caller has proved that it may act as a member. The server
     /// sets `end` if it closes the connection to a silent or unreachable caller.
     ///
@@ -90,14 +90,14 @@ impl Traffic {
     }
 }
 
-/// The result of `welcome`: whether the [`Handler`] accepts the caller, and the identity of this node.
+/// The answer to a caller's handshake: whether the [`Handler`] accepts the caller, and the identity of this node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Welcome {
     pub(crate) status: PreambleStatus,
     pub(crate) callee: Endpoint,
 }
 
-/// The phases of a server's life, in their order.
+/// The states of a server, in order: serving, finishing the calls in flight, and cancelling the remaining calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ShutdownPhase {
     Serving,
@@ -105,7 +105,7 @@ pub(super) enum ShutdownPhase {
     Stopping,
 }
 
-/// Tells the tasks of a server how far its shutdown has come.
+/// Lets the tasks of a server read, or wait for, the current phase of the shutdown.
 #[derive(Clone, Debug)]
 pub(super) struct ShutdownSignal(watch::Receiver<ShutdownPhase>);
 
@@ -135,7 +135,7 @@ impl ShutdownSignal {
     }
 }
 
-/// The error for the caller of a handler that panicked.
+/// Turns the panic of a handler into the error for its caller. The error contains the panic message.
 pub(super) fn panicked(panic: &(dyn Any + Send)) -> Reason {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));

@@ -3,7 +3,7 @@
 //! An *Rpc* connection carries the requests of clients. *Raft* and *Snapshot* connections run between members.
 //!
 //! Both sides must agree on the sizes, so these are constants. Each side chooses its own timeouts and counts. A server
-//! has them in [`ServerLimits`], so that tests can lower them.
+//! keeps them in [`ServerLimits`], so that tests can lower them.
 //!
 //! Memory is limited only per connection, and not in total. A connection uses at most twice
 //! [`ServerLimits::bytes_in_flight`], plus the size of one partly received frame.
@@ -16,12 +16,12 @@ pub(crate) const RPC_REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub(crate) const RPC_RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The largest payload on a Raft connection. An append carries 1-2 MiB, or a single entry, which may be larger.
 pub(crate) const RAFT_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The largest payload on a Snapshot connection: one chunk of a snapshot.
+/// The largest payload on a Snapshot connection: enough for one chunk of a snapshot.
 pub(crate) const SNAPSHOT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The largest hello (the handshake frame between members), with space for fields that later versions add.
 pub(crate) const HELLO_BYTES_MAX: usize = 4096;
 
-/// How long an attempt to connect may take, with the handshake. A caller with an earlier deadline stops waiting sooner.
+/// The timeout for connecting, including the handshake. A caller with an earlier deadline stops waiting sooner.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of a TCP connect to one IP address. A host name may resolve to several addresses.
 pub(super) const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,7 +31,7 @@ pub(super) const CANDIDATE_HEAD_START: Duration = Duration::from_millis(200);
 /// The back-off after the first failed attempt to connect. It doubles with each further failure, up to
 /// [`BACK_OFF_MAX`].
 pub(super) const BACK_OFF_MIN: Duration = Duration::from_millis(50);
-/// The longest back-off.
+/// The longest pause between two attempts to connect to the same server.
 pub(super) const BACK_OFF_MAX: Duration = Duration::from_secs(2);
 /// How long a client keeps an idle Rpc connection. This is well below [`ServerLimits::rpc_idle`]: otherwise the server
 /// could close a connection just when a request is on its way.
@@ -56,23 +56,23 @@ pub(crate) struct ServerLimits {
     /// longest call timeout. It should not be much longer, because a network failure leaves dead connections behind,
     /// and these count against the limit of connections until they time out.
     pub(crate) peer_idle: Duration,
-    /// The most simultaneous handshakes. Further connections wait in the kernel's queue.
+    /// The maximum number of concurrent handshakes. Further connections wait in the kernel's queue.
     pub(crate) handshakes: usize,
-    /// The most simultaneous handshakes while the process is [short of file descriptors](super::shortage).
+    /// The limit of concurrent handshakes while the process is [short of file descriptors](super::shortage).
     pub(crate) scarce_handshakes: usize,
-    /// The most Rpc connections from clients. Each client opens up to two, and one to the leader while it writes often.
+    /// The limit of Rpc connections from clients. A client opens up to two, plus one to the leader if it writes often.
     pub(crate) rpc_connections: usize,
-    /// The most Rpc connections from members, which forward requests to the leader. This limit is separate, so that
+    /// The limit of Rpc connections from members, which forward requests to the leader. This limit is separate, so that
     /// clients cannot use up the connections that members need.
     pub(crate) member_connections: usize,
-    /// The most Raft connections.
+    /// The maximum number of open Raft connections from other members.
     pub(crate) raft_connections: usize,
-    /// The most Snapshot connections.
+    /// The maximum number of open Snapshot connections from other members.
     pub(crate) snapshot_connections: usize,
-    /// The most calls in flight on one Rpc connection, not counting watch calls.
+    /// The maximum number of calls in flight on one Rpc connection, not counting watch calls.
     pub(crate) calls: usize,
-    /// The most watch calls in flight on one Rpc connection. They may wait a long time for events, so they have a limit
-    /// of their own.
+    /// The maximum number of watch calls in flight on one Rpc connection. They may wait a long time for events, so they
+    /// have a limit of their own.
     pub(crate) follows: usize,
     /// The memory budget of one Rpc connection, for requests that are being handled and responses that are being
     /// written. The default is enough for a few of the largest messages. Each connection has its own budget, so that a

@@ -63,7 +63,7 @@ pub(crate) struct Listener {
     local_address: SocketAddr,
 }
 
-/// Opens a port at `address`. With port 0 the system chooses a free one.
+/// Listens on `address`. If its port is 0, the operating system chooses a free port.
 pub(crate) async fn bind(address: &str, security: Security) -> Result<Listener, Error> {
     let port = tcp::bind(address, &security).await?;
     let local_address = port.local_address().map_err(|error| Reason::BadAddress {
@@ -84,7 +84,7 @@ pub(crate) fn serve(listener: Listener, handler: Arc<dyn Handler>) -> Server {
     serve_with(listener, handler, ServerLimits::default())
 }
 
-/// Like [`serve`], with other limits than the default.
+/// Like [`serve`], but uses `limits` instead of the default limits.
 pub(crate) fn serve_with(
     listener: Listener,
     handler: Arc<dyn Handler>,
@@ -122,16 +122,16 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// The address of the port.
+    /// The IP address and port on which the server listens.
     pub(crate) fn local_address(&self) -> SocketAddr {
         self.local_address
     }
 
     /// Closes the port, and sends a goodbye on every connection. Waits up to `grace` for the calls in flight, and then
-    /// ends them. When this returns, all tasks have ended and all sockets are closed.
+    /// cancels the rest. When this function returns, all tasks have ended and all sockets are closed.
     ///
     /// # Cancel safety
-    /// If this is dropped, the server is dropped: all tasks end at once.
+    /// Dropping the future drops the server, which aborts all its tasks at once.
     pub(crate) async fn shutdown(mut self, grace: Duration) {
         self.phase.send_replace(ShutdownPhase::Draining);
         if timeout(grace, self.tasks.join_next()).await.is_err() {
@@ -141,7 +141,7 @@ impl Server {
     }
 }
 
-/// What the tasks of all connections share.
+/// The state that all connection tasks of one server share.
 struct ServerContext {
     handler: Arc<dyn Handler>,
     security: Security,
@@ -234,7 +234,7 @@ struct Admitted {
     _slot: OwnedSemaphorePermit,
 }
 
-/// The task of a connection: the handshake, and then its calls.
+/// Serves one connection: performs the handshake, and then handles calls until the connection ends.
 async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &ServerContext) {
     let is_scarce = slots.scarce.is_some();
     let answered = select_biased! {

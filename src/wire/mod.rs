@@ -29,9 +29,9 @@
 //! | [`rpc`], [`transport`], [`unsent`] | calls of clients, over tarpc |
 //! | [`batcher`] | joins small requests of many callers into one call |
 //! | [`peer`] | calls between members: Raft messages and snapshots |
-//! | [`limits`] | all sizes, numbers and times, with their reasons |
-//! | [`blocking`] | writes of a client whose runtime has ended |
-//! | [`runtime`] | what a client needs from its tokio runtime |
+//! | [`limits`] | all size limits, count limits and timeouts, with their reasons |
+//! | [`blocking`] | sends a client's last writes, even after its tokio runtime has shut down |
+//! | [`runtime`] | checks that a client's tokio runtime has timers and I/O |
 //!
 //! Invariants
 //! - No received bytes can make a task panic or stop a server. Buffers grow with the bytes that have arrived, not with
@@ -42,8 +42,8 @@
 //! - Every request is answered as long as its caller waits, even if its handler panics.
 //! - No task is detached: each task ends when the value that owns it is dropped.
 //!
-//! This module does not repeat a request that may have been received, does not choose between servers, and does not
-//! know which member leads. Without certificates it does not authenticate callers: it trusts the ids that they send.
+//! This module does not retry a request that may have been received, does not choose between servers, and does not know
+//! which member is the leader. Without certificates it does not authenticate callers: it trusts the ids that they send.
 
 mod batcher;
 mod blocking;

@@ -58,7 +58,7 @@ use tokio::time::{Instant, timeout_at};
 /// because the ids change when a group is founded or joined.
 pub(crate) type Introduce = Arc<dyn Fn() -> (Endpoint, Hello) + Send + Sync>;
 
-/// The caller replaces a connection once this many calls that it has dropped are still unanswered.
+/// The caller reconnects once it has cancelled this many calls that the callee has still not answered.
 const UNANSWERED_MAX: u64 = 4;
 
 /// The first byte of a response: `FAILED` if an encoded error follows, `DONE` if the body follows.
@@ -87,7 +87,7 @@ const TIMEOUTS: ConnectionTimeouts =
 
 const HELLO_LIMITS: FrameLimits = FrameLimits { payload_max: HELLO_BYTES_MAX, crc_required: true };
 
-/// Calls one member, with one call at a time.
+/// The client for Raft or snapshot calls to one other member. It makes one call at a time.
 pub(crate) struct PeerClient {
     kind: PeerKind,
     dialer: Dialer,
@@ -175,7 +175,7 @@ impl PeerClient {
         Self::new(self.kind, address, security, self.introduce.clone())
     }
 
-    /// Opens the connection in advance. If this fails or is dropped, the next call connects instead.
+    /// Connects before the first call. If connecting fails or is cancelled, the next call connects instead.
     pub(crate) async fn connect_ahead(&mut self) {
         self.connection = self.connect().await.ok();
     }
@@ -195,10 +195,10 @@ impl PeerClient {
 
     /// Sends a request and waits for the answer. `time` includes the time to connect, if that is necessary.
     ///
-    /// An error of the peer's handler is returned as it is, and the connection stays open.
+    /// An error from the peer's handler is returned unchanged, and the connection stays open.
     ///
     /// # Cancel safety
-    /// This can be dropped. The peer may have handled the request, or may still do so.
+    /// The future can be dropped at any time. The peer may have handled the request, or may still do so.
     pub(crate) async fn call(
         &mut self,
         method: u16,
@@ -255,7 +255,7 @@ impl PeerClient {
         (!self.unanswered.is_broken(self.next_id - 1)).then_some(connection)
     }
 
-    /// Continues the attempt to connect, or begins one.
+    /// Resumes the pending attempt to connect. Starts a new attempt if none is pending, or if it has timed out.
     async fn connect(&mut self) -> Result<Connection<Socket>, Error> {
         let is_late = |(began, _): &mut (Instant, Connecting)| began.elapsed() > CONNECT_TIMEOUT;
         let connecting = self.connecting.get_mut().ignore_poison();
@@ -297,8 +297,8 @@ async fn connect_and_greet(
     Ok((connection, callee))
 }
 
-/// Waits for the answer to `request`. The outer error means that the connection is broken; the inner one is that of the
-/// peer's handler.
+/// Waits for the answer to `request`. The outer error means that the connection is broken; the inner error comes from
+/// the peer's handler.
 async fn receive_response<S: AsyncRead + AsyncWrite + Unpin>(
     connection: &mut Connection<S>,
     request: &Frame,
@@ -383,7 +383,7 @@ pub(super) async fn receive_hello<S: AsyncRead + AsyncWrite + Unpin>(
 /// Handles the calls of one member in order, until either side closes the connection.
 ///
 /// # Cancel safety
-/// If this is dropped, the current call is dropped.
+/// Dropping the future cancels the call that is being handled.
 pub(super) async fn serve_peer<S: AsyncRead + AsyncWrite + Unpin>(
     mut connection: Connection<S>,
     kind: PeerKind,

@@ -66,7 +66,7 @@ pub(crate) struct Endpoint {
 /// A member sets this feature bit to keep the leader from raising the format level of the group.
 pub(crate) const HOLDS_LEVEL: u64 = 1;
 
-/// The purpose of a connection.
+/// What a connection carries: client requests (`Rpc`), or Raft messages or snapshots between members (`Peer`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectionKind {
     Rpc,
@@ -132,12 +132,12 @@ layout!(struct Hello {
 });
 
 impl Endpoint {
-    /// A client, which accepts any group.
+    /// The identity of a client: it has no node id, and accepts any group.
     pub(crate) const fn client() -> Self {
         Self::new(0, 0)
     }
 
-    /// A node that accepts all format levels that this version of quorate supports.
+    /// The identity of a node that accepts all format levels that this version of quorate supports.
     pub(crate) const fn new(group: u128, node: u64) -> Self {
         Self { group, node, levels: Levels::ALL, features: 0 }
     }
@@ -272,7 +272,7 @@ impl PreambleStatus {
             Self::CallerRemoved => Reason::MemberRemoved { node: caller_id },
             Self::IncarnationRefused => Reason::IncarnationRefused { node: caller_id },
             Self::TimingDiffers => Reason::TimingDiffers,
-            // Return `Unreachable`, not `TooManyRequests`: a client stays with a member that is only busy.
+            // Return `Unreachable` so that a client tries another member. After `TooManyRequests` it would not.
             Self::TooManyConnections => too_many_connections(address, caller),
             Self::Starting => Reason::Starting,
             // Return `Unreachable`, not `Closed`. A client takes `Closed` to mean that the client itself was closed,
@@ -288,7 +288,7 @@ impl PreambleStatus {
         Err(reason.into())
     }
 
-    /// The payload of the frame that answers a hello.
+    /// Encodes this status as the payload of the callee's reply to a hello.
     pub(super) fn to_payload(self) -> Bytes {
         encode_extensible(|out| (self as u8).write(out))
     }
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn the_extension_of_a_newer_hello_is_skipped() {
+    fn fields_that_a_newer_version_adds_to_the_hello_message_are_skipped() {
         let mut longer = hello().to_payload().to_vec();
         longer.truncate(longer.len() - 2);
         longer.extend([0, 3, 9, 9, 9]);
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_keep_their_numbers_and_an_unknown_one_is_an_error() {
+    fn handshake_statuses_keep_their_wire_numbers_and_an_unknown_number_is_an_error() {
         for (number, status) in PreambleStatus::ALL.into_iter().enumerate() {
             assert_eq!(status as usize, number);
             assert_eq!(PreambleStatus::from_payload(status.to_payload()).unwrap(), status);
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_of_different_versions_says_where_to_start_a_newer_one() {
+    fn a_version_mismatch_error_says_which_side_needs_an_upgrade() {
         let text = |own, other| no_common_level("a:1", own, other).to_string();
         let newer = Levels::only(Level::new(3));
         assert!(text(newer, Level::new(2)).ends_with("start a newer version of quorate there"));

@@ -1,4 +1,4 @@
-//! Calls between a client and a server: any number at once, answered in any order, each with a deadline.
+//! Calls from a client to a server. Calls run concurrently, are answered in any order, and each has a deadline.
 //!
 //! ```text
 //!  RpcClient ─┬─ small requests ─▶ RequestBatches ─▶ CallSender ─┬─ calls   ═══ connection ═══▶ serve_rpc ─▶ Handler::service
@@ -9,7 +9,7 @@
 //! |---|---|
 //! | [`batches`] | which small requests share a call, and how they are merged |
 //! | [`sender`] | sends one request, and classifies its failure |
-//! | [`lazy_connection`] | opens a connection when it is needed, and again when it broke |
+//! | [`lazy_connection`] | connects on demand, and reconnects after a failure |
 //! | [`renewals`] | watches the connections that carry session renewals, and reports when one closes |
 //! | [`server`] | answers the calls of one connection |
 //!
@@ -63,7 +63,7 @@ impl RpcClient {
         Self::with_renewals(address, caller, security, runtime, None)
     }
 
-    /// Like [`Self::new`]. If `renewals` is set, it tracks the connections over which this client renews sessions.
+    /// Like [`Self::new`]. If `renewals` is given, it monitors the connections that carry session renewals.
     pub(crate) fn with_renewals(
         address: String,
         caller: Endpoint,
@@ -81,7 +81,7 @@ impl RpcClient {
         self.0.sender.expect_group(group);
     }
 
-    /// The group of the server, or 0 if it is not known yet.
+    /// The id of the server's group, or 0 if it is not known yet.
     #[cfg(test)]
     pub(crate) fn group(&self) -> u128 {
         self.0.sender.group()
@@ -93,7 +93,7 @@ impl RpcClient {
     /// write that was sent and not answered [may have been applied](Error::may_have_applied).
     ///
     /// # Cancel safety
-    /// If this is dropped, the server cancels the call. It may have handled the request by then.
+    /// If the future is dropped, the server cancels the call. The server may have handled the request by then.
     pub(crate) async fn call(&self, call: Call) -> Result<Response, Error> {
         self.call_until(call, pending()).await
     }

@@ -1,9 +1,9 @@
 //! Checks that a tokio runtime has the timers and sockets that a client needs.
 //!
-//! tokio cannot be asked whether timers and I/O are enabled. If they are not, it panics when the first timer or socket
-//! is created, which would happen during a request of the application. So this check creates a timer and a socket, and
-//! turns a panic into an error. The panic hook still prints tokio's message: the hook belongs to the whole process, so
-//! this check does not replace it.
+//! tokio has no API that tells whether timers and I/O are enabled. If they are not, it panics when the first timer or
+//! socket is created, which would happen during a request of the application. So this check creates a timer and a
+//! socket, and turns a panic into an error. The panic hook still prints tokio's message: the hook belongs to the whole
+//! process, so this check does not replace it.
 
 use crate::error::{Error, Reason, Result};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -25,7 +25,7 @@ pub(crate) fn check() -> Result<()> {
     if crate::sim::world().is_some() {
         return Ok(());
     }
-    // Creating an unbound socket triggers the panic. Ignore an I/O error, which says nothing about the runtime.
+    // Creating a socket panics if the runtime has I/O disabled. Ignore an I/O error: it says nothing about the runtime.
     #[cfg(unix)]
     if !works(|| drop(tokio::net::UnixDatagram::unbound())) {
         return without("sockets", "enable_io");

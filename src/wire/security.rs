@@ -6,7 +6,7 @@
 //! | [`Security::Plaintext`] | to every address | none |
 //! | `Security::Tls` | never | members always show one, and clients by default |
 //!
-//! Without certificates each side trusts the ids that the other one sends.
+//! Without certificates, each side trusts the group id and node id that the other side sends.
 
 use super::socket::{Socket, Stream};
 #[cfg(feature = "tls")]
@@ -23,7 +23,7 @@ pub(crate) enum Security {
     Plaintext,
     #[cfg(feature = "tls")]
     Tls(Tls),
-    /// The application has asked for certificates and for plain text, which is a mistake. [`Self::check`] reports it.
+    /// An invalid setting: the application has asked for both TLS and plain text. [`Self::check`] reports it.
     #[cfg(feature = "tls")]
     Both(Tls),
 }
@@ -80,7 +80,7 @@ impl Security {
     }
 
     /// Makes the TLS handshake of an incoming connection, if TLS is set up. Also returns whether the caller may act as
-    /// a member. Without TLS every caller may.
+    /// a member. Without TLS, that is true for every caller.
     #[cfg_attr(not(feature = "tls"), expect(clippy::unused_async))]
     pub(super) async fn accept(&self, stream: Stream) -> std::io::Result<(Socket, bool)> {
         match self {

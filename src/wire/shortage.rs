@@ -23,9 +23,9 @@ use std::sync::Mutex;
 use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
 
-/// How many of the highest descriptors clients may not use, capped at a quarter of all. A full Raft log has 64 files.
+/// Clients may not use this many of the highest descriptors (at most a quarter of all). A full Raft log has 64 files.
 const KEPT_MAX: u64 = 128;
-/// The number of spares: enough for the connections of two members.
+/// How many spare sockets a server holds: enough to accept the connections of two members.
 const SPARES: usize = 8;
 /// The text by which `is_own_shortage` recognizes an error that a lack of local resources has caused.
 const OWN_SHORTAGE: &str = "this process is short of file descriptors, ports or threads";
@@ -35,12 +35,12 @@ pub(super) fn is_kept_from_clients(descriptor: u64, limit: u64) -> bool {
     descriptor >= limit - KEPT_MAX.min(limit / 4)
 }
 
-/// The spare descriptors of a server.
+/// Unused sockets that a server holds, so that it can close one when it needs a free file descriptor.
 #[derive(Debug, Default)]
 pub(super) struct Spares(Mutex<Vec<TcpSocket>>);
 
 impl Spares {
-    /// Opens the missing spares. Returns false if the process has too few descriptors for that.
+    /// Opens spare sockets until there are `SPARES` of them. Returns false if the process runs out of descriptors.
     pub(super) fn refill(&self) -> bool {
         // Simulated sockets have no descriptors.
         #[cfg(feature = "sim")]
@@ -57,7 +57,7 @@ impl Spares {
         true
     }
 
-    /// Closes a spare. Returns false if none is left.
+    /// Closes one spare socket to free its descriptor. Returns false if no spare is left.
     pub(super) fn release(&self) -> bool {
         self.0.lock().ignore_poison().pop().is_some()
     }
@@ -65,7 +65,7 @@ impl Spares {
 
 /// Whether the process or the system has reached its limit of open files.
 pub(super) fn is_out_of_descriptors(error: &io::Error) -> bool {
-    // `ENFILE` and `EMFILE` have these numbers on every Unix, and no `ErrorKind`.
+    // 23 is `ENFILE` and 24 is `EMFILE` on every Unix. The standard library has no `ErrorKind` for them.
     cfg!(unix) && matches!(error.raw_os_error(), Some(23 | 24))
 }
 
@@ -75,13 +75,13 @@ pub(super) fn is_shortage(error: &io::Error) -> bool {
     is_out_of_descriptors(error) || matches!(error.kind(), AddrInUse | OutOfMemory | WouldBlock)
 }
 
-/// The cause of a failed connection to `peer`. The system reports `AddrNotAvailable` both if this host cannot use the
-/// address at all, as without IPv6, and if all local ports are taken. The second case becomes `AddrInUse`.
+/// Refines the error of a failed connect to `peer`. `AddrNotAvailable` means either that this host cannot use the
+/// address (say, IPv6 is off), or that all local ports are taken. In the second case, returns `AddrInUse` instead.
 pub(super) fn cause_of_connect(error: io::Error, peer: SocketAddr) -> io::Error {
     if error.kind() != io::ErrorKind::AddrNotAvailable {
         return error;
     }
-    // Connecting a UDP socket needs the same local address but no TCP port, and sends nothing.
+    // Tell the two cases apart with a UDP connect, which needs a usable address but no TCP port, and sends nothing.
     let own: SocketAddr = match peer {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
@@ -108,7 +108,7 @@ pub(crate) fn is_own_shortage(error: &Error) -> bool {
 }
 
 /// Runs `work` on a blocking thread of the current runtime. tokio panics if it has no such thread and cannot start one.
-/// A node's runtime always has one, but a remote client runs on the runtime of the application.
+/// That panic becomes an error here. A node's runtime always has such a thread, but a remote client's runtime may not.
 pub(super) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
@@ -128,7 +128,7 @@ mod tests {
         }
     }
 
-    /// Otherwise callers would skip the address, and take a refusal at the host's other address for the peer's exit.
+    /// If the address were skipped as unusable, a refusal at the host's other address would look like the peer's exit.
     #[test]
     fn addr_not_available_for_a_reachable_address_counts_as_a_shortage_of_local_ports() {
         let port = UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -1,4 +1,4 @@
-//! Connecting and listening: resolves addresses, and refuses plain text where others could read it.
+//! Connecting and listening: resolves addresses, and by default refuses unencrypted traffic beyond loopback.
 //!
 //! Unless the application allows plain text or uses TLS, both ends must be on loopback addresses. Every attempt to
 //! connect checks the resolved addresses again, because the address of a host name can change.
@@ -42,7 +42,7 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(120);
 const ENDING: Duration = Duration::from_millis(100);
 const ENDING_PAUSE: Duration = Duration::from_millis(2);
 
-/// An open port. If a name stands for several addresses of this machine, the port is open on all of them.
+/// A listening port. If a host name resolves to several addresses of this machine, the port is open on all of them.
 #[derive(Debug)]
 pub(super) struct BoundPort(Vec<Listener>);
 
@@ -50,7 +50,7 @@ pub(super) struct BoundPort(Vec<Listener>);
 /// certificate. An error means that no request was sent.
 ///
 /// # Cancel safety
-/// If this is dropped, all its sockets are closed.
+/// Dropping the future closes all sockets that it has opened.
 pub(super) async fn connect(address: &str, security: &Security) -> Result<Socket, Error> {
     security.connect(connect_stream(address, security).await?, address).await
 }
@@ -91,7 +91,7 @@ async fn connect_first(candidates: impl IntoIterator<Item = SocketAddr>) -> io::
                 let _ = socket.set_nodelay(true);
                 return Ok(socket);
             }
-            // Keep an earlier error about a local shortage: the peer may listen at the address that it left untried.
+            // Keep an earlier out-of-resources error: that address was never really tried, and the peer may be there.
             Some(_) if shortage::is_shortage(&failure) => {}
             Some(Ok(Err(error))) => failure = error,
             Some(Err(_)) => failure = io::ErrorKind::TimedOut.into(),
@@ -108,7 +108,7 @@ async fn connect_first(candidates: impl IntoIterator<Item = SocketAddr>) -> io::
 /// connections long after the process behind it has ended.
 ///
 /// # Cancel safety
-/// If this is dropped, its socket is closed.
+/// Dropping the future closes its socket.
 pub(crate) async fn refuses_connections(address: &str, security: &Security) -> bool {
     let Ok(resolved) = resolve(address).await else { return false };
     if check_resolved(address, &resolved, security).is_err() {
@@ -129,7 +129,7 @@ pub(crate) async fn refuses_connections(address: &str, security: &Security) -> b
             }
         }
         let is_ending = match open {
-            // A running member waits for the caller to begin the handshake, so this read times out if it is alive.
+            // A running member waits for the caller to begin the handshake, so this read times out.
             Some(mut stream) => {
                 matches!(timeout_at(until, stream.read(&mut [0])).await, Ok(Ok(0) | Err(_)))
             }
@@ -202,7 +202,7 @@ impl BoundPort {
     /// Waits for the next connection.
     ///
     /// # Cancel safety
-    /// No connection is lost if this is dropped.
+    /// No connection is lost if the future is dropped.
     pub(super) async fn accept(&self) -> io::Result<Stream> {
         let (socket, _) = match &self.0[..] {
             [only] => only.accept().await?,
@@ -213,10 +213,10 @@ impl BoundPort {
         Ok(socket)
     }
 
-    /// Like [`Self::accept`], but closes one of the `spares` if the process has no free descriptor.
+    /// Like [`Self::accept`], but if file descriptors run out, closes one of the unused sockets in `spares`.
     ///
     /// # Cancel safety
-    /// No connection is lost if this is dropped.
+    /// No connection is lost if the future is dropped.
     pub(super) async fn accept_with(&self, spares: &Spares) -> io::Result<Stream> {
         loop {
             match self.accept().await {
@@ -312,7 +312,7 @@ fn check_resolved(
     Err(Reason::PlaintextRefused { address: address.to_owned() }.into())
 }
 
-/// The error of a request that was not sent to `address`, with the cause.
+/// Turns a failure to connect to `address` into `Unreachable`, or into `Untrusted` if a certificate was refused.
 pub(super) fn unreachable(address: &str, error: &io::Error) -> Error {
     #[cfg(feature = "tls")]
     return tls::connection_error(address, error);
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn addresses_are_resolved_however_they_are_spelled() {
+    async fn urls_and_unusual_spellings_of_an_address_resolve_correctly() {
         for typed in [" http://127.0.0.1:7/", "[::ffff:127.0.0.1]:7", "127.1:7", "LOCALHOST.:7"] {
             let found = resolve(typed).await.unwrap();
             assert!(found.contains(&SocketAddr::from(([127, 0, 0, 1], 7))), "{typed}: {found:?}");
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_error_of_a_port_in_use_names_the_address() {
+    async fn binding_a_port_in_use_fails_with_an_error_that_names_the_address() {
         let bind = |address: String| async move { bind(&address, &Security::Loopback).await };
         let taken = bind(free_address()).await.unwrap();
         let address = taken.local_address().unwrap().to_string();

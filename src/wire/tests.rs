@@ -39,7 +39,7 @@ const SERVER: u64 = 2;
 const CALLER: u64 = 1;
 /// No passing test takes this long, so a wait that reaches this timeout is a failure.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// A timeout that is meant to expire.
+/// A short timeout, for waits that a test expects to time out.
 const BRIEF: Duration = Duration::from_millis(40);
 
 const MEMBER: Endpoint = Endpoint::new(GROUP, CALLER);
@@ -67,7 +67,7 @@ impl Signal {
 struct HandlerState {
     status: Mutex<PreambleStatus>,
     hello_status: Mutex<PreambleStatus>,
-    /// The bodies of the peer calls so far.
+    /// The bodies of all Raft and snapshot calls that the handler has received.
     seen: Mutex<Vec<Bytes>>,
     services: AtomicU64,
     entered: Signal,
@@ -306,7 +306,7 @@ async fn read_reply(socket: &mut Socket) -> PreambleReply {
     PreambleReply::decode(&bytes).unwrap()
 }
 
-/// The next frame, or `None` at the end of the connection.
+/// Reads the next frame. Returns `None` if the connection has closed.
 async fn read_frame(socket: &mut Socket) -> Option<Frame> {
     let accept = FrameLimits { payload_max: 1 << 24, crc_required: true };
     let mut buffer = BytesMut::new();
@@ -330,7 +330,7 @@ pub(super) fn encoded(frame: &Frame) -> BytesMut {
     out
 }
 
-/// A request frame, as an Rpc client sends it.
+/// Builds a request frame as an `RpcClient` would send it: the timeout, followed by `body`.
 fn rpc_frame(id: u64, method: u16, timeout_ms: u32, body: &[u8]) -> Frame {
     let payload = [&timeout_ms.to_be_bytes(), body].concat().into();
     Frame { frame_type: FrameType::Request, method, id, payload }

@@ -108,10 +108,10 @@ pub struct Tls {
     state: Arc<Mutex<State>>,
 }
 
-/// What was last read from the files, and what was logged.
+/// The certificates in use, and the state that limits how often the files are reloaded and warnings are logged.
 #[derive(Debug, Default)]
 struct State {
-    /// `None` until files were accepted for the first time.
+    /// `None` until valid files have been loaded for the first time.
     loaded: Option<Loaded>,
     /// When the files were last read.
     read: Option<Instant>,
@@ -243,7 +243,7 @@ impl Tls {
     /// Encrypts an outgoing connection. Fails if the other side is not a member.
     ///
     /// # Cancel safety
-    /// If this is dropped, the connection is closed.
+    /// Dropping the future closes the connection.
     pub(super) async fn connect(&self, stream: Stream, address: &str) -> Result<Socket> {
         let RustlsConfigs { client, members, .. } = self.configs().await?;
         match TlsConnector::from(client).connect(members.first_name(), stream).await {
@@ -266,7 +266,7 @@ impl Tls {
     /// Encrypts an incoming connection. Also returns whether the caller is a member.
     ///
     /// # Cancel safety
-    /// If this is dropped, the connection is closed.
+    /// Dropping the future closes the connection.
     pub(super) async fn accept(&self, stream: Stream) -> io::Result<(Socket, bool)> {
         let RustlsConfigs { server, members, .. } =
             self.configs().await.map_err(io::Error::other)?;
@@ -286,11 +286,11 @@ impl Tls {
     /// The rustls configurations for a new connection. Reads the files again first if `reload_interval` has passed.
     ///
     /// # Cancel safety
-    /// If this is dropped, the thread still finishes reading the files.
+    /// If the future is dropped, the background thread still finishes reading the files.
     async fn configs(&self) -> Result<RustlsConfigs> {
         if let Some(guard) = self.begin_reload() {
             let reload = super::shortage::spawn_blocking(move || guard.0.reload_or_warn());
-            // Before the first files are accepted there are no configurations, so wait as long as it takes.
+            // On the first load there are no older certificates to fall back on, so wait without a timeout.
             let is_first = self.state().loaded.is_none();
             let limit = if is_first { Duration::MAX } else { RELOAD_WAIT };
             match reload {
@@ -381,8 +381,8 @@ pub(super) fn connection_error(address: &str, error: &io::Error) -> Error {
     }
 }
 
-/// Whether one side has refused the other's certificate. Unlike other failures, this would recur in every further
-/// attempt.
+/// Whether one side has refused the other's certificate. Unlike other failures, such a refusal would happen again on
+/// every retry.
 fn is_untrusted(error: &rustls::Error) -> bool {
     use rustls::AlertDescription as Alert;
     match error {

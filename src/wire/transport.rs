@@ -33,7 +33,7 @@ use tarpc::{ChannelError, ClientMessage, Request, Response, context, trace};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-/// The size of `timeout_ms`, which precedes the body of each Rpc request.
+/// The size of the timeout field (milliseconds, `u32`) that precedes the body of each client request.
 pub(super) const TIMEOUT_BYTES: usize = 4;
 
 /// tarpc's deadline for a call is this much later than the real deadline, so that quorate's own timer ends the call
@@ -305,7 +305,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<Response<OutgoingReply>> for Server
     }
 }
 
-/// Writes the timeout of a request into the space in front of its body.
+/// Writes `timeout`, in milliseconds, into the first `TIMEOUT_BYTES` bytes of a request's payload.
 pub(super) fn put_timeout(payload: &mut [u8], timeout: Duration) {
     let millis = timeout.min(CALL_TIMEOUT_MAX).as_nanos().div_ceil(1_000_000);
     let mut front = &mut payload[..TIMEOUT_BYTES];

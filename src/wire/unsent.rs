@@ -11,11 +11,11 @@
 use crate::poison::IgnorePoison;
 use std::sync::{Arc, Mutex};
 
-/// The sender's handle of the message.
+/// A queued message. The sending task takes the message out when it is ready to write it to the connection.
 #[derive(Debug)]
 pub(crate) struct Unsent<T>(Arc<Mutex<Option<T>>>);
 
-/// The caller's handle of the message. Dropping it cancels the message.
+/// Lets the caller cancel a queued message. Dropping the guard also cancels the message, unless it was already sent.
 #[derive(Debug)]
 pub(crate) struct CancelGuard<T>(Unsent<T>);
 
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_either_sent_or_cancelled() {
+    fn a_queued_message_is_either_sent_or_cancelled_but_never_both() {
         let (unsent, guard) = Unsent::new(7);
         assert_eq!((unsent.take(), guard.cancel()), (Some(7), false));
         let (unsent, guard) = Unsent::new(7);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 const CRATES: &[&str] = &["bench/src/", "cli/src/", "etcd/src/program/", "etcd/src/"];
 
 #[test]
-fn files_of_the_other_crates_have_no_import_cycles() {
+fn the_bench_cli_and_etcd_crates_have_no_import_cycles() {
     let mut faults = Faults::default();
     for folder in CRATES {
         let imports = imports(&sources(folder));

@@ -1,4 +1,4 @@
-//! Tests of the batcher with a sender whose calls the test answers.
+//! Tests of the batcher. A fake sender passes each batch to the test, which answers it by hand.
 
 use super::*;
 use crate::error::Reason;
@@ -22,7 +22,7 @@ impl Sent {
     }
 }
 
-/// Passes each call to the test. A request is a number, which is also its size in bytes.
+/// A fake sender that passes each batch to the test. A request is a number, which is also its size in bytes.
 struct Scripted {
     calls: mpsc::UnboundedSender<Sent>,
     is_ready: watch::Sender<bool>,
@@ -96,7 +96,7 @@ async fn a_request_can_be_withdrawn_until_the_sender_is_ready() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn batches_obey_their_size_limits_and_a_full_queue_may_exceed_the_call_limit_by_one() {
+async fn batches_obey_their_size_limits_and_a_full_batch_is_sent_as_one_extra_call() {
     let (batcher, mut calls) = batcher_on(Handle::current());
     let requests = [CALL_BYTES + 1].into_iter().chain([1; LIMITS.parts * 3]);
     let _queued: Vec<_> = requests.map(|number| submit(&batcher, number)).collect();
@@ -107,7 +107,7 @@ async fn batches_obey_their_size_limits_and_a_full_queue_may_exceed_the_call_lim
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_ends_when_all_its_futures_are_dropped() {
+async fn a_batched_call_is_cancelled_only_when_all_its_callers_have_dropped_their_requests() {
     let (batcher, mut calls) = batcher_on(Handle::current());
     let [first, second] = [1, 2].map(|number| submit(&batcher, number));
     let mut call = calls.recv().await.unwrap();
@@ -119,7 +119,7 @@ async fn a_call_ends_when_all_its_futures_are_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hanging_calls_delay_new_requests_only_until_the_calls_count_as_slow() {
+async fn hanging_calls_delay_new_requests_only_briefly_until_a_hard_call_limit_is_reached() {
     let (batcher, mut calls) = batcher_on(Handle::current());
     let (began, mut hanging) = (Instant::now(), Vec::new());
     for number in 0..LIMITS.slow_calls {

@@ -1,14 +1,14 @@
-//! Which small requests to one server share a call, and how that call is merged and split.
+//! Batches small requests to one server: merges several requests into one call, and splits the response again.
 //!
-//! Each [`BatchKind`] has a [`Batcher`] of its own: reads become one `Queries`, renewals of leases one `KeepAlive`, and
-//! the writes that a follower forwards one `Propose`. A client's own writes arrive here in batches already.
+//! Each [`BatchKind`] has a [`Batcher`] of its own: reads merge into a `Queries` request, lease renewals into a
+//! `KeepAlive`, and writes that a follower forwards into a `Propose`. A client's own writes are already batched.
 //!
 //! Invariants
 //! - All requests of one call wait for the same step on the server, such as a round trip to a quorum. So a fast request
-//!   never has to wait for a slow one in its batch. One rare step is shared: if a write names a lease that has just
+//!   never has to wait for a slow one in its batch. There is one rare exception: if a write names a lease that has just
 //!   expired, its whole call waits until the leader has applied the expiry.
-//! - A call lasts until the latest deadline of its requests, and each caller stops waiting at its own. If a request was
-//!   still queued then, `may_have_applied` of its error is false.
+//! - A call lasts until the latest deadline of its requests, and each caller stops waiting at its own deadline. If a
+//!   request times out while it is still queued, `may_have_applied` is false for its error.
 //! - If the server refuses a whole call, or if an answer does not fit into the common response, the affected requests
 //!   are sent again, each in a call of its own.
 
@@ -51,7 +51,7 @@ pub(super) enum BatchKind {
 }
 
 impl BatchKind {
-    /// All kinds, in the order of their numbers.
+    /// All kinds in declaration order, so that `kind as usize` is an index into this array.
     const ALL: [Self; 5] = [
         Self::LocalRead,
         Self::QuorumRead,
@@ -69,13 +69,13 @@ impl BatchKind {
     }
 
     fn limits(self) -> BatchLimits {
-        // Reads and renewals are answered soon, so later ones can wait for the one call in flight.
+        // Reads and renewals are answered quickly, so allow one call in flight and queue new requests behind it.
         let one_call = BatchLimits { calls: 1, slow: SLOW, slow_calls: 64, parts: BATCH_MAX };
         match self {
             Self::LocalRead | Self::QuorumRead => BatchLimits { parts: QUERIES_MAX, ..one_call },
             Self::Renewal | Self::ForwardedRenewal => one_call,
-            // Calls with writes overlap, so that the leader's disk is not idle between them. They never count as slow,
-            // so that later writes stay in the queue if the leader hangs. Because those were never sent, the follower
+            // Allow four write calls in flight to keep the leader's disk busy. The long `slow` time prevents extra
+            // calls, so later writes stay queued if the leader hangs. Queued writes were never sent, so the follower
             // can forward them to the next leader without the risk that they are applied twice.
             Self::ForwardedWrite => BatchLimits { calls: 4, slow: CALL_TIMEOUT_MAX, ..one_call },
         }
@@ -106,7 +106,7 @@ impl RequestBatches {
         Self { batchers, newest_revision: AtomicU64::new(0) }
     }
 
-    /// The kind of a request; `None` if it must not be batched.
+    /// Returns the kind of batch that `request` may join, or `None` if the request must be sent alone.
     pub(super) fn kind(&self, request: &Request) -> Option<BatchKind> {
         if !request.is_small() {
             return None;
@@ -130,7 +130,7 @@ impl RequestBatches {
     /// the reason that `cancelled` returns.
     ///
     /// # Cancel safety
-    /// If this is dropped while the request is queued, the request is never sent.
+    /// If the future is dropped while the request is queued, the request is never sent.
     pub(super) async fn call(
         &self,
         sender: &Arc<CallSender>,
@@ -216,7 +216,7 @@ impl BatchSender for KindSender {
                     let fits = |answer: &Result<_, _>| !answer.as_ref().is_err_and(is_too_large);
                     answers.into_iter().map(|answer| Some(answer).filter(fits)).collect()
                 }
-                // The server refused the whole call, maybe for one invalid request. `None` makes each caller resend.
+                // One invalid request may have failed the whole call. `None` makes each caller retry its request alone.
                 Err(error) if !error.is_retryable() && !error.may_have_applied() => {
                     parts.iter().map(|_| None).collect()
                 }
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn renewals_share_a_call_and_get_their_own_answers() {
+    fn lease_renewals_are_merged_into_one_call_and_each_gets_its_own_answer() {
         let lease = |number: u64| crate::types::LeaseId::from(number);
         let renewal = |leases: &[u64]| Request::KeepAlive {
             leases: leases.iter().map(|number| lease(*number)).collect(),
@@ -376,7 +376,7 @@ mod tests {
     /// A forwarded request can contain several writes of a remote client, and a follower may merge several such
     /// requests into one call. Splitting the response must restore the boundaries between the requests.
     #[test]
-    fn the_response_to_merged_writes_is_split_like_the_requests() {
+    fn the_response_to_merged_writes_is_split_into_one_response_per_request() {
         let put = |key: &'static str| Command::Txn(TxnOp::single(Op::put(key, "v").0)).into();
         let write = |keys: &[&'static str]| {
             let proposals = keys.iter().map(|key| put(key)).collect();

@@ -1,4 +1,4 @@
-//! A connection that opens when a call needs it, and opens again after it broke.
+//! A connection that opens when a call needs it, and reconnects after a failure.
 //!
 //! ```text
 //!          channel()                 connected                goodbye, broken, idle for long, silent
@@ -44,7 +44,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-/// The most calls in flight on one connection, equal to the server's default limit. Further calls wait in the client.
+/// The limit of calls in flight on one connection, equal to the server's default. Further calls wait in the client.
 const CALLS_IN_FLIGHT_MAX: usize = 1024;
 
 /// The server that a client calls. All connections of the client share it.
@@ -52,7 +52,7 @@ const CALLS_IN_FLIGHT_MAX: usize = 1024;
 pub(super) struct RemoteServer {
     pub(super) dialer: Dialer,
     pub(super) caller: Endpoint,
-    /// The group of the server, once it is known. Later connections accept no other group.
+    /// The id of the server's group, once it is known. Later connections fail if the server is in another group.
     pub(super) group: OnceLock<u128>,
 }
 
@@ -84,8 +84,8 @@ impl OpenChannel {
         self.received.count()
     }
 
-    /// Retires this connection, so that the next call opens another. Returns `false` if the connection had already been
-    /// retired or had ended.
+    /// Stops using this connection for new calls, so the next call reconnects. Returns `false` if the connection had
+    /// already been retired or had ended.
     pub(super) fn retire(&self) -> bool {
         retire(&self.state, |state| state.generation == self.generation)
     }
@@ -103,7 +103,7 @@ impl OpenChannel {
 struct State {
     /// The number of attempts to connect so far, which identifies the newest attempt and its connection.
     generation: u64,
-    /// Failed attempts since the last connection.
+    /// The number of failed attempts since the last successful connect. It determines the back-off.
     failures: u32,
     phase: Phase,
 }
@@ -152,7 +152,7 @@ impl LazyConnection {
         Err(self.server.dialer.unreachable("closed at once"))
     }
 
-    /// Retires the open connection, if any, so that the next call opens a new connection.
+    /// Stops using the open connection, if any, for new calls. The next call then reconnects.
     pub(super) fn renew(&self) {
         retire(&self.state, |_| true);
     }
@@ -197,8 +197,8 @@ fn retire(state: &watch::Sender<State>, is_meant: impl FnOnce(&State) -> bool) -
     })
 }
 
-/// One attempt to connect, and the connection that results from it. Once a newer attempt has started, this one no
-/// longer changes the shared `State`.
+/// One attempt to connect, and the connection that results from it. Once a newer attempt has started, the older attempt
+/// no longer changes the shared `State`.
 struct Attempt {
     state: Arc<watch::Sender<State>>,
     generation: u64,
@@ -245,7 +245,7 @@ fn back_off(failures: u32) -> Duration {
     BACK_OFF_MIN.saturating_mul(1 << failures.min(16)).min(BACK_OFF_MAX)
 }
 
-/// Opens a connection, and carries its calls until it ends.
+/// The task of one connection: connects, and then sends requests and receives answers until the connection ends.
 async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<RenewalConnections>) {
     let (connection, callee) = match timeout(CONNECT_TIMEOUT, connect(&server)).await {
         Ok(Ok(connection)) => connection,

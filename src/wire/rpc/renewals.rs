@@ -67,16 +67,16 @@ struct Inner {
 #[derive(Debug, Default)]
 struct RenewalState {
     has_sessions: bool,
-    /// The addresses that the members advertise.
+    /// The advertised address of each member, by member id.
     members: BTreeMap<u64, String>,
-    /// How many connections were opened so far.
+    /// The number of connections opened so far. Each new connection takes the next number as its id.
     connections: u64,
-    /// How many renewals were sent so far.
+    /// The number of renewals sent so far, which is also the sequence number of the latest renewal.
     renewals: u64,
     /// The highest Raft term in any answer of a member; 0 before the first answer. Each renewal carries this term, and
     /// a renewal with term 0 binds no session.
     term: u64,
-    /// The connections to which sessions may be bound, by their numbers.
+    /// The connections to which sessions may be bound, by connection id.
     bound: BTreeMap<u64, BoundConnection>,
     changes: Vec<ConnectionChange>,
 }
@@ -86,13 +86,13 @@ struct BoundConnection {
     /// tarpc keeps the connection open as long as this handle exists.
     channel: Channel,
     /// When the client sent the first renewal that could bind a session to this connection. If a session is bound to
-    /// the connection, one of these renewals has arrived, so the connection was open at least until `since`.
+    /// the connection, that renewal or a later one has arrived, so the connection was open at least until `since`.
     since: Instant,
     /// When the latest renewal was sent over the connection.
     used: Instant,
 }
 
-/// A reason to renew all sessions at once.
+/// An event after which the client must immediately renew all its sessions.
 #[derive(Clone, Debug)]
 pub(crate) enum ConnectionChange {
     /// The leader has changed, the member has announced its shutdown, or the client has switched to another connection.
@@ -151,7 +151,7 @@ impl RenewalConnections {
     /// Waits until a change is reported, and returns all pending changes. A client without sessions gets no reports.
     ///
     /// # Cancel safety
-    /// If this is dropped, no change is lost.
+    /// No change is lost if the future is dropped.
     pub(crate) async fn changes(&self) -> Vec<ConnectionChange> {
         loop {
             self.0.has_changed.notified().await;
@@ -249,7 +249,7 @@ impl OpenConnection {
         self.is_goodbye = true;
     }
 
-    /// Pings whenever sessions may be bound to this connection.
+    /// Sends a ping every `PING_EVERY` while sessions may be bound to this connection. Never returns.
     pub(super) async fn keep_pinging(&mut self) -> Infallible {
         // Send each ping without waiting for the answer to the previous one. Pings are useful even while the member's
         // process is suspended and answers none: if its side has closed, its kernel replies with a TCP reset.
@@ -305,7 +305,7 @@ async fn ping(channel: Channel) -> Option<(Instant, u64)> {
     let answer = timeout(PING_TIMEOUT, answer).await.ok()?.ok()?;
     match Result::<Response, Error>::from_bytes(answer) {
         Ok(Ok(Response::RenewSessions { term, .. })) => Some((sent, term)),
-        // An error of the member also proves that the connection was open.
+        // Even an error response from the member proves that the connection was open.
         _ => Some((sent, 0)),
     }
 }

@@ -1,4 +1,4 @@
-//! Sends single requests to one server, and says about each failure whether the request may have been handled.
+//! Sends single requests to one server, without batching. Each error says whether the request may have been handled.
 
 use super::lazy_connection::{LazyConnection, OpenChannel, RemoteServer};
 use super::renewals::RenewalConnections;
@@ -79,12 +79,12 @@ impl CallSender {
         &self.runtime
     }
 
-    /// The error of a request that could not be sent before its deadline.
+    /// Builds the `Unreachable` error for a request that could not be sent before its deadline.
     pub(super) fn timed_out(&self) -> Error {
         self.server.dialer.timed_out()
     }
 
-    /// Waits until a connection is open: the one for lease renewals if `renews` is set, else the one for other calls.
+    /// Opens the connection for lease renewals if `renews` is set, or else the connection for ordinary calls.
     pub(super) async fn connect(&self, renews: bool) -> Result<(), Error> {
         let connection = if renews { &self.follows } else { &self.calls };
         connection.channel(&self.runtime).await.map(drop)
@@ -224,7 +224,7 @@ impl CallSender {
         }
     }
 
-    /// A timer in the runtime of the sockets: the caller's executor need not have timers.
+    /// Creates a timer on the client's own tokio runtime, because the caller's executor may have no timers.
     pub(super) fn timer(&self, deadline: Instant) -> Sleep {
         let _guard = self.runtime.enter();
         sleep_until(deadline)
@@ -244,7 +244,7 @@ async fn unless_retired<T>(
     unless(pin!(open.retired()), answer).await.unwrap_or(Err(RpcError::Shutdown))
 }
 
-/// Encodes a request. The first bytes are left free for the timeout.
+/// Encodes a request. The first `TIMEOUT_BYTES` bytes are reserved for the timeout, which `put_timeout` fills in.
 fn encode(request: &Request) -> Result<Vec<u8>, Error> {
     let mut payload = Vec::with_capacity(TIMEOUT_BYTES + request.size_hint());
     payload.resize(TIMEOUT_BYTES, 0);
@@ -256,7 +256,7 @@ fn encode(request: &Request) -> Result<Vec<u8>, Error> {
     Ok(payload)
 }
 
-/// The output of `future`, or an error with the output of `other` if that is ready first.
+/// Races two futures. Returns `Ok` with the output of `future`, or `Err` with the output of `other` if it ends first.
 async fn unless<T, E>(
     other: Pin<&mut impl Future<Output = E>>,
     future: Pin<&mut impl Future<Output = T>>,

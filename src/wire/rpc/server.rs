@@ -1,4 +1,4 @@
-//! The server's side of calls: one task for each connection, and one more for each call that has to wait for something.
+//! Answers the calls of clients. Each connection has a task, and a call that cannot finish at once gets its own task.
 //!
 //! Every request is answered, even if it cannot be decoded, if too many calls are in flight, if its handler panics or
 //! takes too long, or if the response is too large. There is one exception: if the caller cancels the call or
@@ -39,7 +39,7 @@ use tower::ServiceExt;
 /// The bytes that one semaphore permit of a budget stands for. A permit per byte would cap a budget at 4 GiB, because
 /// tokio takes the number of permits to acquire as a `u32`.
 const BUDGET_UNIT: usize = 1024;
-/// The server never replaces a response up to this size by an error to save memory: the error would be about as large.
+/// A response up to this size is sent even when memory is short, because an error would be about as large.
 const SMALL_BYTES: usize = 4 * 1024;
 /// How many responses may be queued for the task that writes to the connection. If the queue is full, handlers wait.
 const RESPONSES_WAITING_MAX: usize = 64;
@@ -72,7 +72,7 @@ impl Budget {
     }
 }
 
-/// What the handlers of one connection share.
+/// The state that all call handlers of one connection share.
 struct ConnectionContext {
     service: Service,
     /// The format level (protocol version) agreed in the handshake. Answers omit the fields that higher levels add.
@@ -88,7 +88,7 @@ struct ConnectionContext {
 /// Serves the calls of one connection until either side closes it.
 ///
 /// # Cancel safety
-/// Dropping it drops the handlers.
+/// Dropping the future cancels all running handlers.
 pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>(
     connection: Connection<S>,
     level: Level,

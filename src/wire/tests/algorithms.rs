@@ -6,7 +6,7 @@ use super::*;
 use crate::logging::tests::warnings;
 use std::path::{Path, PathBuf};
 
-/// Refused certificates in `tests/keys/signed`: file name, expected error text at start-up, and in a handshake.
+/// Unsupported certificates in `tests/keys/signed`, as (file name, error text at start-up, error text in a handshake).
 const REFUSED: [(&str, &str, &str); 9] = [
     ("ecdsa_sha512", "ECDSA and SHA-512", "ECDSA and SHA-512"),
     ("chain_sha512", "ECDSA and SHA-512", "ECDSA and SHA-512"),

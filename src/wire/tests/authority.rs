@@ -62,19 +62,19 @@ impl Authority {
         Issuer::new(params, key)
     }
 
-    /// Writes a certificate for these names, and its key.
+    /// Issues a certificate for `names`. Writes it to `{file}.pem`, and its key to `{file}.key`.
     pub(crate) fn issue(&self, file: &str, names: &[&str]) {
         self.write(file, &params(names));
     }
 
-    /// Writes an expired certificate, and its key.
+    /// Like `issue`, but the certificate has already expired.
     pub(crate) fn issue_expired(&self, file: &str, names: &[&str]) {
         let mut params = params(names);
         expire(&mut params);
         self.write(file, &params);
     }
 
-    /// Writes a certificate that is valid for clients but not for servers, and its key.
+    /// Like `issue`, but the certificate is valid only for client authentication, not for a server.
     pub(crate) fn issue_for_calling(&self, file: &str, names: &[&str]) {
         let mut params = params(names);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];

@@ -1,11 +1,11 @@
-//! Small requests of many callers share calls. Each caller gets its own answer, and none delays another.
+//! Tests that small requests are batched into shared calls, and that each caller gets its own answer without delay.
 
 use super::*;
 use crate::api::{Applied, Command, EncodedProposal, Query};
 use crate::types::{Consistency, KeyValue, Op, OpKind, OpResult, Revision, TxnOp, TxnOutcome};
 use futures::future::join_all;
 
-/// Each test write has a number as its key. While `is_shut` is set, the handler blocks writes with a number below this.
+/// The key of each test write is a number. While `is_shut` is set, the handler blocks writes with keys below `HELD`.
 const HELD: u64 = 100;
 
 /// A handler that counts its calls. It answers a read with the requested key. It answers a write with a revision that
@@ -74,7 +74,7 @@ impl Echo {
     }
 }
 
-/// The handler refuses the write with this number, and with it all writes of the same call.
+/// If a call contains a write with this number as its key, the handler refuses the whole call.
 const REFUSED: u64 = 666;
 
 fn number(proposal: &EncodedProposal) -> u64 {
@@ -128,7 +128,7 @@ fn get(key: &str, consistency: Consistency) -> Request {
     Request::Query(Query { txn, consistency, revision_min: None })
 }
 
-/// A write as a follower forwards it.
+/// Builds a write to the key `number`, marked as forwarded by a follower.
 fn put(number: u64) -> Request {
     let command = Command::Txn(TxnOp::single(Op::put(number.to_string(), "v").0));
     Request::Propose { proposals: vec![command.into()], forwarded: true }
@@ -207,7 +207,7 @@ async fn concurrent_requests_are_batched_and_each_caller_gets_its_own_answer() {
     server.shutdown(TIMEOUT).await;
 }
 
-/// Writes that hang in the server must not delay reads.
+/// Reads and writes are batched separately, so reads must succeed while the server blocks all writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_that_hang_do_not_delay_reads() {
     let (echo, server, client) = kit().await;
@@ -231,7 +231,7 @@ async fn writes_that_hang_do_not_delay_reads() {
 
 /// One invalid write makes the server refuse the whole call. The client must send the other writes of that call again.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_write_does_not_affect_the_others_in_its_call() {
+async fn a_refused_write_does_not_fail_the_other_writes_in_its_batch() {
     let (_echo, server, client) = kit().await;
     for _ in 0..10 {
         let numbers = (200..240).chain([REFUSED]).chain(240..280);

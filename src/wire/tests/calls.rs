@@ -59,7 +59,7 @@ async fn a_panic_of_a_handler_is_an_error_for_its_caller_only() {
 }
 
 #[tokio::test]
-async fn a_too_large_response_fails_its_call_only() {
+async fn an_oversized_response_fails_its_call_but_keeps_the_connection_open() {
     let kit = Kit::new().await;
     let client = kit.client();
     let limit = limits::RPC_RESPONSE_BYTES_MAX as u64;
@@ -100,11 +100,11 @@ async fn a_call_with_a_huge_timeout_is_answered_normally() {
 }
 
 #[tokio::test]
-async fn a_deadline_ends_the_call_on_both_sides() {
+async fn a_call_that_times_out_fails_on_the_client_and_is_cancelled_on_the_server() {
     let kit = Kit::new().await;
     let client = kit.client();
     send_text(&client, "there is a connection").await.unwrap();
-    // Choose a timeout in which even a busy machine sends the request.
+    // The timeout must be long enough for even a busy machine to send the request.
     let time = BRIEF * 10;
     let error = send(&client, founding("gate"), time).await.unwrap_err();
     assert!(matches!(error.reason(), Reason::DeadlinePassed { waited } if *waited >= time));
@@ -131,7 +131,7 @@ async fn the_server_sends_a_deadline_error_when_a_handler_takes_too_long() {
 
 /// The server still sends an answer after each call has timed out, so the client must not count the connection as dead.
 #[tokio::test]
-async fn timeouts_do_not_break_a_connection_that_works() {
+async fn repeated_call_timeouts_do_not_close_a_healthy_connection() {
     let kit = Kit::new().await;
     let client = kit.client();
     let began = tokio::time::Instant::now();
@@ -144,7 +144,7 @@ async fn timeouts_do_not_break_a_connection_that_works() {
 }
 
 #[tokio::test]
-async fn a_dropped_call_drops_its_handler() {
+async fn dropping_a_call_on_the_client_cancels_its_handler_on_the_server() {
     let kit = Kit::new().await;
     let client = kit.client();
     {
@@ -245,7 +245,7 @@ async fn a_client_of_another_group_is_refused() {
 /// The client cannot always learn the group id from the handshake, because a starting member does not know its group
 /// yet. The id can therefore be set later with `expect_group`.
 #[tokio::test]
-async fn a_client_accepts_no_other_group_than_the_expected_one() {
+async fn a_call_fails_if_the_server_is_not_in_the_group_that_the_client_expects() {
     let kit = Kit::new().await;
     let client = kit.client();
     client.expect_group(GROUP + 1);
@@ -269,7 +269,7 @@ async fn calls_that_are_not_polled_do_not_delay_others() {
 }
 
 #[tokio::test]
-async fn without_a_server_a_call_fails_and_was_not_applied() {
+async fn a_write_to_a_stopped_server_fails_as_unreachable_and_not_applied() {
     let kit = Kit::new().await;
     let Kit { server, address, .. } = kit;
     server.shutdown(TIMEOUT).await;
@@ -382,7 +382,7 @@ async fn the_outcome_of_a_cancelled_call_is_unknown_only_if_a_write_was_sent() {
 }
 
 #[tokio::test]
-async fn a_member_counts_as_exited_only_if_its_dialed_port_refuses_and_another_member_answers() {
+async fn a_member_counts_as_exited_only_if_it_refuses_connections_while_another_answers() {
     let (port, other) = (ports::free_port(), Kit::new().await);
     let (ended, connections) =
         (format!("127.0.0.1:{port}"), crate::wire::RenewalConnections::new(Security::Loopback));

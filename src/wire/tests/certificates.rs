@@ -1,4 +1,4 @@
-//! Which files of certificates and keys are accepted, and the errors for all others.
+//! Tests which certificate and key files are accepted, and the error messages for files that are refused.
 
 use super::authority::{Authority, MEMBER};
 use crate::error::Reason;
@@ -162,7 +162,7 @@ fn a_file_with_an_unreadable_certificate_is_refused() {
         let refused = refusal(&files.with_authority(&rest));
         assert!(refused.contains(text) && refused.contains("new_ca.pem"), "{refused}\n{rest}");
     }
-    // A certificate that is commented out was disabled on purpose, so it is no error.
+    // A certificate that is commented out was disabled on purpose, so it is not an error.
     let comment: String = other.lines().map(|line| format!("# {line}\n")).collect();
     files.with_authority(format!("{comment}{ca}")).check().unwrap();
 }
@@ -272,7 +272,7 @@ fn the_error_for_a_chain_without_its_intermediate_names_the_missing_issuer() {
 /// Only a match of 48 bits counts, in each form. A shorter part of the random key could match unrelated text by chance,
 /// such as the protocol name, which `Debug` prints as a list of numbers.
 fn shows(text: &str, key: &str) -> bool {
-    // The position of the secret in PKCS #8 for the curve P-256. The rest of the file is not secret.
+    // These ranges locate the secret in a P-256 key in PKCS #8 format. The rest of the file is not secret.
     let secret = &decoded(key)[36..66];
     let base64 = &base64_of(key)[48..88];
     let list = |bytes: &[u8]| bytes.iter().map(u8::to_string).collect::<Vec<_>>().join(", ");
@@ -337,7 +337,7 @@ fn no_error_and_no_debug_output_shows_a_part_of_a_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_invalid_file_causes_a_warning_at_once_and_then_each_minute() {
+async fn reloading_an_invalid_key_file_logs_a_warning_at_once_and_then_every_minute() {
     let files = Files::new();
     let key = files.text("member.key");
     let tls = files.with_key(&key);
@@ -368,7 +368,7 @@ async fn an_invalid_file_causes_a_warning_at_once_and_then_each_minute() {
 }
 
 #[test]
-fn expired_certificates_cause_a_warning_at_the_start() {
+fn expired_certificates_load_at_startup_with_a_warning() {
     let files = Files::new();
     let log = Records::up_to(Level::WARN);
     let _guard = tracing::subscriber::set_default(log.clone());

@@ -1,4 +1,4 @@
-//! Invalid and unexpected bytes, from clients and from servers. The other side must survive them and go on working.
+//! Tests that a server or client keeps working after the other side has sent invalid or unexpected bytes.
 
 use super::*;
 use crate::api::level::{Level, Levels};
@@ -39,7 +39,7 @@ async fn random_bytes_close_the_connection() {
 }
 
 #[tokio::test]
-async fn a_silent_connection_is_closed_in_every_phase() {
+async fn a_silent_caller_is_disconnected_before_during_and_after_the_handshake() {
     let kit = Kit::within(small()).await;
     let mut silent = kit.raw().await;
     assert_closed(&mut silent).await;
@@ -69,7 +69,7 @@ async fn a_connection_that_stops_within_a_frame_is_closed() {
 }
 
 #[tokio::test]
-async fn an_impossible_length_closes_the_connection_at_once() {
+async fn an_oversized_frame_length_closes_the_connection_at_once() {
     let kit = Kit::new().await;
     for kind in [
         ConnectionKind::Rpc,
@@ -225,7 +225,7 @@ async fn members_can_still_connect_when_clients_have_reached_their_connection_li
 }
 
 #[tokio::test]
-async fn a_silent_caller_delays_others_only_until_its_handshake_times_out() {
+async fn a_silent_caller_blocks_other_handshakes_only_until_its_own_times_out() {
     let kit =
         Kit::within(ServerLimits { handshakes: 1, handshake: BRIEF, ..ServerLimits::default() })
             .await;

@@ -1,4 +1,4 @@
-//! Ordered calls between members.
+//! Tests of the Raft and snapshot calls between members, which are handled in order.
 
 use super::*;
 use std::pin::pin;
@@ -65,7 +65,7 @@ async fn pipelined_calls_are_handled_and_answered_in_order() {
 }
 
 #[tokio::test]
-async fn a_late_answer_is_not_mistaken_for_the_next_one() {
+async fn a_late_answer_to_a_timed_out_call_is_not_returned_to_the_next_call() {
     let kit = Kit::new().await;
     let mut peer = kit.peer(PeerKind::Raft);
     tell(&mut peer, "there is a connection").await.unwrap();
@@ -114,9 +114,9 @@ async fn too_many_unanswered_calls_cause_a_new_connection() {
     assert_eq!(tell(&mut peer, "mine").await.unwrap(), "mine");
 }
 
-/// A broken connection may give no error. It counts as broken when nothing arrives for the timeout of a call.
+/// A connection can break without any I/O error. So the client reconnects if nothing arrives within a call's timeout.
 #[tokio::test]
-async fn a_member_that_is_silent_for_too_long_gets_a_new_connection() {
+async fn the_caller_reconnects_if_a_member_is_silent_for_a_whole_call_timeout() {
     let kit = Kit::new().await;
     let mut peer = kit.peer(PeerKind::Raft);
     let gate = peer.call(1, Bytes::from_static(b"gate"), BRIEF);
@@ -176,7 +176,7 @@ async fn errors_and_panics_of_the_handler_reach_the_caller() {
 }
 
 #[tokio::test]
-async fn a_refused_hello_gives_an_error_with_the_reason() {
+async fn a_refused_handshake_between_members_fails_the_call_with_the_reason() {
     let kit = Kit::new().await;
     let expected = [
         (
@@ -198,7 +198,7 @@ async fn a_refused_hello_gives_an_error_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_caller_refuses_a_member_other_than_the_expected_one() {
+async fn a_call_fails_with_node_mismatch_if_the_wrong_member_answers_the_handshake() {
     let kit = Kit::new().await;
     let elsewhere = || (MEMBER, Hello { to: 9, ..hello() });
     let address = kit.address.clone();

@@ -1,4 +1,4 @@
-//! The shutdown of a server.
+//! Tests of what happens to calls, handshakes and tasks when a server is shut down or dropped.
 
 use super::*;
 
@@ -34,7 +34,7 @@ async fn a_shutdown_waits_for_the_calls_in_flight() {
 }
 
 #[tokio::test]
-async fn a_shutdown_ends_the_calls_after_the_grace_period() {
+async fn a_shutdown_cancels_calls_that_are_still_running_after_the_grace_period() {
     let kit = Kit::new().await;
     let client = kit.client();
     let Kit { handler, server, address } = kit;

@@ -1,4 +1,4 @@
-//! Which certificates are accepted, and which are refused.
+//! Tests which certificates members and clients accept or refuse in a TLS handshake.
 
 use super::authority::{Authority, MEMBER as MEMBER_NAME};
 use super::*;
@@ -58,7 +58,7 @@ async fn members_and_clients_with_certificates_from_the_trusted_authority_are_ac
 
 /// The certificate of a client is valid, but does not allow Raft traffic.
 #[tokio::test(flavor = "multi_thread")]
-async fn raft_traffic_needs_the_certificate_of_a_member() {
+async fn a_caller_with_a_client_certificate_is_refused_when_it_acts_as_a_member() {
     let authority = Authority::new();
     let kit = server(&authority.as_new("member", &[MEMBER_NAME])).await;
     let worker = authority.as_new("worker", CLIENT);
@@ -83,7 +83,7 @@ async fn a_client_needs_a_certificate_unless_anonymous_clients_are_allowed() {
 
     let kit = server(&member.anonymous_clients()).await;
     assert_eq!(send_text(&client(&kit, &authority.anonymous()), "hello").await.unwrap(), "hello");
-    // An anonymous client is no member, and a certificate that is shown still has to be valid.
+    // A caller without a certificate still cannot act as a member, and an invalid certificate is still refused.
     refusal(call(peer(&kit, &authority.anonymous())).await);
     let other = Authority::new();
     let stranger = other.as_new("worker", CLIENT);
@@ -95,7 +95,7 @@ async fn a_client_needs_a_certificate_unless_anonymous_clients_are_allowed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_error_says_if_only_one_side_uses_tls() {
+async fn if_only_one_side_uses_tls_the_error_hints_at_the_mismatch() {
     let authority = Authority::new();
     let encrypted = server(&authority.as_new("member", &[MEMBER_NAME])).await;
     let plain = Kit::new().await;
@@ -229,7 +229,7 @@ async fn certificates_can_be_replaced_while_they_are_in_use() {
 
 /// The errors are reported before any connection is opened.
 #[tokio::test]
-async fn invalid_files_are_errors_that_name_the_file() {
+async fn invalid_tls_files_and_settings_fail_the_startup_check_with_the_cause() {
     let authority = Authority::new();
     authority.issue("member", &[MEMBER_NAME]);
     authority.issue("other", &[MEMBER_NAME]);

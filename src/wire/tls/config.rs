@@ -27,20 +27,20 @@ use tokio_rustls::rustls::{self, CertificateError, ClientConfig, RootCertStore, 
 /// The ALPN name of the protocol. A TLS server for another protocol refuses a client that offers only this name.
 const PROTOCOL: &[u8] = b"quorate";
 
-/// The TLS settings of the application.
+/// The file paths and options that the application has set through `Tls`.
 #[derive(Clone, Debug)]
 pub(super) struct TlsSettings {
     pub(super) authority: PathBuf,
     pub(super) identity: Option<(PathBuf, PathBuf)>,
     pub(super) member_names: Vec<String>,
     pub(super) allows_anonymous: bool,
-    /// Whether the certificate in `identity` has to be that of a member.
+    /// Whether the certificate in `identity` must be a member's certificate.
     pub(super) requires_member: bool,
     #[cfg(test)]
     pub(super) is_unchecked: bool,
 }
 
-/// The contents of the authority's file and, in `identity`, of the certificate file and the key file.
+/// The raw bytes of the PEM files. `identity` holds the certificate file and the key file, in that order.
 #[derive(PartialEq, Eq)]
 pub(super) struct TlsFiles {
     pub(super) authority: Vec<u8>,

@@ -51,7 +51,7 @@ pub(super) struct DerValue<'a> {
     pub(super) whole: &'a [u8],
 }
 
-/// A sequence of values.
+/// An iterator over consecutive DER values. The field holds the input that has not been read yet.
 #[derive(Clone, Copy)]
 pub(super) struct DerValues<'a>(pub(super) &'a [u8]);
 
@@ -83,7 +83,7 @@ impl<'a> DerValues<'a> {
         self.next().filter(|value| value.tag == tag)
     }
 
-    /// The next value if it has this tag. Otherwise nothing is consumed.
+    /// Consumes and returns the next value if its tag is `tag`. Otherwise returns `None` and consumes nothing.
     pub(super) fn optional(&mut self, tag: u8) -> Option<DerValue<'a>> {
         if self.0.first() == Some(&tag) { self.next() } else { None }
     }
@@ -136,7 +136,7 @@ impl KeyAlgorithm {
         Some(Self::of_curve(named))
     }
 
-    /// Reads the field that names the curve of a key.
+    /// Returns the algorithm for the curve that the parameters field of an elliptic curve key names.
     pub(super) fn of_curve_field(field: &[u8]) -> Self {
         contents(field, OBJECT)
             .map_or(Self::Unsupported(UNNAMED_CURVE), |name| Self::of_curve(name.0))
@@ -169,7 +169,7 @@ pub(super) struct Certificate<'a> {
     pub(super) subject: &'a [u8],
     /// The encoded `SubjectPublicKeyInfo`.
     pub(super) key: &'a [u8],
-    /// Whether the certificate is marked as that of an authority.
+    /// Whether the certificate has the CA flag, which marks a certificate authority.
     pub(super) is_authority: bool,
     /// Whether the certificate has subject alternative names, which the certificate of a member needs.
     pub(super) has_names: bool,
@@ -258,7 +258,7 @@ pub(super) fn unsupported(name: &str) -> String {
     format!("a key for {name}; supported are P-256, P-384, Ed25519 and RSA")
 }
 
-/// The value of an extension, if the certificate has it.
+/// Returns the value of the certificate extension with the object identifier `kind`, if there is one.
 fn extension<'a>(extensions: &'a [u8], kind: &[u8]) -> Option<DerValue<'a>> {
     contents(extensions, SEQUENCE)?.find_map(|extension| {
         let mut parts = DerValues(extension.content);
@@ -291,7 +291,7 @@ fn day(time: &DerValue<'_>) -> Option<String> {
     Some(format!("{}-{}-{}", &digits[..4], &digits[4..6], &digits[6..8]))
 }
 
-/// A time in seconds since 1970.
+/// Converts a DER time to seconds since the Unix epoch.
 fn seconds(time: &DerValue<'_>) -> Option<i64> {
     let digits = digits(time)?;
     let part = |from: usize, to: usize| digits[from..to].parse::<i64>().ok();

@@ -94,7 +94,7 @@ fn certificate(block: &PemBlock) -> Result<Option<Vec<u8>>, String> {
     Ok(Some(der))
 }
 
-/// The certificate in a block of OpenSSL's format for trusted certificates. Returns `None` if the block limits what the
+/// Extracts the certificate from an OpenSSL `TRUSTED CERTIFICATE` block. Returns `None` if the block limits what the
 /// certificate is trusted for.
 fn without_conditions(der: &[u8]) -> Option<Vec<u8>> {
     let mut parts = DerValues(der);

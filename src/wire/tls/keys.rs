@@ -24,8 +24,8 @@ const DAMAGED: &str = "its private key is damaged";
 
 /// Loads a key. The caller puts the name of the file in front of the error text.
 ///
-/// Java writes keys of elliptic curves without their public part. For such a key, the public part is taken from one of
-/// the `certificates`.
+/// Java writes elliptic curve keys without their public part. For such a key, the public part is taken from one of the
+/// `certificates`.
 pub(super) fn load(
     key: &PrivateKeyDer<'_>,
     certificates: &[CertificateDer<'_>],
@@ -48,7 +48,7 @@ pub(super) fn load(
     Ok(Arc::new(Key { public: public.into(), pair: Arc::new(pair) }))
 }
 
-/// Loads a key in PKCS #8, which names the algorithm.
+/// Loads a key of any supported algorithm from PKCS #8 format, whose header names the algorithm.
 fn any(der: &[u8], certificates: &[CertificateDer<'_>]) -> Result<Pair, String> {
     let parts = || {
         let mut fields = contents(der, SEQUENCE)?;

@@ -1,4 +1,4 @@
-//! Reads PEM files (RFC 7468), also with the deviations that editors and tools cause.
+//! Reads PEM files (RFC 7468), and tolerates the formatting changes that editors and tools commonly make.
 //!
 //! ```text
 //!  subject=/CN=example         text between the blocks is skipped
@@ -26,7 +26,7 @@ const DASHES: &str = "-----";
 
 /// One block of a PEM file: the text from a BEGIN line to its END line.
 pub(super) struct PemBlock {
-    /// The type in the BEGIN line, in capitals.
+    /// The type that the BEGIN line names, such as `CERTIFICATE`.
     pub(super) label: String,
     /// The number of the BEGIN line; the first line of a file is 1.
     pub(super) line: usize,

@@ -120,7 +120,7 @@ impl SupportedKxGroup for Group {
     }
 }
 
-/// A key exchange that waits for the public key of the peer.
+/// A key exchange in progress: this side has generated its key pair, and still needs the peer's public key.
 struct Exchange {
     name: NamedGroup,
     secret: EphemeralPrivateKey,

@@ -39,7 +39,7 @@ pub(super) fn unsupported_signature(error: &Error) -> Option<String> {
     }
 }
 
-/// Names a signature algorithm by its object identifier, with the remedy.
+/// Builds the error text for an unsupported signature algorithm, given its object identifier: its name, and the fix.
 fn signed_with(algorithm: &[u8]) -> String {
     const HASH: &str = "sign it with SHA-256 or SHA-384 (`openssl x509 -req -sha256`)";
     const SALT: &str = "supported are SHA-256, SHA-384 and SHA-512 with a salt as long as the hash \
@@ -111,7 +111,7 @@ impl RefusalLog {
     /// Counts a failure. If it should be logged, returns how many failures were skipped since the last log record.
     pub(super) fn count(&mut self) -> Option<u64> {
         let is_due = self.limit.holds().is_some();
-        // End the condition at once: `LoggedCondition` logs a lasting one once a minute, but new ones a few times.
+        // Treat each failure as a new event: that allows a few log records a minute, an ongoing event only one.
         self.limit.ends();
         if is_due {
             return Some(std::mem::take(&mut self.skipped));

@@ -1,8 +1,8 @@
-//! Decides whether a certificate is that of a member: the authority must have signed it, and it must be valid for one
+//! Decides whether a certificate belongs to a member: the authority must have signed it, and it must be valid for one
 //! of the names in `Tls::member_names`.
 //!
-//! The node id that a member claims is not checked against its certificate. A member could therefore pretend to be
-//! another one, but every member is trusted with the whole state anyway.
+//! The node id that a member claims is not checked against its certificate. A member could therefore impersonate
+//! another member, but every member is trusted with the whole state anyway.
 
 use super::files::bad_option;
 use crate::error::Result;
@@ -54,7 +54,7 @@ impl MemberVerifier {
         self.names.first().expect("there is at least one").clone()
     }
 
-    /// Whether a certificate is that of a member. Its chain must have been verified before.
+    /// Whether `certificate` is valid for one of the member names. The caller must already have verified its chain.
     pub(super) fn has(&self, certificate: &CertificateDer<'_>) -> bool {
         ParsedCertificate::try_from(certificate).is_ok_and(|certificate| {
             self.names.iter().any(|name| verify_server_name(&certificate, name).is_ok())

@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_does_not_cover_writes_after_its_start() {
+    fn a_sync_does_not_persist_writes_made_after_it_started() {
         let mut model = with_a(b"");
         model.carry_out(&write("a", 0, b"1"));
         let begun = sync(&model, "a");

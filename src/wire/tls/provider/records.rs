@@ -27,8 +27,8 @@ use tokio_rustls::rustls::{
 
 /// The largest ciphertext of a record, with its tag.
 const CIPHERTEXT_BYTES_MAX: usize = (1 << 14) + 256;
-/// The number of records after which rustls replaces a key of AES-GCM. With many more, an observer could tell the
-/// ciphertext from random bytes. ChaCha20-Poly1305 has no such limit.
+/// The number of records after which rustls replaces an AES-GCM key. After many more records, an observer could tell
+/// the ciphertext from random bytes. ChaCha20-Poly1305 has no such limit.
 const AES_RECORDS_MAX: u64 = 1 << 24;
 
 pub(super) static AES_256: Tls13CipherSuite = Tls13CipherSuite {
@@ -158,7 +158,7 @@ impl MessageDecrypter for Direction {
     }
 }
 
-/// A hash function, and its use with a key (HMAC).
+/// A SHA-2 hash function, and the HMAC that is built on it.
 struct Sha {
     name: HashAlgorithm,
     digest: &'static digest::Algorithm,

@@ -22,7 +22,7 @@ use rustls::{
 use std::io::{Read, Write};
 use std::path::Path;
 
-/// The largest content of a record.
+/// The size limit of the plaintext in one TLS record, in bytes.
 const CONTENT_BYTES_MAX: usize = 1 << 14;
 
 fn hex(text: &str) -> Vec<u8> {
@@ -245,7 +245,7 @@ fn this_provider_interoperates_with_that_of_rustls_and_negotiates_the_same_algor
 }
 
 #[test]
-fn the_accepted_signatures_are_those_of_the_provider_of_rustls() {
+fn this_provider_accepts_the_same_signature_algorithms_as_the_rustls_provider() {
     let (ours, theirs) = (provider(), rustls::crypto::ring::default_provider());
     let schemes = |of: &CryptoProvider| {
         of.signature_verification_algorithms.mapping.iter().map(|it| it.0).collect::<Vec<_>>()

@@ -127,14 +127,14 @@ fn an_empty_history_is_linearizable() {
 }
 
 #[test]
-fn a_read_sees_the_latest_write() {
+fn reads_that_return_the_latest_write_are_linearizable() {
     let writes = [at(1, 0, 10).put("a", "1"), at(1, 20, 30).put("a", "2")];
     let reads = [at(2, 11, 12).get("a", "1"), at(2, 31, 40).get("a", "2")];
     good(&[writes, reads].concat());
 }
 
 #[test]
-fn a_stale_read_is_found() {
+fn a_stale_read_is_a_violation() {
     let writes = [at(1, 0, 10).put("a", "1"), at(1, 20, 30).put("a", "2")];
     let report = bad(&[&writes[..], &[at(2, 31, 40).get("a", "1")]].concat());
     assert_eq!(report.linearized.len(), 2);
@@ -143,19 +143,19 @@ fn a_stale_read_is_found() {
 }
 
 #[test]
-fn a_stale_read_of_a_missing_key_is_found() {
+fn a_read_that_misses_a_key_after_its_put_has_completed_is_a_violation() {
     bad(&[at(1, 0, 10).put("a", "1"), at(2, 11, 12).get_nothing("a")]);
     good(&[at(1, 0, 10).put("a", "1"), at(2, 9, 12).get_nothing("a")]);
 }
 
 #[test]
-fn a_read_of_a_value_that_was_never_written_is_found() {
+fn a_read_of_a_value_that_was_never_written_is_a_violation() {
     let report = bad(&[at(1, 0, 10).put("a", "1"), at(2, 5, 20).get("a", "2")]);
     assert_eq!(report.lost.map(|lost| lost.client), Some(2));
 }
 
 #[test]
-fn a_read_of_the_value_of_another_key_is_found() {
+fn a_read_that_returns_the_value_of_another_key_is_a_violation() {
     bad(&[at(1, 0, 10).put("a", "1"), at(1, 11, 20).put("b", "2"), at(2, 21, 30).get("a", "2")]);
 }
 
@@ -166,7 +166,7 @@ fn a_read_of_a_write_that_starts_later_is_a_violation() {
 }
 
 #[test]
-fn a_lost_update_is_found() {
+fn a_lost_update_is_a_violation() {
     let swaps = [at(1, 10, 20).swap("a", "0", "1", true), at(2, 10, 20).swap("a", "0", "2", true)];
     let report = bad(&[&[at(1, 0, 9).put("a", "0")], &swaps[..]].concat());
     assert_eq!(report.linearized.len(), 2);
@@ -175,7 +175,7 @@ fn a_lost_update_is_found() {
 }
 
 #[test]
-fn concurrent_swaps_are_ordered_by_their_values() {
+fn concurrent_compare_and_swaps_are_linearizable_only_if_their_values_form_a_chain() {
     let start = at(1, 0, 1).put("a", "0");
     let one = at(1, 2, 30).swap("a", "0", "1", true);
     let two = at(2, 2, 30).swap("a", "1", "2", true);
@@ -191,7 +191,7 @@ fn concurrent_swaps_are_ordered_by_their_values() {
 }
 
 #[test]
-fn two_successful_creations_of_a_key_are_found() {
+fn exactly_one_of_two_concurrent_creations_of_a_key_must_succeed() {
     bad(&[at(1, 0, 10).create("a", "1", true), at(2, 0, 10).create("a", "2", true)]);
     good(&[at(1, 0, 10).create("a", "1", true), at(2, 0, 10).create("a", "2", false)]);
     bad(&[at(1, 0, 10).create("a", "1", false), at(2, 0, 10).create("a", "2", false)]);
@@ -304,14 +304,14 @@ fn a_read_without_a_reply_is_ignored() {
 }
 
 #[test]
-fn a_read_of_a_refused_write_is_found() {
+fn a_read_that_returns_the_value_of_a_refused_write_is_a_violation() {
     let refused = Operation { outcome: Outcome::Refused, ..at(1, 0, 10).put("a", "1") };
     bad(&[refused.clone(), at(2, 11, 12).get("a", "1")]);
     assert_eq!(good(&[refused, at(2, 11, 12).get_nothing("a")]).operations, 1);
 }
 
 #[test]
-fn a_wrong_reply_to_a_delete_is_found() {
+fn a_delete_that_misreports_whether_the_key_existed_is_a_violation() {
     let put = at(1, 0, 10).put("a", "1");
     good(&[put.clone(), at(1, 11, 20).delete("a", true), at(1, 21, 30).delete("a", false)]);
     bad(&[put.clone(), at(1, 11, 20).delete("a", false)]);
@@ -402,7 +402,7 @@ fn a_write_must_be_linearizable_even_if_it_is_marked_serializable() {
 }
 
 #[test]
-fn a_transaction_with_the_wrong_branch_is_found() {
+fn a_transaction_that_takes_the_wrong_branch_is_a_violation() {
     let read = txn(&[is("a", "1")], &[get("a")], &[get("b")]);
     let history = |succeeded, answer: Did| {
         [at(1, 0, 10).put("a", "1"), at(2, 11, 20).txn(read.clone(), succeeded, &[answer])]
@@ -413,7 +413,7 @@ fn a_transaction_with_the_wrong_branch_is_found() {
 }
 
 #[test]
-fn the_else_branch_needs_a_failed_comparison() {
+fn taking_the_else_branch_although_all_comparisons_hold_is_a_violation() {
     let both = txn(&[exists("a"), is("b", "1")], &[], &[get("c")]);
     let history = |a: &str, b: &str| {
         let seen = at(2, 11, 20).txn(both.clone(), false, &[Did::Got(None)]);
@@ -458,7 +458,7 @@ fn a_transaction_sees_its_own_writes() {
 }
 
 #[test]
-fn a_reply_of_the_wrong_kind_is_found() {
+fn a_reply_that_does_not_match_the_type_of_its_operation_is_a_violation() {
     bad(&[at(1, 0, 10).all(&[put("a", "1")], &[Did::Got(None)])]);
     bad(&[at(1, 0, 10).all(&[get("a")], &[Did::Put])]);
     bad(&[at(1, 0, 10).all(&[get("a")], &[])]);
@@ -472,7 +472,7 @@ fn an_empty_transaction_succeeds() {
 }
 
 #[test]
-fn operations_at_the_same_moment_overlap_unless_one_client_made_them() {
+fn operations_with_touching_times_count_as_concurrent_unless_one_client_made_them() {
     good(&[at(1, 0, 10).put("a", "1"), at(2, 10, 20).get_nothing("a")]);
     bad(&[at(1, 0, 10).put("a", "1"), at(1, 10, 20).get_nothing("a")]);
     bad(&[at(1, 5, 5).put("a", "1"), at(1, 5, 5).put("a", "2"), at(1, 5, 5).get("a", "1")]);
@@ -480,7 +480,7 @@ fn operations_at_the_same_moment_overlap_unless_one_client_made_them() {
 }
 
 #[test]
-fn equal_operations_with_the_same_end_are_tried_in_both_orders() {
+fn identical_operations_that_end_at_the_same_time_are_tried_in_both_orders() {
     let start = at(1, 0, 1).put("a", "1");
     let one = at(2, 2, 5).delete("a", true);
     let other = at(3, 3, 5).delete("a", true);
@@ -510,7 +510,7 @@ fn keys_are_checked_separately_unless_a_transaction_connects_them() {
 }
 
 #[test]
-fn a_search_that_exceeds_its_limit_fails_as_too_hard() {
+fn the_checker_returns_a_too_hard_error_when_its_search_exceeds_the_limit() {
     let history = [at(1, 0, 10).put("a", "1"), at(2, 0, 10).put("a", "2")];
     let Err(Violation::TooHard(report)) = check_within(&history, 1) else { panic!("not given up") };
     assert_eq!(report.configurations, 2);
@@ -561,7 +561,7 @@ fn the_checker_agrees_with_the_reference_checker_on_random_histories() {
 }
 
 #[test]
-fn a_single_wrong_reply_in_a_valid_history_is_found() {
+fn a_single_wrong_reply_in_an_otherwise_valid_history_is_detected() {
     for seed in 0..60 {
         let mut dice = Dice::new(seed);
         let mut history = Plan::any(300, &mut dice).play(&mut dice);

@@ -258,9 +258,9 @@ async fn lead_with_a_new_session_returns_when_the_first_session_is_closed() {
     fake.expire(first);
     assert!(timeout(TTL, lead.as_mut()).await.is_err());
     assert_eq!(fake.keys().len(), 1, "it leads again");
-    let (closed, led) = tokio::join!(session.clone().close(), timeout(TTL, lead));
-    closed.unwrap();
-    assert_eq!(led.expect("ends").unwrap_err().reason(), &Reason::SessionLost);
+    session.clone().close().await.unwrap();
+    assert_eq!(fake.keys().len(), 1, "no other candidate may lead before the work is dropped");
+    assert_eq!(timeout(TTL, lead).await.expect("ends").unwrap_err().reason(), &Reason::SessionLost);
     sleep(Duration::from_secs(1)).await;
     assert!(fake.keys().is_empty(), "and has withdrawn");
 }

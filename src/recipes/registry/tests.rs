@@ -231,12 +231,13 @@ async fn an_instance_is_registered_again_after_a_member_has_refused_its_key() {
     let session = session(&fake.remote_client()).await;
     let registration = register(&session, "a").await;
     fake.expire(session.lease_id());
-    // The new lease is granted, and the write of the key is refused.
+    // The new lease is granted. The key is written, but the answer is lost and the retry is refused.
     fake.next(Kind::Propose, Fault::Delay(Duration::ZERO));
+    fake.next(Kind::Propose, Fault::LoseAnswer);
     fake.next(Kind::Propose, Fault::RefuseEach(Reason::DiskFailed { detail: String::new() }));
     sleep(TTL * 3).await;
     assert!(registration.ended().is_none());
-    assert_eq!(fake.keys().len(), 1);
+    assert_eq!(fake.world().keys.values().next().unwrap().version, 2, "the key was never deleted");
 }
 
 #[tokio::test(start_paused = true)]

@@ -73,7 +73,7 @@ impl LoggedCondition {
         }
     }
 
-    /// Whether the condition has held for at least the minimum time `patience`, and has not ended since.
+    /// Whether a call of `holds` has seen the condition last for at least `patience`, and it has not ended since.
     pub(crate) fn has_lasted(&self) -> bool {
         self.has_lasted
     }

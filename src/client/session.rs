@@ -156,7 +156,7 @@ impl fmt::Debug for Session {
 
 impl Client {
     /// Opens a session whose lease has the time to live `ttl`. If this process is killed, paused or cut off, the group
-    /// deletes the keys of the session after that time. If the process exits normally, the keys are deleted at once.
+    /// deletes the keys of the session after that time. If `main` returns, the keys are deleted at once.
     ///
     /// The shortest `ttl` is five heartbeats, 1 s by default. A session with that `ttl` survives a crash, shutdown or
     /// transfer of the Raft leader. It is lost if the leader hangs or is cut off, or if this process is paused for over

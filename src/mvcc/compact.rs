@@ -56,7 +56,7 @@ impl Writer<'_> {
         Ok(Applied::Compacted { revision: current })
     }
 
-    /// Applies a `HistoryTick` command: records the newest revision, and compacts up to the oldest one still recorded.
+    /// Applies a `HistoryTick` command: records the revision, and compacts up to that of `HISTORY_TICKS` ticks ago.
     pub(super) fn history_tick(
         &mut self,
         deciding_term: u64,

@@ -63,7 +63,7 @@ impl Timing {
     }
 
     /// The minimum time to live of a session, a lease that its client keeps renewing. It is below `ttl_floor` because a
-    /// client treats its session as lost 100 ms before it expires. The 300 ms minimum leaves time to renew before that.
+    /// session tells its holder when it is lost. The holder gives it up 100 ms early; 300 ms leave time for a renewal.
     pub(crate) fn session_ttl_floor(self) -> Duration {
         (self.heartbeat * 5).max(Duration::from_millis(300))
     }

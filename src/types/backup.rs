@@ -23,7 +23,7 @@ pub struct BackupInfo {
     pub group_name: String,
     /// The id of that group.
     pub group: u128,
-    /// The revision of the group when the backup was taken.
+    /// The revision of the member's state that the backup contains.
     pub revision: Revision,
     /// The oldest revision whose history the backup contains; 0 if the history was never compacted.
     pub compact_revision: Revision,

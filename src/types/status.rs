@@ -122,7 +122,7 @@ pub struct Status {
     pub health: Option<Health>,
     /// The names and client addresses of the members that have set any, in the order of their ids. Members exchange
     /// these profiles when they start, and keep them only in memory. So a member that is down disappears from this list
-    /// once all the other members have restarted.
+    /// only after all the other members have been down at the same time.
     #[serde(default, deserialize_with = "form::later")]
     pub profiles: Vec<MemberProfile>,
 }

@@ -13,7 +13,7 @@
 //! | 1 request | caller | the method, a new id | Rpc: `timeout_ms: u32 ++ body`; between members: body |
 //! | 2 cancel | Rpc caller | 0, id of the request | none; the caller does not want the answer any more |
 //! | 3 response | callee | id of the request; between members its method too | `1 ++ body`, or `0 ++ error` |
-//! | 4 hello | members, once in each direction | 0, 0 | the ids of both members; the answer is a status |
+//! | 4 hello | members, once in each direction | 0, 0 | the ids of both members and the caller's timing; the answer is a status |
 //! | 5 goodbye | callee | 0, 0 | none; the callee still answers the requests that it has, and accepts no new ones |
 //!
 //! The checksum covers the first 16 bytes and the payload. This version always sends a checksum. Between members a

@@ -20,7 +20,7 @@ pub(crate) trait Handler: Send + Sync + 'static {
     /// Decides whether to accept a connection, given the caller's first handshake message.
     fn welcome(&self, preamble: &Preamble) -> Welcome;
 
-    /// Creates the service that handles the calls of one client connection. `from` is the member id that the caller has
+    /// Creates the service that handles the calls of one Rpc connection. `from` is the member id that the caller has
     /// sent, or 0 for a client. `is_member` tells whether the caller has proved that it may act as a member. The server
     /// sets `end` if it closes the connection to a silent or unreachable caller.
     ///
@@ -33,7 +33,7 @@ pub(crate) trait Handler: Send + Sync + 'static {
     fn hello(&self, kind: PeerKind, hello: &Hello) -> PreambleStatus;
 
     /// Handles one call of the member `from`. The calls of one connection are handled in order, one at a time. The
-    /// future of a call is dropped when its caller disconnects.
+    /// future of a call is dropped when its caller disconnects, unless the caller has sent a further request.
     fn peer_call(
         &self,
         kind: PeerKind,

@@ -22,7 +22,7 @@
 //! - If a request could not be sent, the call fails with [`Reason::Unreachable`], or with the reason for which the
 //!   callee refused the handshake. If the request was sent and not answered, the call fails with
 //!   [`Reason::ConnectionLost`] or [`Reason::DeadlinePassed`].
-//! - The callee handles one call of a connection at a time, and drops its handler when the caller disconnects.
+//! - The callee handles one call of a connection at a time, and drops its handler when it notices a disconnect.
 //!
 //! The order holds within one connection only. After a reconnect, the callee may receive the first call on the new
 //! connection before it has stopped handling the last call of the old connection.

@@ -256,7 +256,7 @@ fn copy(mirror: &Mirror<u64>) -> BTreeMap<String, u64> {
     mirror.snapshot().iter().map(|(key, value)| (key.clone(), **value)).collect()
 }
 
-/// Two mirrors in this process and a remote one follow 500 random changes, while history is compacted and a member
+/// Two mirrors in this process and a remote one follow many random changes, while history is compacted and a member
 /// restarts. Whenever a mirror reports a revision, its content is that of the revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn mirrors_match_the_store_after_many_changes() {

@@ -465,9 +465,9 @@ impl KeepAliveLoop {
     /// of each session that has not been renewed since the client `noticed` the close.
     fn shorten_deadlines(&self, was_open: Instant, noticed: Instant) {
         for kept in self.leases.values().filter(|kept| kept.renewed < noticed) {
-            // Count the new deadline from the last time at which the connection is known to have been open. That is
-            // `was_open`, or the last successful renewal if it was later: a session is bound to the connection of that
-            // renewal.
+            // Count the new deadline from the last time at which this session's connection was certainly open. A session
+            // is bound to the connection of its last successful renewal, which was open at that moment. So use the time
+            // of that renewal, or `was_open` if that is later.
             let open = kept.renewed.max(was_open);
             kept.session.renew_again(noticed, open + PING_EVERY + RENEW_WITHIN);
         }

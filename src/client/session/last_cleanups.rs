@@ -5,7 +5,7 @@
 //! its locks until the leases expire. Once the runtime is gone, the destructors therefore send the cleanups themselves,
 //! and wait for the answer. They wait for at most [`WAIT_MAX`] in total for each client.
 //!
-//! Invariant: a lock is released only once the application has dropped it. The runtime drops its tasks in any order,
+//! Invariant: only what the application has dropped is released. The runtime drops its tasks in any order,
 //! and a task that holds a lock may still have to run destructors that need the lock before it drops the lock guard.
 
 use super::cleanup::{CLEANUPS_PER_CALL, Cleanup};

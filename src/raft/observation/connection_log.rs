@@ -37,7 +37,7 @@ impl ConnectionLog {
         Self { own, tolerance: timing.election_max(), members: Arc::default(), meters }
     }
 
-    /// The members that count as unreachable: the calls to them have been failing for at least an election timeout,
+    /// The members that count as unreachable: two calls to them have failed at least an election timeout apart,
     /// with no success in between.
     pub(crate) fn unreachable(&self) -> Vec<u64> {
         let members = self.members.lock().ignore_poison();

@@ -137,7 +137,7 @@ async fn a_repair_raises_the_vote_to_the_term_of_the_fetched_state_and_never_low
 }
 
 #[test]
-fn the_untrusted_marker_round_trips_and_a_damaged_marker_means_that_the_state_differs() {
+fn the_marker_of_an_untrusted_state_round_trips_and_if_damaged_is_read_as_diverged() {
     let peer = |id: u64| (id, Peer { address: format!("a:{id}"), incarnation: id });
     let voters = vec![BTreeSet::from([1, 2])];
     let members = Membership::new(voters, BTreeMap::from([1, 2].map(peer))).unwrap();

@@ -28,6 +28,10 @@ impl Client {
     /// the client continues with another member, at the address that the member advertises. If this process cannot
     /// reach the advertised addresses, pass an endpoint for each member, or the address of a load balancer.
     ///
+    /// While the client writes very often, it sends small writes directly to the leader, to save a hop. It does so only
+    /// if its endpoint is an address that a member advertises, if it can reach the leader's, and if the timeout of the
+    /// write is above 6 s. See also [`ClientBuilder::only_endpoints`].
+    ///
     /// Must be called within a tokio runtime that has timers and I/O enabled. The background tasks of the client run
     /// there.
     ///
@@ -117,9 +121,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Makes the client use only the given endpoints, and never the addresses that the members advertise. With a
-    /// single endpoint, every request then goes to that member. This is useful for a tool that asks each member for its
-    /// status.
+    /// Makes the client use only the given endpoints, and never the addresses that the members advertise: neither after
+    /// a failure, nor to send frequent writes directly to the leader. With a single endpoint, every request then goes
+    /// to that member. This is useful for a tool that asks each member for its status.
     ///
     /// ```no_run
     /// # async fn f() -> quorate::Result<()> {

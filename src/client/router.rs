@@ -8,7 +8,8 @@
 //! ```
 //!
 //! It does not matter which member leads, because every member forwards writes. So all requests go to the same
-//! endpoint. The client starts with the endpoint that answered first during `connect`, probably the nearest.
+//! endpoint. The client starts with the endpoint that answered first during `connect`, probably the nearest. Only
+//! a client that writes often sends its small writes elsewhere: to the leader ([`direct_writes`]).
 //!
 //! A member that is cut off from the others still answers, but it can neither carry out writes nor learn of changes. So
 //! a background task regularly checks whether the current endpoint *has a quorum*: whether it can serve a linearizable
@@ -24,11 +25,13 @@
 //! - Endpoints that the application has configured are never removed, even if the list of members does not contain
 //!   their addresses: a configured host name may still resolve to a member.
 
+mod direct_writes;
 mod endpoints;
 mod failures;
 
 pub(super) use self::failures::describe_failures;
 
+use self::direct_writes::{DirectWrites, Route};
 use self::endpoints::{Endpoints, KnownEndpoint, Leaderless};
 use self::failures::{is_endpoint_failure, may_need_more_time};
 use super::backoff::{jitter, random};
@@ -38,7 +41,7 @@ use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::types::{Consistency, Status, TxnOp};
 use crate::wire::{
-    Endpoint as WireEndpoint, RenewalConnections, RpcClient, Security, propose_blocking,
+    Endpoint as WireEndpoint, RenewalConnections, RpcClient, Security, Service, propose_blocking,
 };
 use futures::future::{ready, select_ok};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -85,7 +88,8 @@ struct Inner {
     /// at the old endpoint.
     watch_endpoint: watch::Sender<String>,
     failed: Arc<Notify>,
-    /// The tasks that run [`refresh`] and [`notice_proxy`].
+    direct_writes: Arc<DirectWrites>,
+    /// The tasks that run [`refresh`], [`find_routes`] and [`notice_proxy`].
     task: Mutex<JoinSet<()>>,
 }
 
@@ -118,6 +122,7 @@ impl Router {
             }),
             watch_endpoint,
             failed: Arc::default(),
+            direct_writes: Arc::default(),
             task: Mutex::default(),
         }));
         router.0.update_members(status, true);
@@ -127,6 +132,10 @@ impl Router {
         }
         let refresh = refresh(Arc::downgrade(&router.0), Arc::clone(&router.0.failed));
         router.0.task.lock().ignore_poison().spawn_on(refresh, runtime);
+        if uses_members {
+            let routes = find_routes(Arc::downgrade(&router.0), router.0.direct_writes.clone());
+            router.0.task.lock().ignore_poison().spawn_on(routes, runtime);
+        }
         if uses_members
             && !router.0.configured.iter().any(|address| router.0.is_advertised(address))
         {
@@ -159,9 +168,15 @@ impl Router {
             matches!(call.request, Request::KeepAlive { .. } | Request::RenewSessions(_));
         let is_long = call.timeout >= FAIR_TIMEOUT || is_renewal;
         let is_watch = matches!(call.request, Request::Watch(_));
-        let (address, answer) = match is_watch {
-            true => self.watch_changes(call).await.ok_or(Reason::ConnectionLost)?,
-            false => {
+        let (address, answer) = match self.0.route_for(&call) {
+            Some(route) => {
+                let sent = self.0.direct_writes.send(route, call, is_endpoint_failure).await;
+                // Later serializable reads require the revision of these writes, and should still be batched.
+                sent.1.iter().for_each(|response| self.0.current().1.observe(response));
+                sent
+            }
+            None if is_watch => self.watch_changes(call).await.ok_or(Reason::ConnectionLost)?,
+            None => {
                 let (address, stub) = self.0.current();
                 let mut dropped = DroppedCall(Some(Arc::clone(&self.0.failed)));
                 let answer = match is_renewal {
@@ -271,6 +286,17 @@ impl Inner {
         let endpoints = self.endpoints();
         let current = &endpoints.all[endpoints.current];
         (current.address.clone(), current.stub.clone())
+    }
+
+    /// Returns a route if the call should go directly to the leader. A client whose endpoint is not an advertised
+    /// address gets none: the endpoint may be a proxy or an encrypting tunnel, which writes must not bypass.
+    fn route_for(&self, call: &Call) -> Option<Arc<Route>> {
+        let is_at_member = || {
+            let Endpoints { all, current, members, .. } = &*self.endpoints();
+            members.iter().any(|(_, address)| *address == all[*current].address)
+        };
+        let may_be_direct = self.uses_members && call.request.is_write() && is_at_member();
+        may_be_direct.then(|| self.direct_writes.choose(call))?
     }
 
     /// Records the failure of an endpoint. If it is the current one, the router switches to another endpoint.
@@ -506,6 +532,19 @@ async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
             inner.switch(&address, &other, &error);
         }
     }
+}
+
+/// Runs the background task of [`DirectWrites`], without keeping the router alive.
+async fn find_routes(router: Weak<Inner>, writes: Arc<DirectWrites>) {
+    let service = |stub: RpcClient| {
+        Service::new(tower::service_fn(move |call| {
+            let stub = stub.clone();
+            async move { stub.call(call).await }
+        }))
+    };
+    let endpoint = || Some(service(router.upgrade()?.current().1));
+    let connect = |address: &str| Some(service(router.upgrade()?.endpoint(address).stub));
+    writes.run(endpoint, connect).await;
 }
 
 /// Detects whether the client can reach the group only through a proxy. Tries the members' advertised addresses until a

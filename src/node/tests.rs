@@ -1,5 +1,6 @@
 //! Tests of a whole node: failing disks, shutdowns, compaction, and changes of the members.
 
+mod direct_writes;
 mod free_space;
 mod group;
 mod integrity;

@@ -109,7 +109,13 @@ impl RpcClient {
             Some(kind) => batches.call(sender, kind, call, cancelled).await,
             None => Box::pin(sender.send_until(&call, cancelled)).await,
         };
-        answer.inspect(|response| batches.observe(response))
+        answer.inspect(|response| self.observe(response))
+    }
+
+    /// Records that the server has, or is about to have, the revision of `response`. Reads that need at most this
+    /// revision may then be batched.
+    pub(crate) fn observe(&self, response: &Response) {
+        self.0.batches.observe(response);
     }
 
     /// Ends all pending watch calls, and closes `follows`, the connection that carries them. The member then frees its

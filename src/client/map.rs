@@ -251,22 +251,17 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
                     put.timeout(left()).await.map_err(of_all)?.is_some()
                 }
                 (Some(kv), Some(new)) => {
-                    let mut put = self.client.update_if(
-                        &key,
-                        kv.mod_revision,
-                        self.codec.encode_readable(new)?,
-                    );
+                    let value = self.codec.encode_readable(new)?;
+                    let mut put = self.client.update_if(&key, kv.mod_revision, value);
                     if let Some(lease) = kv.lease {
                         put = put.lease(lease);
                     }
                     put.timeout(left()).await.map_err(of_all)?.is_some()
                 }
-                (Some(kv), None) => self
-                    .client
-                    .delete_if(&key, kv.mod_revision)
-                    .timeout(left())
-                    .await
-                    .map_err(of_all)?,
+                (Some(kv), None) => {
+                    let delete = self.client.delete_if(&key, kv.mod_revision);
+                    delete.timeout(left()).await.map_err(of_all)?
+                }
             };
             if written {
                 return Ok(new);

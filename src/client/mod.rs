@@ -45,6 +45,8 @@ pub(crate) mod backoff;
 #[cfg(test)]
 #[path = "../testing/fake_group/mod.rs"]
 pub(crate) mod fake;
+#[cfg(test)]
+pub(crate) mod fixtures;
 mod lease;
 mod map;
 mod members;

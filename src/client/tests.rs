@@ -1,11 +1,19 @@
 //! Tests of client requests: what they send, what they return, and whether a failed write may have been applied.
 
 use crate::client::fake::{Fake, Fault, Kind};
+use crate::client::fixtures::group_with_client;
 use crate::client::{Client, RangeRead};
 use crate::error::{ErrorKind, Reason};
 use crate::types::{Compare, Consistency, KeyRange, Op, OpResult, Revision, SortBy, limits};
 use futures::{StreamExt, TryStreamExt};
 use std::time::Duration;
+
+/// A new group, and a client that has its client id because it has written `value` to the key `k`.
+async fn registered_client(value: &'static str) -> (Fake, Client) {
+    let (fake, client) = group_with_client();
+    client.put("k", value).await.unwrap();
+    (fake, client)
+}
 
 #[tokio::test(start_paused = true)]
 async fn a_write_returns_its_revision_and_optionally_the_previous_entry() {
@@ -35,8 +43,7 @@ async fn a_conditional_write_tells_whether_its_condition_held() {
 
 #[tokio::test(start_paused = true)]
 async fn a_read_only_transaction_does_not_enter_the_log() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     fake.put("a", "1");
     let read = client.txn().when(Compare::exists("a")).then(Op::get("a")).await.unwrap();
     assert!(matches!(&read.results[..], [OpResult::Get(Some(_))]));
@@ -47,8 +54,7 @@ async fn a_read_only_transaction_does_not_enter_the_log() {
 
 #[tokio::test(start_paused = true)]
 async fn the_client_refuses_an_invalid_request_without_sending_it() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let error = client.put("", "v").await.unwrap_err();
     assert_eq!(error.reason(), &Reason::EmptyKey);
     let error = client.put("k", "v").ignore_value().await.unwrap_err();
@@ -59,8 +65,7 @@ async fn the_client_refuses_an_invalid_request_without_sending_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_timeout_error_reports_an_unknown_outcome_for_a_write_but_not_for_a_read() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     (0..10).for_each(|_| fake.next(Kind::Propose, Fault::Hang));
     fake.next(Kind::Query, Fault::Hang);
     let began = tokio::time::Instant::now();
@@ -76,8 +81,7 @@ async fn a_timeout_error_reports_an_unknown_outcome_for_a_write_but_not_for_a_re
 
 #[tokio::test(start_paused = true)]
 async fn a_write_whose_answer_is_lost_is_retried_and_applied_once() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     (0..3).for_each(|_| fake.next(Kind::Propose, Fault::LoseAnswer));
     let written = client.put("k", "v").await.unwrap();
     assert_eq!(fake.count(Kind::Propose), 4);
@@ -95,9 +99,7 @@ async fn a_write_whose_answer_is_lost_is_retried_and_applied_once() {
 /// that write fails with an unknown outcome. Other writes get a new client id and succeed.
 #[tokio::test(start_paused = true)]
 async fn a_client_registers_again_after_the_group_has_dropped_its_id() {
-    let fake = Fake::new();
-    let client = fake.client();
-    client.put("k", "1").await.unwrap();
+    let (fake, client) = registered_client("1").await;
     fake.world().forgotten = 1;
     client.put("k", "2").await.unwrap();
     assert_eq!(fake.count(Kind::Register), 2);
@@ -123,9 +125,7 @@ async fn a_client_registers_again_after_the_group_has_dropped_its_id() {
 /// The write that was not polled is still applied only once.
 #[tokio::test(start_paused = true)]
 async fn a_write_that_is_no_longer_polled_blocks_later_writes_for_only_two_seconds() {
-    let fake = Fake::new();
-    let client = fake.client();
-    client.put("k", "0").await.unwrap();
+    let (fake, client) = registered_client("0").await;
     fake.next(Kind::Propose, Fault::Hang);
     let mut begun = Box::pin(client.put("begun", "v").into_future());
     assert!(futures::poll!(&mut begun).is_pending());
@@ -142,9 +142,7 @@ async fn a_write_that_is_no_longer_polled_blocks_later_writes_for_only_two_secon
 /// After a write's deadline the client lets the group drop the stored result, so a retry could be applied twice.
 #[tokio::test(start_paused = true)]
 async fn a_write_is_not_sent_again_after_its_deadline() {
-    let fake = Fake::new();
-    let client = fake.client();
-    client.put("k", "0").await.unwrap();
+    let (fake, client) = registered_client("0").await;
     fake.next(Kind::Propose, Fault::Hang);
     let mut begun = Box::pin(client.put("begun", "v").into_future());
     assert!(futures::poll!(&mut begun).is_pending());
@@ -161,8 +159,7 @@ async fn a_write_is_not_sent_again_after_its_deadline() {
 /// lost.
 #[tokio::test(start_paused = true)]
 async fn a_client_that_gets_no_client_id_does_not_retry_a_write_whose_answer_is_lost() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let refused = || Fault::Refuse(Reason::TooManyClients { limit: 1 });
     fake.next(Kind::Register, refused());
     let began = tokio::time::Instant::now();
@@ -180,9 +177,7 @@ async fn a_client_that_gets_no_client_id_does_not_retry_a_write_whose_answer_is_
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_writes_share_one_new_registration_after_the_group_drops_the_client_id() {
-    let fake = Fake::new();
-    let client = fake.client();
-    client.put("k", "0").await.unwrap();
+    let (fake, client) = registered_client("0").await;
     fake.world().forgotten = 1;
     let writes = (0..limits::OUTSTANDING_MAX + 10).map(|_| client.put("k", "v").into_future());
     futures::future::try_join_all(writes).await.unwrap();
@@ -193,8 +188,7 @@ async fn concurrent_writes_share_one_new_registration_after_the_group_drops_the_
 /// excess writes must wait instead of getting a new id: the group would keep the answers of each old id for an hour.
 #[tokio::test(start_paused = true)]
 async fn many_concurrent_writes_use_one_client_id() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let write = async |_| {
         fake.next(Kind::Propose, Fault::DelayAnswer(Duration::from_millis(1500)));
         client.put("k", "v").timeout(Duration::from_secs(60)).await
@@ -207,9 +201,8 @@ async fn many_concurrent_writes_use_one_client_id() {
 /// in a loop must not take each free number ahead of the writes that are waiting.
 #[tokio::test(start_paused = true)]
 async fn waiting_writes_get_free_sequence_numbers_before_new_writes() {
-    let (fake, second) = (Fake::new(), Duration::from_secs(1));
-    let client = fake.client();
-    client.put("k", "v").await.unwrap();
+    let (fake, client) = registered_client("v").await;
+    let second = Duration::from_secs(1);
     let began = tokio::time::Instant::now();
     let write = async |_| {
         let mut first = None;
@@ -240,9 +233,7 @@ fn the_first_write_of_a_client_whose_runtime_has_ended_fails_instead_of_hanging(
 /// conclude that the write has failed, because the first attempt may have been applied.
 #[tokio::test(start_paused = true)]
 async fn a_write_with_unknown_outcome_is_retried_until_its_deadline() {
-    let fake = Fake::new();
-    let client = fake.client();
-    client.put("k", "1").await.unwrap();
+    let (fake, client) = registered_client("1").await;
     fake.next(Kind::Propose, Fault::LoseAnswer);
     fake.next(Kind::Propose, Fault::Refuse(Reason::NoLeader));
     fake.next(Kind::Propose, Fault::Refuse(Reason::TooManyRequests));
@@ -266,8 +257,7 @@ async fn a_write_with_unknown_outcome_is_retried_until_its_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_with_a_longer_timeout_times_out_after_one_minute() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     fake.next(Kind::Query, Fault::Hang);
     let error = client.get("k").timeout(Duration::MAX).await.unwrap_err();
     assert_eq!(error.reason(), &Reason::DeadlinePassed { waited: Duration::from_secs(60) });
@@ -275,8 +265,7 @@ async fn a_request_with_a_longer_timeout_times_out_after_one_minute() {
 
 #[tokio::test(start_paused = true)]
 async fn a_range_stream_reads_all_pages_at_the_revision_of_its_first_page() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     for index in 0..7 {
         fake.put(&format!("k{index}"), "old");
     }
@@ -293,8 +282,7 @@ async fn a_range_stream_reads_all_pages_at_the_revision_of_its_first_page() {
 
 #[tokio::test(start_paused = true)]
 async fn a_range_stream_supports_descending_order_limits_and_sorting() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     for (key, value) in [("a", "3"), ("b", "1"), ("c", "2"), ("d", "1"), ("e", "5")] {
         fake.put(key, value);
     }
@@ -316,8 +304,7 @@ async fn a_range_stream_supports_descending_order_limits_and_sorting() {
 
 #[tokio::test(start_paused = true)]
 async fn a_serializable_read_is_not_older_than_what_the_client_has_seen() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let written = client.put("k", "v").await.unwrap();
     let read = client.get("k").consistency(Consistency::Serializable).await.unwrap();
     assert_eq!(read.unwrap().mod_revision, written);
@@ -327,8 +314,7 @@ async fn a_serializable_read_is_not_older_than_what_the_client_has_seen() {
 /// A streamed range is sorted by the client, and a single page by the member. Both must break ties in the same way.
 #[tokio::test(start_paused = true)]
 async fn a_sorted_range_has_the_same_order_whether_streamed_or_read_as_one_page() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     fake.commit(vec![Op::put("a", "1"), Op::put("b", "1"), Op::put("c", "0")]);
     for by in [SortBy::Value, SortBy::Version, SortBy::CreateRevision, SortBy::ModRevision] {
         let down = || client.range(..).sort(by).descending().limit(2);
@@ -341,8 +327,7 @@ async fn a_sorted_range_has_the_same_order_whether_streamed_or_read_as_one_page(
 /// The test compacts the revision of the first page before the second page is read.
 #[tokio::test(start_paused = true)]
 async fn read_all_starts_again_if_its_revision_is_compacted_between_two_pages() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     for n in 0..4 {
         fake.put(&format!("k{n}"), "v");
     }
@@ -385,8 +370,7 @@ async fn a_timeout_of_duration_max_causes_no_panic() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_can_grant_renew_inspect_and_revoke_a_lease_without_a_session() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let ttl = Duration::from_secs(30);
     let lease = client.lease_grant(ttl).await.unwrap();
     client.put("k", "v").lease(lease.id).await.unwrap();
@@ -404,8 +388,7 @@ async fn a_client_can_grant_renew_inspect_and_revoke_a_lease_without_a_session()
 
 #[tokio::test(start_paused = true)]
 async fn a_map_stores_json_and_concurrent_updates_are_not_lost() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let map = client.map::<u64>("n/");
     map.put("a", &1).await.unwrap();
     fake.put("n/a", "41");
@@ -466,9 +449,7 @@ async fn requests_beyond_the_concurrency_limit_wait() {
 /// The retry budget limits retries to a fraction of the requests, so that clients do not flood an unavailable group.
 #[tokio::test(start_paused = true)]
 async fn a_retry_budget_limits_the_retries_of_writes_during_an_outage() {
-    let fake = Fake::new();
-    let client = fake.client();
-    client.put("k", "v").await.unwrap();
+    let (fake, client) = registered_client("v").await;
     fake.outage(Some(Reason::NoLeader));
     let before = fake.count(Kind::Propose);
     let puts = (0..200).map(|n| client.put(format!("n/{n}"), "v").into_future());

@@ -393,18 +393,12 @@ request!(DeleteIf -> bool);
 
 impl DeleteIf<'_> {
     async fn send(self) -> Result<bool> {
-        let txn = TxnOp {
-            // A missing key has the mod revision 0. Without `exists`, `delete_if` with revision 0 would report that it
-            // has deleted a missing key.
-            when: vec![
-                Compare::exists(&self.key),
-                Compare::mod_revision(&self.key).equals(self.revision),
-            ],
-            then: vec![Op::delete(&self.key)],
-            otherwise: Vec::new(),
-        };
-        let outcome = self.client.sender().txn(txn, Freshness::default(), self.timeout).await?;
-        Ok(outcome.succeeded)
+        let Self { client, key, revision, timeout } = self;
+        // A missing key has the mod revision 0. Without `exists`, `delete_if` with revision 0 would report that it
+        // has deleted a missing key.
+        let txn = Txn { timeout, ..client.txn() }.when(Compare::exists(&key));
+        let txn = txn.when(Compare::mod_revision(&key).equals(revision)).then(Op::delete(&key));
+        Ok(txn.send().await?.succeeded)
     }
 }
 

@@ -93,18 +93,14 @@ impl<T> ChangeStream<T> {
 mod tests {
     use crate::client::fake::Fake;
     use crate::types::Op;
-    use futures::StreamExt;
+    use futures::{Stream, StreamExt};
     use std::time::Duration;
     use tower::discover::{Change, Discover};
 
+    type Item = Result<Change<String, std::sync::Arc<u64>>, std::convert::Infallible>;
+
     /// Returns the next change as `+key=value` or `-key`.
-    async fn next(
-        changes: &mut (
-                 impl StreamExt<
-            Item = Result<Change<String, std::sync::Arc<u64>>, std::convert::Infallible>,
-        > + Unpin
-             ),
-    ) -> String {
+    async fn next(changes: &mut (impl Stream<Item = Item> + Unpin)) -> String {
         match changes.next().await {
             Some(Ok(Change::Insert(key, value))) => format!("+{key}={value}"),
             Some(Ok(Change::Remove(key))) => format!("-{key}"),

@@ -411,9 +411,7 @@ mod tests {
         assert_eq!(escape("billing/nightly run"), "billing%2Fnightly%20run");
         let (outer, inner) = (WaitQueue::new("lock", "a"), WaitQueue::new("lock", "a/b"));
         assert!(!outer.keys().overlaps(&inner.keys()));
-        assert!(
-            !WaitQueue::new("lock", "a").keys().overlaps(&WaitQueue::new("lock", "a%2Fb").keys())
-        );
+        assert!(!outer.keys().overlaps(&WaitQueue::new("lock", "a%2Fb").keys()));
     }
 
     proptest! {

@@ -4,6 +4,7 @@
 
 use crate::client::Session;
 use crate::client::fake::{Fake, Fault, Kind};
+use crate::client::fixtures::{TTL, group_with_client, group_with_sessions, open};
 use crate::error::{ErrorKind, Reason};
 use crate::types::limits;
 use futures::future::join_all;
@@ -11,17 +12,16 @@ use std::future::IntoFuture;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-const TTL: Duration = Duration::from_secs(9);
-
-async fn open(fake: &Fake) -> Session {
-    fake.client().session(TTL).await.unwrap()
+/// A new group, and a session whose lease has the key `k`.
+async fn session_with_key() -> (Fake, Session) {
+    let (fake, [session]) = group_with_sessions().await;
+    session.client().put("k", "v").lease(session.lease_id()).await.unwrap();
+    (fake, session)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_session_stays_alive_while_it_is_renewed() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
-    session.client().put("k", "v").lease(session.lease_id()).await.unwrap();
+    let (fake, session) = session_with_key().await;
     sleep(TTL * 20).await;
     assert!(session.is_alive());
     assert_eq!(fake.keys(), ["k"]);
@@ -33,8 +33,7 @@ async fn a_session_stays_alive_while_it_is_renewed() {
 #[tokio::test(start_paused = true)]
 async fn in_an_outage_a_session_counts_as_lost_before_the_group_can_expire_its_lease() {
     for last_answer_takes in [0, 500, 1500].map(Duration::from_millis) {
-        let fake = Fake::new();
-        let session = open(&fake).await;
+        let (fake, [session]) = group_with_sessions().await;
         fake.next(Kind::KeepAlive, Fault::DelayAnswer(last_answer_takes));
         sleep(TTL / 3 + last_answer_takes + Duration::from_millis(1)).await;
         let sent = Instant::now() - last_answer_takes - Duration::from_millis(1);
@@ -53,8 +52,7 @@ async fn in_an_outage_a_session_counts_as_lost_before_the_group_can_expire_its_l
 /// The test advances the clock past the session's deadline without letting the task that renews leases run.
 #[tokio::test(start_paused = true)]
 async fn a_session_is_lost_if_it_is_not_renewed_in_time() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
+    let (fake, [session]) = group_with_sessions().await;
     tokio::time::advance(TTL).await;
     assert!(!session.is_alive(), "without any task having run");
     session.lost().await;
@@ -65,8 +63,7 @@ async fn a_session_is_lost_if_it_is_not_renewed_in_time() {
 
 #[tokio::test(start_paused = true)]
 async fn a_session_is_lost_when_a_renewal_finds_no_lease() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
+    let (fake, [session]) = group_with_sessions().await;
     fake.expire(session.lease_id());
     let began = Instant::now();
     session.lost().await;
@@ -75,8 +72,7 @@ async fn a_session_is_lost_when_a_renewal_finds_no_lease() {
 
 #[tokio::test(start_paused = true)]
 async fn a_session_survives_five_failed_renewals_in_a_row() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
+    let (fake, [session]) = group_with_sessions().await;
     for _ in 0..3 {
         fake.next(Kind::KeepAlive, Fault::Refuse(Reason::NoLeader));
     }
@@ -88,8 +84,7 @@ async fn a_session_survives_five_failed_renewals_in_a_row() {
 
 #[tokio::test(start_paused = true)]
 async fn the_renewals_of_a_thousand_sessions_are_batched_into_few_calls() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let sessions = join_all((0..1000).map(async |index: u64| {
         // Open the sessions at different times within a quarter of a second.
         sleep(Duration::from_micros(index * 250)).await;
@@ -108,8 +103,7 @@ async fn the_renewals_of_a_thousand_sessions_are_batched_into_few_calls() {
 
 #[tokio::test(start_paused = true)]
 async fn session_run_returns_the_output_of_its_future_or_fails_when_the_session_is_lost() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
+    let (fake, [session]) = group_with_sessions().await;
     assert_eq!(session.run(async { 42 }).await.unwrap(), 42);
     fake.down();
     let began = Instant::now();
@@ -121,8 +115,7 @@ async fn session_run_returns_the_output_of_its_future_or_fails_when_the_session_
 
 #[tokio::test(start_paused = true)]
 async fn session_run_fails_if_its_future_blocks_the_thread_past_the_session_deadline() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
+    let (_fake, [session]) = group_with_sessions().await;
     let in_time = TTL - TTL / 10 - Duration::from_millis(1);
     session.run(async { Fake::block_thread(in_time) }).await.unwrap();
     let error = session.run(async { Fake::block_thread(Duration::from_millis(1)) }).await;
@@ -132,10 +125,8 @@ async fn session_run_fails_if_its_future_blocks_the_thread_past_the_session_dead
 
 #[tokio::test(start_paused = true)]
 async fn closing_a_session_revokes_its_lease_and_ends_all_clones() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
+    let (fake, session) = session_with_key().await;
     let clone = session.clone();
-    session.client().put("k", "v").lease(session.lease_id()).await.unwrap();
     session.close().await.unwrap();
     assert!(fake.keys().is_empty());
     assert!(!clone.is_alive());
@@ -148,11 +139,9 @@ async fn closing_a_session_revokes_its_lease_and_ends_all_clones() {
 
 #[tokio::test(start_paused = true)]
 async fn a_session_dropped_during_an_outage_is_revoked_when_the_outage_ends() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let session = client.session(TTL).await.unwrap();
+    let (fake, session) = session_with_key().await;
+    let client = session.client().clone();
     let clone = session.clone();
-    client.put("k", "v").lease(session.lease_id()).await.unwrap();
     drop(session);
     fake.settle().await;
     assert_eq!(fake.keys(), ["k"], "a clone is left");
@@ -173,9 +162,7 @@ async fn a_session_dropped_during_an_outage_is_revoked_when_the_outage_ends() {
 /// So only the revocation can delete the key.
 #[tokio::test(start_paused = true)]
 async fn a_dropped_session_is_revoked_after_an_outage_longer_than_its_ttl() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
-    session.client().put("k", "v").lease(session.lease_id()).await.unwrap();
+    let (fake, session) = session_with_key().await;
     fake.down();
     drop(session);
     sleep(TTL * 2).await;
@@ -187,8 +174,7 @@ async fn a_dropped_session_is_revoked_after_an_outage_longer_than_its_ttl() {
 
 #[tokio::test(start_paused = true)]
 async fn the_task_that_revokes_a_dropped_session_ends_if_the_group_stays_unavailable() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
+    let (fake, [session]) = group_with_sessions().await;
     fake.down();
     drop(session);
     sleep(limits::CALL_TIMEOUT_MAX * 2).await;
@@ -197,8 +183,7 @@ async fn the_task_that_revokes_a_dropped_session_ends_if_the_group_stays_unavail
 
 #[tokio::test(start_paused = true)]
 async fn sessions_are_lost_when_the_node_is_shut_down() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
+    let (fake, [session]) = group_with_sessions().await;
     fake.outage(Some(Reason::Closed));
     let began = Instant::now();
     session.lost().await;
@@ -211,9 +196,7 @@ async fn sessions_are_lost_when_the_node_is_shut_down() {
 /// The first revocation fails with `Closed`. The client must retry, because another member can still revoke the lease.
 #[tokio::test(start_paused = true)]
 async fn a_background_revocation_is_retried_if_its_member_has_shut_down() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
-    session.client().put("k", "v").lease(session.lease_id()).await.unwrap();
+    let (fake, session) = session_with_key().await;
     fake.next(Kind::Propose, Fault::RefuseEach(Reason::Closed));
     drop(session);
     sleep(Duration::from_secs(1)).await;
@@ -225,7 +208,7 @@ async fn a_background_revocation_is_retried_if_its_member_has_shut_down() {
 async fn a_session_is_renewed_in_time_even_if_its_grant_was_slow() {
     let fake = Fake::new();
     fake.next(Kind::Propose, Fault::DelayAnswer(TTL * 2 / 3));
-    let session = open(&fake).await;
+    let session = open(&fake.client()).await;
     sleep(TTL * 2).await;
     assert!(session.is_alive());
 }
@@ -238,10 +221,8 @@ async fn a_failed_close_revokes_the_lease_in_the_background_even_if_a_clone_rema
     for (has_clone, fault) in
         [false, true].into_iter().flat_map(|it| faults().map(|fault| (it, fault)))
     {
-        let fake = Fake::new();
-        let session = open(&fake).await;
+        let (fake, session) = session_with_key().await;
         let _clone = has_clone.then(|| session.clone());
-        session.client().put("k", "v").lease(session.lease_id()).await.unwrap();
         fake.next(Kind::Propose, fault);
         let _ = timeout(Duration::from_secs(1), session.close()).await;
         sleep(Duration::from_secs(1)).await;
@@ -264,8 +245,7 @@ async fn opening_a_session_retries_a_lease_grant_that_takes_longer_than_the_ttl(
 /// The answer to each renewal comes after the next renewal was sent, but before the session's deadline.
 #[tokio::test(start_paused = true)]
 async fn a_session_survives_renewals_that_take_most_of_the_time_until_its_deadline() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
+    let (fake, [session]) = group_with_sessions().await;
     (0..20).for_each(|_| fake.next(Kind::KeepAlive, Fault::DelayAnswer(TTL * 2 / 5)));
     sleep(TTL * 3).await;
     assert!(session.is_alive());
@@ -274,8 +254,7 @@ async fn a_session_survives_renewals_that_take_most_of_the_time_until_its_deadli
 /// The destructor of a lock guard deletes its key with `delete_in_background`, so many such calls can come at once.
 #[tokio::test(start_paused = true)]
 async fn background_deletions_are_batched_and_stop_when_the_session_is_lost() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
+    let (fake, [session]) = group_with_sessions().await;
     let mut created = Vec::new();
     for index in 0..100 {
         created.push(session.client().put(format!("k{index}"), "v").await.unwrap());
@@ -304,8 +283,7 @@ async fn background_deletions_are_batched_and_stop_when_the_session_is_lost() {
 /// The test calls `delete_in_background` while the write that creates the key is still in flight.
 #[tokio::test(start_paused = true)]
 async fn a_background_deletion_also_deletes_a_key_whose_write_arrives_late() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
+    let (fake, [session]) = group_with_sessions().await;
     session.delete_in_background("late", None);
     // Wait for the maximum timeout of a call, so that the write arrives as late as it can.
     sleep(limits::CALL_TIMEOUT_MAX).await;
@@ -326,8 +304,7 @@ async fn a_background_deletion_also_deletes_a_key_whose_write_arrives_late() {
 fn waiting_requests_fail_when_the_runtime_ends() {
     let build = || tokio::runtime::Builder::new_multi_thread().enable_time().build().unwrap();
     let (one, other) = (build(), build());
-    let fake = Fake::new();
-    let session = one.block_on(open(&fake));
+    let (fake, [session]) = one.block_on(group_with_sessions());
     let (lost, client) = (session.clone(), session.client().clone());
     fake.next(Kind::Propose, Fault::Hang);
     let lost = other.spawn(async move { lost.lost().await });
@@ -350,7 +327,7 @@ fn waiting_requests_fail_when_the_runtime_ends() {
 fn a_session_is_lost_when_the_runtime_of_its_client_ends() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let (one, other) = (runtime(), runtime());
-    let session = one.block_on(async { open(&Fake::new()).await });
+    let (_fake, [session]) = one.block_on(group_with_sessions());
     let waiting = session.clone();
     let mut lost = Box::pin(async move { waiting.lost().await });
     let moment = Duration::from_millis(1);
@@ -363,10 +340,8 @@ fn a_session_is_lost_when_the_runtime_of_its_client_ends() {
 /// A process calls `clear_up` before it exits, so the group must have released the keys when the call returns.
 #[tokio::test(start_paused = true)]
 async fn the_clear_up_method_waits_until_the_lease_of_a_dropped_session_is_revoked() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
+    let (fake, session) = session_with_key().await;
     let client = session.client().clone();
-    client.put("k", "v").lease(session.lease_id()).await.unwrap();
     drop(session);
     client.clear_up().await.unwrap();
     assert!(fake.keys().is_empty());
@@ -423,8 +398,7 @@ fn after_the_runtime_of_a_client_has_ended_every_error_names_that_cause() {
 
 #[tokio::test(start_paused = true)]
 async fn a_reopened_session_ends_when_it_is_dropped_or_the_original_session_is_closed() {
-    let fake = Fake::new();
-    let session = open(&fake).await;
+    let (fake, [session]) = group_with_sessions().await;
     session.revoke_after(Duration::MAX);
     assert!(!session.is_alive() && !session.is_closed());
     let lasting = session.reopen().await.unwrap();

@@ -12,6 +12,7 @@ mod sharing;
 use super::buffer::{QueuedChanges, WatchBuffer};
 use crate::api::Position;
 use crate::client::fake::{Fake, Fault, Kind, Stream};
+use crate::client::fixtures::group_with_client;
 use crate::client::{Client, Watch};
 use crate::error::{ErrorKind, Reason};
 use crate::types::{Changes, Consistency, Event, KeyRange, Op, Revision};
@@ -22,6 +23,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// A new group, a client, and a watch of that client on `range`.
+async fn watching(range: impl Into<KeyRange>) -> (Fake, Client, Watch) {
+    let (fake, client) = group_with_client();
+    let watch = client.watch(range).await.unwrap();
+    (fake, client, watch)
+}
 
 /// Receives from a watch until it yields `last` or stays silent for ten minutes. Returns the received revisions.
 async fn revisions(watch: &mut Watch, last: Revision) -> Vec<u64> {
@@ -39,6 +47,12 @@ fn put_often(fake: &Fake, key: &str, times: u64) -> Revision {
     (0..times).fold(Revision::from(1), |_, _| fake.put(key, "v"))
 }
 
+/// Writes `key`, and asserts that this write is the next change that the watch yields.
+async fn assert_receives_new_put(fake: &Fake, watch: &mut Watch, key: &str, value: &str) {
+    let written = fake.put(key, value);
+    assert_eq!(watch.recv().await.unwrap().revision, written, "the put of {key} = {value}");
+}
+
 /// Whether the watch yields nothing for a long time.
 async fn is_quiet(watch: &mut Watch) -> bool {
     tokio::time::timeout(Duration::from_secs(90), watch.recv()).await.is_err()
@@ -46,8 +60,7 @@ async fn is_quiet(watch: &mut Watch) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_without_a_start_revision_yields_only_writes_made_after_it_opened() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     fake.put("k", "before");
     let mut watch = client.watch("k").prev().await.unwrap();
     let revision = fake.put("k", "after");
@@ -61,8 +74,7 @@ async fn a_watch_without_a_start_revision_yields_only_writes_made_after_it_opene
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_can_begin_in_the_past_or_in_the_future() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let first = fake.put("k", "1");
     let second = fake.put("k", "2");
     let mut past = client.watch("k").from(first).await.unwrap();
@@ -75,8 +87,7 @@ async fn a_watch_can_begin_in_the_past_or_in_the_future() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_with_existing_yields_the_existing_entries_before_later_changes() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     fake.put("k/b", "1");
     fake.put("k/a", "2");
     fake.commit(vec![Op::put("k/c", "3"), Op::put("k/d", "3")]);
@@ -98,9 +109,7 @@ async fn a_watch_with_existing_yields_the_existing_entries_before_later_changes(
 /// yielded. A read after that must still ask for a state that includes this revision.
 #[tokio::test(start_paused = true)]
 async fn a_read_is_not_older_than_a_received_event_even_if_another_watch_lags() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let mut live = client.watch("live").await.unwrap();
+    let (fake, client, mut live) = watching("live").await;
     for _ in 0..20 {
         fake.put("long", "ago");
     }
@@ -118,8 +127,7 @@ async fn a_read_is_not_older_than_a_received_event_even_if_another_watch_lags() 
 
 #[tokio::test(start_paused = true)]
 async fn opening_a_watch_fails_when_the_range_bounds_of_all_watches_exceed_the_size_limit() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (_fake, client) = group_with_client();
     let open =
         async |number: u64| client.watch(KeyRange::prefix([7; 1000])).from(number.into()).await;
     let mut open_ones = Vec::new();
@@ -137,8 +145,7 @@ async fn opening_a_watch_fails_when_the_range_bounds_of_all_watches_exceed_the_s
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_with_puts_only_or_deletes_only_skips_the_other_kind_of_event() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let mut puts = client.watch("k").puts_only().await.unwrap();
     let mut deletes = client.watch("k").deletes_only().await.unwrap();
     let (put, delete) = (fake.put("k", "v"), fake.delete("k"));
@@ -162,8 +169,7 @@ async fn a_watch_neither_loses_nor_repeats_changes_when_its_calls_fail() {
     ];
     for (index, first) in faults.iter().enumerate() {
         for second in &faults {
-            let fake = Fake::new();
-            let client = fake.client();
+            let (fake, client) = group_with_client();
             let mut watches = Vec::new();
             let mut last = Revision::from(1);
             for round in 0..6 {
@@ -194,9 +200,7 @@ async fn a_watch_neither_loses_nor_repeats_changes_when_its_calls_fail() {
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_survives_an_outage() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let mut watch = client.watch("k").await.unwrap();
+    let (fake, _client, mut watch) = watching("k").await;
     fake.settle().await;
     fake.down();
     assert!(is_quiet(&mut watch).await);
@@ -209,8 +213,7 @@ async fn a_watch_survives_an_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn a_revision_split_over_several_answers_is_delivered_in_one_piece() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     fake.world().fragment = 2;
     let keys = |count: usize| (0..count).map(|index| Op::put(format!("k{index}"), "v")).collect();
     let mut all = client.watch(KeyRange::prefix("k")).from(Revision::from(2)).await.unwrap();
@@ -231,9 +234,7 @@ async fn a_revision_split_over_several_answers_is_delivered_in_one_piece() {
 /// the stream has passed it, and must not wait for the next change in the range.
 #[tokio::test(start_paused = true)]
 async fn a_split_revision_is_delivered_at_once_if_its_later_parts_have_no_watched_key() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let mut watch = client.watch("k0".."k2").await.unwrap();
+    let (fake, _client, mut watch) = watching("k0".."k2").await;
     fake.settle().await;
     fake.world().fragment = 2;
     let revision = fake.commit((0..5).map(|index| Op::put(format!("k{index}"), "v")).collect());
@@ -251,8 +252,7 @@ async fn a_split_revision_is_delivered_at_once_if_its_later_parts_have_no_watche
 
 #[tokio::test(start_paused = true)]
 async fn changes_that_the_member_sends_again_are_delivered_only_once() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     fake.world().stale = 3;
     let mut watch = client.watch("k").from(Revision::from(4)).await.unwrap();
     let mut last = Revision::from(1);
@@ -267,13 +267,8 @@ async fn changes_that_the_member_sends_again_are_delivered_only_once() {
 /// A new watch that begins far in the past lowers the progress of the stream. The other watch must keep its position.
 #[tokio::test(start_paused = true)]
 async fn the_position_of_a_watch_does_not_decrease_when_another_watch_begins_in_the_past() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let mut quiet = client.watch("k").await.unwrap();
-    let mut last = Revision::from(1);
-    for _ in 0..20 {
-        last = fake.put("x", "v");
-    }
+    let (fake, client, mut quiet) = watching("k").await;
+    let last = put_often(&fake, "x", 20);
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(quiet.position(), last.next());
     fake.world().fragment = 1;
@@ -285,15 +280,12 @@ async fn the_position_of_a_watch_does_not_decrease_when_another_watch_begins_in_
         assert_eq!(late.recv().await.unwrap().revision.get(), revision);
         assert!(quiet.position() >= last.next());
     }
-    let written = fake.put("k", "v");
-    assert_eq!(quiet.recv().await.unwrap().revision, written);
+    assert_receives_new_put(&fake, &mut quiet, "k", "v").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_watch_gets_its_changes_at_once_while_another_watch_is_idle() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let _quiet = client.watch("quiet").await.unwrap();
+    let (fake, client, _quiet) = watching("quiet").await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     let began = Instant::now();
     let written = fake.put("k", "v");
@@ -305,9 +297,7 @@ async fn a_new_watch_gets_its_changes_at_once_while_another_watch_is_idle() {
 #[tokio::test(start_paused = true)]
 async fn a_revision_is_delivered_complete_if_the_stream_breaks_between_its_fragments() {
     for fault in [Fault::LoseAnswer, Fault::Forget, Fault::Refuse(Reason::ConnectionLost)] {
-        let fake = Fake::new();
-        let client = fake.client();
-        let mut watch = client.watch(KeyRange::prefix("k")).await.unwrap();
+        let (fake, _client, mut watch) = watching(KeyRange::prefix("k")).await;
         fake.settle().await;
         fake.world().fragment = 2;
         for _ in 0..3 {
@@ -324,8 +314,7 @@ async fn a_revision_is_delivered_complete_if_the_stream_breaks_between_its_fragm
 /// The test uses large values, so that the buffer of the watch becomes full in the middle of a revision.
 #[tokio::test(start_paused = true)]
 async fn a_watch_whose_buffer_fills_in_the_middle_of_a_revision_loses_no_events() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     fake.world().fragment = 5;
     let mut watch = client.watch(KeyRange::prefix("k")).from(Revision::from(2)).await.unwrap();
     let value = "v".repeat(50_000);
@@ -347,9 +336,7 @@ async fn a_watch_whose_buffer_fills_in_the_middle_of_a_revision_loses_no_events(
 /// The member forgets the stream after each answer, so the client must back off between its new streams.
 #[tokio::test(start_paused = true)]
 async fn the_client_backs_off_if_the_member_forgets_each_watch_stream() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let mut watch = client.watch("k").await.unwrap();
+    let (fake, _client, mut watch) = watching("k").await;
     fake.settle().await;
     let before = fake.count(Kind::Watch);
     fake.world().forgetful = true;
@@ -357,14 +344,12 @@ async fn the_client_backs_off_if_the_member_forgets_each_watch_stream() {
     let calls = fake.count(Kind::Watch) - before;
     assert!(calls < 200, "{calls} calls in 90 seconds");
     fake.world().forgetful = false;
-    let written = fake.put("k", "v");
-    assert_eq!(watch.recv().await.unwrap().revision, written);
+    assert_receives_new_put(&fake, &mut watch, "k", "v").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_from_a_compacted_revision_fails_and_other_watches_continue() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     for value in ["1", "2", "3"] {
         fake.put("k", value);
     }
@@ -377,16 +362,14 @@ async fn a_watch_from_a_compacted_revision_fails_and_other_watches_continue() {
     }
     assert!(watch.next().await.is_some_and(|item| item.is_err()));
     assert!(watch.next().await.is_none(), "the stream ends after the error");
-    let written = fake.put("k", "4");
-    assert_eq!(other.recv().await.unwrap().revision, written);
+    assert_receives_new_put(&fake, &mut other, "k", "4").await;
     let mut edge = client.watch("k").from(Revision::from(4)).await.unwrap();
     assert_eq!(edge.recv().await.unwrap().revision.get(), 4);
 }
 
 #[tokio::test(start_paused = true)]
 async fn watches_end_when_the_node_is_shut_down() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let mut watches = [client.watch("a").await.unwrap(), client.watch("b").await.unwrap()];
     fake.settle().await;
     fake.put("a", "last");
@@ -400,9 +383,7 @@ async fn watches_end_when_the_node_is_shut_down() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_watch_does_not_delay_other_watches_and_loses_no_changes() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let mut slow = client.watch("k").await.unwrap();
+    let (fake, client, mut slow) = watching("k").await;
     let mut quick = client.watch("k").await.unwrap();
     fake.settle().await;
     let value = "v".repeat(1024);
@@ -423,9 +404,7 @@ async fn a_slow_watch_does_not_delay_other_watches_and_loses_no_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_watch_advances_its_position_and_a_new_watch_can_resume_from_it() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let mut watch = client.watch("k").await.unwrap();
+    let (fake, client, mut watch) = watching("k").await;
     let mut other = client.watch("other").await.unwrap();
     assert_eq!(watch.position().get(), 2);
     let last = fake.put("other", "v");
@@ -433,23 +412,17 @@ async fn an_idle_watch_advances_its_position_and_a_new_watch_can_resume_from_it(
     fake.settle().await;
     assert_eq!(watch.position(), last.next());
     drop(client);
-    let written = fake.put("k", "v");
-    assert_eq!(watch.recv().await.unwrap().revision, written);
+    assert_receives_new_put(&fake, &mut watch, "k", "v").await;
     let position = watch.position();
     let mut resumed = fake.client().watch("k").from(position).await.unwrap();
-    let next = fake.put("k", "w");
-    assert_eq!(resumed.recv().await.unwrap().revision, next);
+    assert_receives_new_put(&fake, &mut resumed, "k", "w").await;
 }
 
 /// The test replaces the member's state by an older one, so the member's revision is below the client's.
 #[tokio::test(start_paused = true)]
 async fn a_watch_at_a_lagging_member_misses_no_changes() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let mut watch = client.watch("k").await.unwrap();
-    for _ in 0..5 {
-        fake.put("x", "v");
-    }
+    let (fake, client, mut watch) = watching("k").await;
+    put_often(&fake, "x", 5);
     let mut other = client.watch("x").from(Revision::from(2)).await.unwrap();
     other.recv().await.unwrap();
     fake.settle().await;
@@ -463,17 +436,14 @@ async fn a_watch_at_a_lagging_member_misses_no_changes() {
     fake.settle().await;
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!((watch.position(), late.position().get()), (before, 3));
-    let third = fake.put("k", "3");
-    assert_eq!(late.recv().await.unwrap().revision, third);
+    assert_receives_new_put(&fake, &mut late, "k", "3").await;
     while fake.put("x", "v") < before.get().saturating_sub(1).into() {}
-    let next = fake.put("k", "next");
-    assert_eq!(watch.recv().await.unwrap().revision, next);
+    assert_receives_new_put(&fake, &mut watch, "k", "next").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn ten_thousand_watches_share_one_long_poll_to_the_member() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let open = async |index: usize| {
         let range = KeyRange::key(format!("k{index}"));
         client.watch(range).from(Revision::from(2)).await.unwrap()
@@ -500,9 +470,7 @@ async fn ten_thousand_watches_share_one_long_poll_to_the_member() {
 /// watch must still get its changes.
 #[tokio::test(start_paused = true)]
 async fn opening_watches_does_not_delay_other_watches() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let mut watch = client.watch("k").await.unwrap();
+    let (fake, client, mut watch) = watching("k").await;
     let opener = client.clone();
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(async move {
@@ -525,22 +493,18 @@ async fn opening_watches_does_not_delay_other_watches() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelling_the_recv_future_of_a_watch_loses_no_changes() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let mut watch = client.watch("k").await.unwrap();
+    let (fake, _client, mut watch) = watching("k").await;
     for _ in 0..20 {
         let wait = tokio::time::timeout(Duration::from_millis(1), watch.recv()).await;
         assert!(wait.is_err());
-        let written = fake.put("k", "v");
-        assert_eq!(watch.recv().await.unwrap().revision, written);
+        assert_receives_new_put(&fake, &mut watch, "k", "v").await;
     }
 }
 
 /// The client must remove the cursor from the member without waiting until another watch has changes.
 #[tokio::test(start_paused = true)]
 async fn a_dropped_watch_is_unregistered_from_the_member_at_once() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let (one, mut other) = (client.watch("a").await.unwrap(), client.watch("b").await.unwrap());
     fake.settle().await;
     let cursors = || fake.world().streams.values().map(Stream::cursors).sum::<usize>();
@@ -548,8 +512,7 @@ async fn a_dropped_watch_is_unregistered_from_the_member_at_once() {
     drop(one);
     fake.settle().await;
     assert_eq!(cursors(), 1);
-    let written = fake.put("b", "v");
-    assert_eq!(other.recv().await.unwrap().revision, written);
+    assert_receives_new_put(&fake, &mut other, "b", "v").await;
 }
 
 /// The client switches to a second member and back. The first member still holds the client's old stream, whose step
@@ -575,13 +538,10 @@ async fn a_watch_misses_no_changes_when_it_returns_to_an_earlier_member() {
 
 #[tokio::test(start_paused = true)]
 async fn the_background_task_ends_when_the_last_watch_and_client_are_dropped() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let mut watch = client.watch("k").await.unwrap();
+    let (fake, client, mut watch) = watching("k").await;
     let metrics = tokio::runtime::Handle::current().metrics();
     drop(client);
-    let written = fake.put("k", "v");
-    assert_eq!(watch.recv().await.unwrap().revision, written);
+    assert_receives_new_put(&fake, &mut watch, "k", "v").await;
     assert!(metrics.num_alive_tasks() > 0);
     drop(watch);
     fake.settle().await;
@@ -598,11 +558,7 @@ fn a_watch_fails_after_its_runtime_has_ended() {
             .unwrap()
     };
     let (one, other) = (runtime(), runtime());
-    let (client, mut watch): (Client, Watch) = one.block_on(async {
-        let client = Fake::new().client();
-        let watch = client.watch("k").await.unwrap();
-        (client, watch)
-    });
+    let (_fake, client, mut watch) = one.block_on(watching("k"));
     drop(one);
     let error = other.block_on(watch.recv()).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Closed);
@@ -613,8 +569,7 @@ fn a_watch_fails_after_its_runtime_has_ended() {
 /// After a timeout the client must ask for a smaller answer, because the same size would time out again.
 #[tokio::test(start_paused = true)]
 async fn the_client_asks_for_smaller_watch_answers_while_the_network_is_slow() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let last = put_often(&fake, "k", 5);
     // At this speed a megabyte takes half a minute, which is longer than the timeout of a call.
     fake.world().byte_takes = Duration::from_micros(30);
@@ -624,8 +579,7 @@ async fn the_client_asks_for_smaller_watch_answers_while_the_network_is_slow() {
     // The answers get larger again when the network is fast.
     fake.world().byte_takes = Duration::ZERO;
     for _ in 0..10 {
-        let news = fake.put("k", "news");
-        assert_eq!(watch.recv().await.unwrap().revision, news);
+        assert_receives_new_put(&fake, &mut watch, "k", "news").await;
     }
     assert!(fake.world().asked_bytes >= small * 4, "{small}");
 }
@@ -633,9 +587,7 @@ async fn the_client_asks_for_smaller_watch_answers_while_the_network_is_slow() {
 /// The application needs the position of an ended watch to resume watching through another member.
 #[tokio::test(start_paused = true)]
 async fn a_watch_keeps_its_position_when_it_ends() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let mut quiet = client.watch("k").await.unwrap();
+    let (fake, _client, mut quiet) = watching("k").await;
     let last = put_often(&fake, "x", 20);
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(quiet.position(), last.next());
@@ -646,8 +598,7 @@ async fn a_watch_keeps_its_position_when_it_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn a_progress_request_is_answered_at_once_and_advances_all_watches_of_the_client() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let (quiet, mut busy) =
         (client.watch("quiet").await.unwrap(), client.watch("k").await.unwrap());
     for _ in 0..100 {

@@ -2,7 +2,9 @@
 
 use super::Leader;
 use crate::client::fake::{Fake, Fault, Kind};
-use crate::client::{Client, Session};
+use crate::client::fixtures::{
+    TTL, group_with_client, group_with_sessions, open, still_pending_after,
+};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::FencingToken;
 use futures::StreamExt;
@@ -13,12 +15,6 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-const TTL: Duration = Duration::from_secs(9);
-
-async fn open(client: &Client) -> Session {
-    client.session(TTL).await.unwrap()
-}
-
 async fn name(leaders: &mut BoxStream<'static, Result<Option<Leader>>>) -> String {
     let leader = timeout(Duration::from_secs(60), leaders.next()).await.unwrap().unwrap();
     leader.unwrap().map_or("none".to_owned(), |leader| leader.name)
@@ -26,17 +22,14 @@ async fn name(leaders: &mut BoxStream<'static, Result<Option<Leader>>>) -> Strin
 
 #[tokio::test(start_paused = true)]
 async fn the_next_candidate_leads_after_the_first_resigns() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let (one, other) = (open(&client).await, open(&client).await);
+    let (_fake, [one, other]) = group_with_sessions().await;
     let election = one.election("e");
     assert_eq!(election.leader().await.unwrap(), None);
     let leadership = election.campaign("one").await.unwrap();
     let leader = election.leader().await.unwrap().unwrap();
     assert_eq!((leader.name.as_str(), leader.token), ("one", leadership.token()));
     let election = other.election("e");
-    let mut next = std::pin::pin!(election.campaign("other"));
-    assert!(timeout(Duration::from_secs(1), next.as_mut()).await.is_err());
+    let mut next = still_pending_after(Duration::from_secs(1), election.campaign("other")).await;
     leadership.proclaim("the one").await.unwrap();
     assert_eq!(election.leader().await.unwrap().unwrap().name, "the one");
     assert!(timeout(Duration::from_secs(1), next.as_mut()).await.is_err());
@@ -51,16 +44,13 @@ async fn the_next_candidate_leads_after_the_first_resigns() {
 /// candidate.
 #[tokio::test(start_paused = true)]
 async fn an_observer_sees_each_leader_once() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let (one, other) = (open(&client).await, open(&client).await);
+    let (_fake, [one, other]) = group_with_sessions().await;
     let mut leaders = one.election("e").observe().await.unwrap();
     assert_eq!(name(&mut leaders).await, "none");
     let leadership = one.election("e").campaign("one").await.unwrap();
     assert_eq!(name(&mut leaders).await, "one");
     let election = other.election("e");
-    let mut next = Box::pin(election.campaign("other"));
-    assert!(timeout(Duration::from_secs(1), next.as_mut()).await.is_err());
+    let next = still_pending_after(Duration::from_secs(1), election.campaign("other")).await;
     assert!(timeout(Duration::from_secs(1), leaders.next()).await.is_err(), "a candidate is none");
     leadership.proclaim("the one").await.unwrap();
     assert_eq!(name(&mut leaders).await, "the one");
@@ -102,9 +92,7 @@ async fn an_observer_continues_after_an_outage_and_a_compaction() {
 
 #[tokio::test(start_paused = true)]
 async fn dropping_a_campaign_withdraws_the_candidate() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let (one, other) = (open(&client).await, open(&client).await);
+    let (fake, [one, other]) = group_with_sessions().await;
     let leadership = one.election("e").campaign("one").await.unwrap();
     let waited = timeout(Duration::from_secs(1), other.election("e").campaign("other")).await;
     assert!(waited.is_err());
@@ -119,8 +107,7 @@ async fn dropping_a_campaign_withdraws_the_candidate() {
 /// under a new session.
 #[tokio::test(start_paused = true)]
 async fn after_a_lost_session_lead_drops_its_work_before_it_starts_the_work_again() {
-    let fake = Fake::new();
-    let session = open(&fake.client()).await;
+    let (fake, [session]) = group_with_sessions().await;
     let (running, terms) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     struct Running(Arc<AtomicUsize>);
     impl Drop for Running {
@@ -169,8 +156,7 @@ async fn after_a_lost_session_lead_drops_its_work_before_it_starts_the_work_agai
 /// candidate's new key would wait behind its old key until the lease expires.
 #[tokio::test(start_paused = true)]
 async fn after_a_lost_session_lead_does_not_wait_for_its_old_key_to_expire() {
-    let fake = Fake::new();
-    let session = open(&fake.client()).await;
+    let (fake, [session]) = group_with_sessions().await;
     let terms = AtomicUsize::new(0);
     let election = session.election("e");
     let mut lead = Box::pin(election.lead("me", async |_| {
@@ -190,8 +176,7 @@ async fn after_a_lost_session_lead_does_not_wait_for_its_old_key_to_expire() {
 /// A lack of space is transient, and must not end the campaign.
 #[tokio::test(start_paused = true)]
 async fn lead_retries_its_campaign_while_the_group_is_out_of_space() {
-    let fake = Fake::new();
-    let session = open(&fake.client()).await;
+    let (fake, [session]) = group_with_sessions().await;
     for _ in 0..5 {
         fake.next(Kind::Propose, Fault::Refuse(Reason::NoSpace));
     }
@@ -213,8 +198,7 @@ async fn lead_opens_another_session_if_the_new_one_is_lost_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn lead_returns_when_its_work_ends_or_its_session_is_closed() {
-    let fake = Fake::new();
-    let session = open(&fake.client()).await;
+    let (fake, [session]) = group_with_sessions().await;
     session.election("e").lead("me", async |_| Ok(())).await.unwrap();
     assert!(fake.keys().is_empty());
     let election = session.election("e");
@@ -227,8 +211,7 @@ async fn lead_returns_when_its_work_ends_or_its_session_is_closed() {
 /// The work may spawn a task that outlives the call of `lead` and still holds the `Leadership`.
 #[tokio::test(start_paused = true)]
 async fn a_leadership_counts_as_lost_after_lead_was_dropped_or_has_returned() {
-    let fake = Fake::new();
-    let session = open(&fake.client()).await;
+    let (fake, [session]) = group_with_sessions().await;
     let election = session.election("e");
     for is_dropped in [true, false] {
         let mut kept = None;
@@ -249,8 +232,7 @@ async fn a_leadership_counts_as_lost_after_lead_was_dropped_or_has_returned() {
 /// Closing the original session ends `lead`, even after that session was lost and `lead` has opened a new one.
 #[tokio::test(start_paused = true)]
 async fn lead_with_a_new_session_returns_when_the_first_session_is_closed() {
-    let fake = Fake::new();
-    let session = open(&fake.client()).await;
+    let (fake, [session]) = group_with_sessions().await;
     let first = session.lease_id();
     let election = session.election("e");
     let mut lead = Box::pin(election.lead("me", async |_| std::future::pending().await));
@@ -267,8 +249,7 @@ async fn lead_with_a_new_session_returns_when_the_first_session_is_closed() {
 
 #[tokio::test(start_paused = true)]
 async fn work_that_ends_after_the_leadership_was_lost_returns_session_lost() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (_fake, client) = group_with_client();
     let leadership = open(&client).await.election("e").campaign("me").await.unwrap();
     let done = leadership.run(async { Fake::block_thread(TTL) }).await;
     assert_eq!(done.unwrap_err().reason(), &Reason::SessionLost);

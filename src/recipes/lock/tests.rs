@@ -3,29 +3,20 @@
 
 use super::LockGuard;
 use crate::client::fake::{Fake, Fault, Kind};
+use crate::client::fixtures::{
+    TTL, group_with_client, group_with_sessions, open, still_pending_after,
+};
 use crate::client::{Client, Session};
-use crate::error::{ErrorKind, Reason, Result};
+use crate::error::{ErrorKind, Reason};
 use crate::types::{LeaseId, Op, Revision};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-const TTL: Duration = Duration::from_secs(9);
-
-async fn open(client: &Client) -> Session {
-    client.session(TTL).await.unwrap()
-}
-
-/// Polls a request for a lock for the time `wait`, asserts that it has not completed, and drops it.
-async fn give_up_after(wait: Duration, lock: impl Future<Output = Result<LockGuard>>) {
-    assert!(timeout(wait, lock).await.is_err());
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_free_lock_is_acquired_in_one_call_and_each_new_holder_gets_a_larger_token() {
-    let fake = Fake::new();
-    let session = open(&fake.client()).await;
+    let (fake, [session]) = group_with_sessions().await;
     session.client().put("k", "v").await.unwrap();
     let calls = fake.world().calls.len();
     let lock = session.lock("billing/nightly").await.unwrap();
@@ -41,8 +32,7 @@ async fn a_free_lock_is_acquired_in_one_call_and_each_new_holder_gets_a_larger_t
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_key_is_reused_after_a_confirmed_release_but_not_after_a_drop() {
-    let fake = Fake::new();
-    let session = open(&fake.client()).await;
+    let (fake, [session]) = group_with_sessions().await;
     let first = session.lock("l").await.unwrap();
     let (keys, was_held) = (fake.keys(), first.held());
     first.release().await.unwrap();
@@ -57,8 +47,7 @@ async fn a_lock_key_is_reused_after_a_confirmed_release_but_not_after_a_drop() {
 /// A release wakes only the next contender.
 #[tokio::test(start_paused = true)]
 async fn contenders_get_the_lock_in_order_and_are_woken_one_at_a_time() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let first = open(&client).await.lock("l").await.unwrap();
     let (sender, mut held) = mpsc::unbounded_channel();
     let mut tasks = JoinSet::new();
@@ -91,13 +80,9 @@ async fn contenders_get_the_lock_in_order_and_are_woken_one_at_a_time() {
 
 #[tokio::test(start_paused = true)]
 async fn dropping_a_guard_releases_the_lock() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let (one, other) = (open(&client).await, open(&client).await);
+    let (fake, [one, other]) = group_with_sessions().await;
     let lock = one.lock("l").await.unwrap();
-    let next = other.lock("l");
-    let mut next = std::pin::pin!(next);
-    assert!(timeout(Duration::from_secs(1), next.as_mut()).await.is_err());
+    let next = still_pending_after(Duration::from_secs(1), other.lock("l")).await;
     drop(lock);
     let lock = timeout(Duration::from_secs(1), next).await.unwrap().unwrap();
     assert_eq!(fake.keys().len(), 1);
@@ -115,8 +100,7 @@ async fn dropping_a_guard_releases_the_lock() {
 /// to repeat the call.
 #[tokio::test(start_paused = true)]
 async fn the_release_of_a_dropped_guard_is_repeated_until_it_succeeds() {
-    let fake = Fake::new();
-    let session = open(&fake.client()).await;
+    let (fake, [session]) = group_with_sessions().await;
     let lock = session.lock("l").await.unwrap();
     fake.next(Kind::Propose, Fault::Hang);
     drop(lock);
@@ -137,19 +121,15 @@ async fn a_cancelled_lock_call_removes_its_entry_from_the_queue() {
         Some((Kind::Propose, Fault::Delay(Duration::from_secs(5)))),
     ];
     for fault in faults {
-        let fake = Fake::new();
-        let client = fake.client();
-        let (holder, waiter, last) =
-            (open(&client).await, open(&client).await, open(&client).await);
+        let (fake, [holder, waiter, last]) = group_with_sessions().await;
         let lock = holder.lock("l").await.unwrap();
         if let Some((kind, fault)) = fault.clone() {
             fake.next(kind, fault);
         }
-        give_up_after(Duration::from_secs(1), waiter.lock("l")).await;
+        drop(still_pending_after(Duration::from_secs(1), waiter.lock("l")).await);
         sleep(Duration::from_secs(3)).await;
         assert_eq!(fake.keys().len(), 1, "{fault:?}");
-        let mut next = std::pin::pin!(last.lock("l"));
-        assert!(timeout(Duration::from_secs(1), next.as_mut()).await.is_err());
+        let next = still_pending_after(Duration::from_secs(1), last.lock("l")).await;
         lock.release().await.unwrap();
         timeout(Duration::from_secs(1), next).await.unwrap().unwrap().release().await.unwrap();
         assert!(waiter.is_alive());
@@ -173,8 +153,7 @@ async fn a_lock_request_retried_after_a_lost_answer_creates_only_one_entry() {
 /// for the group to store. That error tells the client that the insertion was applied, so the client reads its entry.
 #[tokio::test(start_paused = true)]
 async fn a_contender_reads_its_entry_if_the_retried_insertion_fails_with_answer_not_kept() {
-    let fake = Fake::new();
-    let session = open(&fake.client()).await;
+    let (fake, [session]) = group_with_sessions().await;
     fake.next(Kind::Propose, Fault::LoseAnswer);
     let revision = Revision::from(2);
     fake.next(Kind::Propose, Fault::RefuseEach(Reason::AnswerNotKept { revision }));
@@ -233,12 +212,9 @@ async fn the_next_contender_gets_the_lock_when_the_session_of_the_holder_expires
 
 #[tokio::test(start_paused = true)]
 async fn a_contender_whose_session_expires_gets_an_error() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let (one, other) = (open(&client).await, open(&client).await);
+    let (fake, [one, other]) = group_with_sessions().await;
     let lock = one.lock("l").await.unwrap();
-    let mut next = std::pin::pin!(other.lock("l"));
-    assert!(timeout(Duration::from_millis(1), next.as_mut()).await.is_err());
+    let next = still_pending_after(Duration::from_millis(1), other.lock("l")).await;
     // The waiting contender's entry expires, and then the holder releases the lock. The contender must not get the
     // lock.
     fake.expire(other.lease_id());
@@ -249,17 +225,11 @@ async fn a_contender_whose_session_expires_gets_an_error() {
 
 #[tokio::test(start_paused = true)]
 async fn a_contender_keeps_waiting_for_the_holder_when_its_predecessor_cancels() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let sessions = [open(&client).await, open(&client).await, open(&client).await];
+    let (fake, sessions) = group_with_sessions::<3>().await;
     let lock = sessions[0].lock("l").await.unwrap();
-    let mut third = {
-        let mut second = Box::pin(sessions[1].lock("l"));
-        assert!(timeout(Duration::from_millis(1), second.as_mut()).await.is_err());
-        let mut third = Box::pin(sessions[2].lock("l"));
-        assert!(timeout(Duration::from_millis(1), third.as_mut()).await.is_err());
-        third
-    };
+    let second = still_pending_after(Duration::from_millis(1), sessions[1].lock("l")).await;
+    let mut third = still_pending_after(Duration::from_millis(1), sessions[2].lock("l")).await;
+    drop(second);
     assert!(timeout(Duration::from_secs(1), third.as_mut()).await.is_err());
     assert_eq!(fake.keys().len(), 2);
     drop(lock);
@@ -268,9 +238,7 @@ async fn a_contender_keeps_waiting_for_the_holder_when_its_predecessor_cancels()
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_try_lock_leaves_no_key() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let (one, other) = (open(&client).await, open(&client).await);
+    let (fake, [one, other]) = group_with_sessions().await;
     let lock = one.try_lock("l").await.unwrap().unwrap();
     assert!(other.try_lock("l").await.unwrap().is_none());
     assert!(one.try_lock("l").await.unwrap().is_none(), "not even the same session");
@@ -286,12 +254,9 @@ async fn a_failed_try_lock_leaves_no_key() {
 
 #[tokio::test(start_paused = true)]
 async fn a_waiting_contender_still_gets_the_lock_after_an_outage_and_a_compaction() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let (one, other) = (open(&client).await, open(&client).await);
+    let (fake, [one, other]) = group_with_sessions().await;
     let lock = one.lock("l").await.unwrap();
-    let mut next = std::pin::pin!(other.lock("l"));
-    assert!(timeout(Duration::from_secs(1), next.as_mut()).await.is_err());
+    let mut next = still_pending_after(Duration::from_secs(1), other.lock("l")).await;
     fake.down();
     assert!(timeout(TTL / 2, next.as_mut()).await.is_err());
     fake.put("x", "v");
@@ -305,8 +270,7 @@ async fn a_waiting_contender_still_gets_the_lock_after_an_outage_and_a_compactio
 
 #[tokio::test(start_paused = true)]
 async fn an_overlong_lock_name_is_refused_and_the_client_sends_no_deletion() {
-    let fake = Fake::new();
-    let session = open(&fake.client()).await;
+    let (fake, [session]) = group_with_sessions().await;
     let error = session.lock("n".repeat(2000)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidInput);
     let calls = fake.count(Kind::Propose);
@@ -318,8 +282,7 @@ async fn an_overlong_lock_name_is_refused_and_the_client_sends_no_deletion() {
 /// Ten contenders each increment a counter with a separate read and write while they hold the lock.
 #[tokio::test(start_paused = true)]
 async fn updates_under_a_lock_are_not_lost() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (_fake, client) = group_with_client();
     let mut tasks = JoinSet::new();
     for contender in 0..10u64 {
         let client = client.clone();
@@ -341,8 +304,7 @@ async fn updates_under_a_lock_are_not_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn work_that_ends_after_the_lock_was_lost_returns_session_lost() {
-    let fake = Fake::new();
-    let session = open(&fake.client()).await;
+    let (_fake, [session]) = group_with_sessions().await;
     let lock = session.lock("l").await.unwrap();
     let done = lock.run(async { Fake::block_thread(TTL) }).await;
     assert_eq!(done.unwrap_err().reason(), &Reason::SessionLost);
@@ -371,8 +333,7 @@ fn recipe_types_are_send_and_sync_and_their_futures_are_send() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_key_stores_the_given_holder_name_or_else_the_host_and_pid() {
-    let fake = Fake::new();
-    let session = open(&fake.client()).await;
+    let (fake, [session]) = group_with_sessions().await;
     let _locks = (session.lock("a").await, session.lock_as("b", "backup").await);
     let _tried = (session.try_lock("c").await, session.try_lock_as("d", "report").await);
     let values: Vec<_> = fake.world().keys.values().map(|kv| kv.value.clone()).collect();

@@ -2,6 +2,7 @@
 
 use super::Registration;
 use crate::client::fake::{Fake, Fault, Kind};
+use crate::client::fixtures::group_with_client;
 use crate::client::{Client, Session};
 use crate::error::{ErrorKind, Reason};
 use crate::recipes::Mirror;
@@ -22,10 +23,17 @@ async fn register(session: &Session, address: &str) -> Registration {
     session.register("billing", &address.to_owned()).await.unwrap()
 }
 
+/// A new group in which the instance `a` is registered, on a session of the client that `connect` creates.
+async fn one_instance(connect: fn(&Fake) -> Client) -> (Fake, Session, Registration) {
+    let fake = Fake::new();
+    let session = session(&connect(&fake)).await;
+    let registration = register(&session, "a").await;
+    (fake, session, registration)
+}
+
 #[tokio::test(start_paused = true)]
 async fn discover_reflects_the_registration_update_and_removal_of_instances() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let (first, second) = (session(&client).await, session(&client).await);
     let mut found = client.discover::<String>("billing").await.unwrap();
     let one = register(&first, "a").await;
@@ -58,8 +66,7 @@ async fn discover_reflects_the_registration_update_and_removal_of_instances() {
 
 #[tokio::test(start_paused = true)]
 async fn a_registration_that_is_dropped_before_it_completes_leaves_no_key() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let session = session(&client).await;
     fake.next(Kind::Propose, Fault::DelayAnswer(Duration::from_secs(1)));
     let instance = "a".to_owned();
@@ -70,21 +77,12 @@ async fn a_registration_that_is_dropped_before_it_completes_leaves_no_key() {
     assert!(fake.keys().is_empty(), "{:?}", fake.keys());
 }
 
-/// Expires the session's lease in the group, and waits until the client notices that the session is lost.
-async fn lose(fake: &Fake, session: &Session) {
-    fake.expire(session.lease_id());
-    session.lost().await;
-}
-
 #[tokio::test(start_paused = true)]
 async fn after_its_lease_expires_an_instance_is_registered_again_with_its_latest_value() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let session = session(&client).await;
-    let registration = register(&session, "a").await;
+    let (fake, session, registration) = one_instance(Fake::client).await;
     let id = registration.id().to_owned();
     registration.update(&"b".to_owned()).await.unwrap();
-    let mut found = client.discover::<String>("billing").await.unwrap();
+    let mut found = session.client().discover::<String>("billing").await.unwrap();
     for content in ["b", "c"] {
         let holder = registration.entry.state().holder.clone();
         fake.expire(holder.lease_id());
@@ -119,11 +117,8 @@ async fn after_its_lease_expires_an_instance_is_registered_again_with_its_latest
 /// change of leader restarts its time to live.
 #[tokio::test(start_paused = true)]
 async fn an_instance_stays_listed_while_it_moves_from_a_lost_session_to_a_new_lease() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let session = session(&client).await;
-    let registration = register(&session, "a").await;
-    let found = client.discover::<String>("billing").await.unwrap();
+    let (fake, session, registration) = one_instance(Fake::client).await;
+    let found = session.client().discover::<String>("billing").await.unwrap();
     fake.cut_off(session.lease_id());
     let mut old = 0;
     while session.is_alive() || old < 20 {
@@ -142,10 +137,7 @@ async fn an_instance_stays_listed_while_it_moves_from_a_lost_session_to_a_new_le
 
 #[tokio::test(start_paused = true)]
 async fn a_registration_backs_off_during_a_long_outage_and_registers_again_afterwards() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let session = session(&client).await;
-    let registration = register(&session, "a").await;
+    let (fake, session, registration) = one_instance(Fake::client).await;
     fake.down();
     session.lost().await;
     let calls = fake.count(Kind::Propose);
@@ -164,10 +156,7 @@ async fn ending_a_registration_while_it_registers_again_leaves_no_key() {
     // `answered` calls at once, and delays the next call.
     for answered in [0, 1] {
         for way in ["drop", "leave", "close"] {
-            let fake = Fake::new();
-            let client = fake.client();
-            let session = session(&client).await;
-            let registration = register(&session, "a").await;
+            let (fake, session, registration) = one_instance(Fake::client).await;
             fake.expire(session.lease_id());
             for _ in 0..answered {
                 fake.next(Kind::Propose, Fault::DelayAnswer(Duration::ZERO));
@@ -192,11 +181,9 @@ async fn ending_a_registration_while_it_registers_again_leaves_no_key() {
 
 #[tokio::test(start_paused = true)]
 async fn closing_the_first_session_removes_an_instance_that_was_registered_again() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let session = session(&client).await;
-    let registration = register(&session, "a").await;
-    lose(&fake, &session).await;
+    let (fake, session, registration) = one_instance(Fake::client).await;
+    fake.expire(session.lease_id());
+    session.lost().await;
     sleep(Duration::from_secs(1)).await;
     assert_eq!(fake.keys().len(), 1);
     session.close().await.unwrap();
@@ -208,10 +195,7 @@ async fn closing_the_first_session_removes_an_instance_that_was_registered_again
 
 #[tokio::test(start_paused = true)]
 async fn a_permanent_refusal_of_the_new_lease_ends_a_registration_and_is_reported() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let session = session(&client).await;
-    let registration = register(&session, "a").await;
+    let (fake, session, registration) = one_instance(Fake::client).await;
     fake.expire(session.lease_id());
     let floor = TTL * 2;
     fake.next(Kind::Propose, Fault::RefuseEach(Reason::TtlTooSmall { floor }));
@@ -227,9 +211,7 @@ async fn a_permanent_refusal_of_the_new_lease_ends_a_registration_and_is_reporte
 
 #[tokio::test(start_paused = true)]
 async fn an_instance_is_registered_again_after_a_member_has_refused_its_key() {
-    let fake = Fake::new();
-    let session = session(&fake.remote_client()).await;
-    let registration = register(&session, "a").await;
+    let (fake, session, registration) = one_instance(Fake::remote_client).await;
     fake.expire(session.lease_id());
     // The new lease is granted. The key is written, but the answer is lost and the retry is refused.
     fake.next(Kind::Propose, Fault::Delay(Duration::ZERO));
@@ -242,9 +224,7 @@ async fn an_instance_is_registered_again_after_a_member_has_refused_its_key() {
 
 #[tokio::test(start_paused = true)]
 async fn a_registration_ends_when_another_group_answers_at_the_endpoints() {
-    let fake = Fake::new();
-    let session = session(&fake.remote_client()).await;
-    let registration = register(&session, "a").await;
+    let (fake, _session, registration) = one_instance(Fake::remote_client).await;
     fake.outage(Some(Reason::GroupMismatch));
     sleep(TTL * 3).await;
     assert_eq!(registration.ended().map(|error| error.kind()), Some(ErrorKind::WrongGroup));
@@ -253,10 +233,7 @@ async fn a_registration_ends_when_another_group_answers_at_the_endpoints() {
 #[test]
 fn a_registration_ends_when_the_runtime_of_its_client_is_dropped() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let registration = runtime.block_on(async {
-        let session = session(&Fake::new().remote_client()).await;
-        register(&session, "a").await
-    });
+    let registration = runtime.block_on(async { one_instance(Fake::remote_client).await.2 });
     assert!(registration.ended().is_none());
     drop(runtime);
     assert_eq!(registration.ended().expect("nothing registers it again").kind(), ErrorKind::Closed);
@@ -267,8 +244,7 @@ fn a_registration_ends_when_the_runtime_of_its_client_is_dropped() {
 #[tokio::test(start_paused = true)]
 async fn a_thousand_instances_survive_a_lost_session_and_are_removed_when_it_is_closed() {
     const INSTANCES: usize = 1000;
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let session = session(&client).await;
     let mut registrations = Vec::new();
     for _ in 0..INSTANCES {

@@ -24,7 +24,6 @@ struct Watched {
     watch: Watch,
     range: KeyRange,
     from: u64,
-    puts: bool,
     deletes: bool,
     seen: Vec<(u64, Vec<(Bytes, bool)>)>,
 }
@@ -35,7 +34,7 @@ impl Watched {
             0 => KeyRange::prefix("k"),
             number => KeyRange::key(format!("k{number}")),
         };
-        let (puts, deletes) = [(true, true), (true, true), (true, false)][dice.roll(3) as usize];
+        let deletes = dice.roll(3) < 2;
         let from = match dice.roll(3) {
             0 => newest + 1,
             1 => 2 + dice.roll(newest),
@@ -46,7 +45,7 @@ impl Watched {
             watch = watch.puts_only();
         }
         let watch = watch.await.unwrap();
-        Self { watch, range, from, puts, deletes, seen: Vec::new() }
+        Self { watch, range, from, deletes, seen: Vec::new() }
     }
 
     fn take(&mut self, changes: &Changes) {
@@ -57,9 +56,8 @@ impl Watched {
 
     /// The part of the history that the watch must yield.
     fn due(&self, history: &[(u64, Vec<(Bytes, bool)>)]) -> Vec<(u64, Vec<(Bytes, bool)>)> {
-        let matches = |(key, is_put): &&(Bytes, bool)| {
-            self.range.contains(key) && if *is_put { self.puts } else { self.deletes }
-        };
+        let matches =
+            |(key, is_put): &&(Bytes, bool)| self.range.contains(key) && (*is_put || self.deletes);
         let later = history.iter().filter(|(revision, _)| *revision >= self.from);
         let due = later.map(|(revision, events)| {
             (*revision, events.iter().filter(matches).cloned().collect::<Vec<_>>())
@@ -153,8 +151,7 @@ async fn run(seed: u64) {
         assert_eq!(watched.seen, due, "seed {seed}, watch {index} from {}", watched.from);
     }
     for watched in &mut watches {
-        let more = tokio::time::timeout(Duration::from_secs(90), watched.watch.recv()).await;
-        assert!(more.is_err(), "seed {seed}: nothing comes twice");
+        assert!(super::is_quiet(&mut watched.watch).await, "seed {seed}: nothing comes twice");
     }
 }
 

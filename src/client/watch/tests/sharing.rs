@@ -3,12 +3,12 @@
 //! sharing would delay one of them.
 
 use super::*;
+use futures::future::try_join_all;
 
 /// Many watches of the same key cost the member only one cursor.
 #[tokio::test(start_paused = true)]
 async fn watches_with_the_same_range_and_options_share_a_cursor() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let added = || {
         let world = fake.world();
         let calls = world.calls.iter().filter(|it| it.0 == Kind::Watch);
@@ -17,11 +17,7 @@ async fn watches_with_the_same_range_and_options_share_a_cursor() {
     let mut first = client.watch("k").await.unwrap();
     fake.put("k", "1");
     fake.settle().await;
-    let mut all: Vec<Watch> = join_all((0..1000).map(|_| client.watch("k").into_future()))
-        .await
-        .into_iter()
-        .map(Result::unwrap)
-        .collect();
+    let mut all = try_join_all((0..1000).map(|_| client.watch("k").into_future())).await.unwrap();
     fake.settle().await;
     assert_eq!(added(), 1);
     let second = fake.put("k", "2");
@@ -55,9 +51,7 @@ async fn watches_with_the_same_range_and_options_share_a_cursor() {
 /// The test does not call `recv` on `slow` until its buffer is full.
 #[tokio::test(start_paused = true)]
 async fn a_slow_watch_leaves_the_shared_cursor_and_loses_no_changes() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let mut quick = client.watch("k").await.unwrap();
+    let (fake, client, mut quick) = watching("k").await;
     let mut slow = client.watch("k").await.unwrap();
     let large = "x".repeat(20_000);
     let mut last = Revision::from(0);
@@ -77,11 +71,8 @@ async fn a_slow_watch_leaves_the_shared_cursor_and_loses_no_changes() {
 /// history, so `future` must go on.
 #[tokio::test(start_paused = true)]
 async fn a_compaction_ends_only_watches_that_need_the_compacted_history() {
-    let fake = Fake::new();
-    let client = fake.client();
-    for _ in 0..5 {
-        fake.put("k", "v");
-    }
+    let (fake, client) = group_with_client();
+    put_often(&fake, "k", 5);
     fake.down();
     let mut past = client.watch("k").from(Revision::from(2)).await.unwrap();
     let mut future = client.watch("k").from(Revision::from(9)).await.unwrap();
@@ -89,17 +80,14 @@ async fn a_compaction_ends_only_watches_that_need_the_compacted_history() {
     fake.outage(None);
     let end = past.recv().await.unwrap_err();
     assert_eq!(end.kind(), ErrorKind::Compacted);
-    for _ in 0..3 {
-        fake.put("k", "v");
-    }
+    put_often(&fake, "k", 3);
     assert_eq!(future.recv().await.unwrap().revision.get(), 9);
 }
 
 /// With a shared cursor, `now` would have to wait until `_past` has caught up with 5,000 revisions.
 #[tokio::test(start_paused = true)]
 async fn a_watch_does_not_share_a_cursor_that_is_far_behind() {
-    let fake = Fake::new();
-    let client = fake.client();
+    let (fake, client) = group_with_client();
     let last = put_often(&fake, "k", 5000);
     fake.world().fragment = 10;
     fake.world().byte_takes = Duration::from_nanos(1);
@@ -114,10 +102,8 @@ async fn a_watch_does_not_share_a_cursor_that_is_far_behind() {
 /// The large change fills every buffer, so all watches leave their cursor. Each rejoins when its buffer is emptied.
 #[tokio::test(start_paused = true)]
 async fn watches_share_a_cursor_again_after_a_large_change_has_filled_their_buffers() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let open = join_all((0..10).map(|_| client.watch("k").into_future())).await;
-    let mut all: Vec<Watch> = open.into_iter().map(Result::unwrap).collect();
+    let (fake, client) = group_with_client();
+    let mut all = try_join_all((0..10).map(|_| client.watch("k").into_future())).await.unwrap();
     fake.settle().await;
     let large = fake.put("k", &"x".repeat(100_000));
     for watch in &mut all {
@@ -138,10 +124,9 @@ async fn watches_share_a_cursor_again_after_a_large_change_has_filled_their_buff
 /// received the same fragments.
 #[tokio::test(start_paused = true)]
 async fn watches_share_a_cursor_again_after_the_stream_is_lost_in_the_middle_of_a_revision() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let open = join_all((0..10).map(|_| client.watch(KeyRange::all()).into_future())).await;
-    let mut all: Vec<Watch> = open.into_iter().map(Result::unwrap).collect();
+    let (fake, client) = group_with_client();
+    let mut all =
+        try_join_all((0..10).map(|_| client.watch(KeyRange::all()).into_future())).await.unwrap();
     fake.settle().await;
     fake.world().fragment = 2;
     let put = |index| Op::put(format!("k{index}"), "v");
@@ -161,9 +146,7 @@ async fn watches_share_a_cursor_again_after_the_stream_is_lost_in_the_middle_of_
 /// revision without finding a change of the key, so the new watch can skip to the cursor's position.
 #[tokio::test(start_paused = true)]
 async fn a_watch_from_a_past_revision_skips_ahead_if_it_shares_an_idle_cursor() {
-    let fake = Fake::new();
-    let client = fake.client();
-    let _other = client.watch("k").await.unwrap();
+    let (fake, client, _other) = watching("k").await;
     let last = put_often(&fake, "x", 20);
     tokio::time::sleep(Duration::from_secs(30)).await;
     let watch = client.watch("k").from(Revision::from(5)).await.unwrap();

@@ -329,10 +329,7 @@ mod tests {
         let large = |key: &str| Op::put(key, value.clone());
         assert_eq!(check_ops([large("a")]), Ok(()));
         assert!(matches!(check_ops([large("a"), large("b")]), Err(Reason::RequestTooLarge { .. })));
-        let mut deep = put(0);
-        for _ in 0..=limits::TXN_DEPTH_MAX {
-            deep = Op::txn([], [deep], []);
-        }
+        let deep = (0..=limits::TXN_DEPTH_MAX).fold(put(0), |op, _| Op::txn([], [op], []));
         assert!(matches!(check_ops([deep]), Err(Reason::TooManyOperations { .. })));
         // The total limit counts the comparisons and the operations of both branches.
         let limit = limits::TXN_OPERATIONS_ALL_MAX as u64;

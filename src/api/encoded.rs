@@ -176,15 +176,7 @@ impl EncodedProposal {
     pub(crate) fn plain_put(&self) -> Option<PutOp> {
         let is_plain = self.summary.kind == CommandKind::PlainPut;
         let (key, value) = is_plain.then(|| find_put(&self.bytes))??;
-        let (key, value) = (self.bytes.slice(key), self.bytes.slice(value));
-        Some(PutOp {
-            key,
-            value,
-            lease: None,
-            ignore_value: false,
-            ignore_lease: false,
-            prev: false,
-        })
+        Some(PutOp::new(self.bytes.slice(key), self.bytes.slice(value)))
     }
 
     /// Decodes the command. This fails only for a command that this process has encoded without checking its limits.

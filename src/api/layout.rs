@@ -447,11 +447,20 @@ reasons! {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::api::level::Level;
     use crate::types::Status;
     use std::time::Duration;
+
+    /// Checks that `request` is encoded as `method` and `golden`, and that decoding returns `request`.
+    #[track_caller]
+    pub(in crate::api) fn assert_encoding(request: &Request, method: u16, golden: &[u8]) {
+        let mut body = Vec::new();
+        request.write_body(&mut body);
+        assert_eq!((request.method(), &body[..]), (method, golden));
+        assert_eq!(&Request::read_body(method, body.into()).unwrap(), request);
+    }
 
     #[test]
     fn a_put_proposal_keeps_its_byte_encoding() {
@@ -482,24 +491,19 @@ mod tests {
         ];
         assert_eq!(Proposal { origin, command: expire }.to_bytes(), golden);
         let grant = Command::Grant { id: None, ttl: Duration::from_millis(258) };
-        assert_eq!(Proposal::from(grant).to_bytes()[..], [1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1, 2]);
-        let revoke = Command::Revoke(LeaseId::from(1));
-        assert_eq!(Proposal::from(revoke).to_bytes()[..], [1, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1]);
-        let compact = Command::Compact(Revision::from(7));
-        assert_eq!(Proposal::from(compact).to_bytes()[..], [1, 0, 5, 0, 0, 0, 0, 0, 0, 0, 7]);
-        assert_eq!(
-            Proposal::from(Command::HistoryTick { deciding_term: 5 }).to_bytes()[..],
-            [1, 0, 6, 0, 0, 0, 0, 0, 0, 0, 5]
-        );
-        let short = Command::SpaceAlarm { is_raised: true };
-        assert_eq!(Proposal::from(short).to_bytes()[..], [1, 0, 7, 1]);
-        assert_eq!(Proposal::from(Command::Register).to_bytes()[..], [1, 0, 8]);
-        assert_eq!(
-            Proposal::from(Command::ClientTick { deciding_term: 5 }).to_bytes()[..],
-            [1, 0, 9, 0, 0, 0, 0, 0, 0, 0, 5]
-        );
-        let raise = Command::RaiseLevel { level: Level::new(2) };
-        assert_eq!(Proposal::from(raise).to_bytes()[..], [1, 0, 10, 0, 2]);
+        let without_origin: [(Command, &[u8]); 8] = [
+            (grant, &[1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1, 2]),
+            (Command::Revoke(LeaseId::from(1)), &[1, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1]),
+            (Command::Compact(Revision::from(7)), &[1, 0, 5, 0, 0, 0, 0, 0, 0, 0, 7]),
+            (Command::HistoryTick { deciding_term: 5 }, &[1, 0, 6, 0, 0, 0, 0, 0, 0, 0, 5]),
+            (Command::SpaceAlarm { is_raised: true }, &[1, 0, 7, 1]),
+            (Command::Register, &[1, 0, 8]),
+            (Command::ClientTick { deciding_term: 5 }, &[1, 0, 9, 0, 0, 0, 0, 0, 0, 0, 5]),
+            (Command::RaiseLevel { level: Level::new(2) }, &[1, 0, 10, 0, 2]),
+        ];
+        for (command, golden) in without_origin {
+            assert_eq!(Proposal::from(command).to_bytes(), golden);
+        }
     }
 
     /// These encodings must not change, not even by an appended field: other versions of quorate refuse a request with
@@ -514,24 +518,12 @@ mod tests {
             term: 2,
             connection: Some(7),
         };
-        for (request, method, golden) in [
-            (
-                Request::RenewSessions(renewal),
-                13,
-                [one, &number(9), &number(3), &number(2), &[1], &number(7)].concat(),
-            ),
-            (
-                Request::EndSessions { connections: vec![7], forwarded: true },
-                14,
-                [one, &number(7), &[1]].concat(),
-            ),
-        ] {
-            let mut body = Vec::new();
-            request.write_body(&mut body);
-            assert_eq!((request.method(), &body), (method, &golden));
-            assert_eq!(Request::read_body(method, golden.into()).unwrap(), request);
-            assert!(request.is_members_only());
-        }
+        let renew = Request::RenewSessions(renewal);
+        let golden = [one, &number(9), &number(3), &number(2), &[1], &number(7)].concat();
+        assert_encoding(&renew, 13, &golden);
+        let end = Request::EndSessions { connections: vec![7], forwarded: true };
+        assert_encoding(&end, 14, &[one, &number(7), &[1]].concat());
+        assert!(renew.is_members_only() && end.is_members_only());
         assert!(!Request::RenewSessions(SessionRenewal::default()).is_members_only());
         let answer = Response::RenewSessions { renewed: Vec::new(), term: 2 };
         assert_eq!(answer.to_bytes()[..], [14, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2]);
@@ -543,17 +535,12 @@ mod tests {
             let status = Status {
                 id: NodeId::from(1),
                 group: 2,
-                leader: None,
                 term: 3,
                 revision: Revision::from(4),
-                applied_index: None,
                 state_hash: 5,
                 bytes_in_use: 6,
                 bytes_on_disk: 7,
                 quota: 8,
-                is_short_of_room: false,
-                members: Vec::new(),
-                states_differ_at: None,
                 format_level,
                 ..Status::of_first_version()
             };
@@ -574,45 +561,21 @@ mod tests {
             name: "x".into(),
             heartbeat: Duration::from_millis(258),
         };
+        let golden: &[u8] = &[
+            0, 0, 0, 3, b'd', b':', b'1', 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 1, b'x', //
+            0, 0, 0, 0, 0, 0, 1, 2, 1,
+        ];
+        assert_encoding(&Request::Join { join, forwarded: true }, 9, golden);
+        assert_encoding(&Request::Members { forwarded: false }, 10, &[0]);
         let replace =
             MembershipChange::Replace { old: NodeId::from(2), new: Some(NodeId::from(9)) };
-        let all: [(Request, u16, &[u8]); 5] = [
-            (
-                Request::Join { join, forwarded: true },
-                9,
-                &[
-                    0, 0, 0, 3, b'd', b':', b'1', 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 1, b'x', //
-                    0, 0, 0, 0, 0, 0, 1, 2, 1,
-                ],
-            ),
-            (Request::Members { forwarded: false }, 10, &[0]),
-            (
-                Request::ChangeMembers {
-                    change: MembershipChange::Promote(NodeId::from(9)),
-                    forwarded: false,
-                },
-                11,
-                &[1, 0, 0, 0, 0, 0, 0, 0, 9, 0],
-            ),
-            (
-                Request::ChangeMembers {
-                    change: MembershipChange::Remove(NodeId::from(9)),
-                    forwarded: false,
-                },
-                11,
-                &[2, 0, 0, 0, 0, 0, 0, 0, 9, 0],
-            ),
-            (
-                Request::ChangeMembers { change: replace, forwarded: true },
-                11,
-                &[3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 0, 9, 1],
-            ),
+        let changes: [(MembershipChange, bool, &[u8]); 3] = [
+            (MembershipChange::Promote(NodeId::from(9)), false, &[1, 0, 0, 0, 0, 0, 0, 0, 9, 0]),
+            (MembershipChange::Remove(NodeId::from(9)), false, &[2, 0, 0, 0, 0, 0, 0, 0, 9, 0]),
+            (replace, true, &[3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 0, 9, 1]),
         ];
-        for (request, method, golden) in all {
-            let mut body = Vec::new();
-            request.write_body(&mut body);
-            assert_eq!((request.method(), &body[..]), (method, golden));
-            assert_eq!(Request::read_body(method, body.into()).unwrap(), request);
+        for (change, forwarded, golden) in changes {
+            assert_encoding(&Request::ChangeMembers { change, forwarded }, 11, golden);
         }
     }
 

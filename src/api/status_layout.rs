@@ -108,6 +108,7 @@ impl Layout for Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::layout::tests::assert_encoding;
     use crate::api::{Request, Response, WatchResponse};
     use std::time::Duration;
 
@@ -154,27 +155,18 @@ mod tests {
 
     #[test]
     fn operator_requests_and_their_answers_keep_their_byte_encoding() {
-        let body = |request: Request| {
-            let mut body = Vec::new();
-            request.write_body(&mut body);
-            assert_eq!(
-                Request::read_body(request.method(), body.clone().into()),
-                Ok(request.clone())
-            );
-            (request.method(), body)
-        };
         let move_leader = Request::MoveLeader { to: 3.into(), forwarded: true };
-        assert_eq!(body(move_leader), (15, [&number(3)[..], &[1]].concat()));
-        assert_eq!(body(Request::Events), (16, Vec::new()));
-        assert_eq!(body(Request::GroupName), (19, Vec::new()));
+        assert_encoding(&move_leader, 15, &[&number(3)[..], &[1]].concat());
+        assert_encoding(&Request::Events, 16, &[]);
+        assert_encoding(&Request::GroupName, 19, &[]);
         assert_eq!(Response::GroupName("n".into()).to_bytes()[..], [21, 0, 0, 0, 1, b'n']);
         let backup = Request::Backup { transfer: 4, offset: 5 };
-        assert_eq!(body(backup), (17, [number(4), number(5)].concat()));
+        assert_encoding(&backup, 17, &[number(4), number(5)].concat());
 
         let profile =
             MemberProfile { id: 3.into(), name: "n".into(), client_addresses: vec!["a".into()] };
         let golden = [&number(3)[..], &[0, 0, 0, 1, b'n', 0, 0, 0, 1, 0, 0, 0, 1, b'a']].concat();
-        assert_eq!(body(Request::Introduce(Box::new(profile.clone()))), (18, golden.clone()));
+        assert_encoding(&Request::Introduce(Box::new(profile.clone())), 18, &golden);
         assert_eq!(
             Response::Profiles(vec![profile]).to_bytes(),
             [vec![20, 0, 0, 0, 1], golden].concat()

@@ -42,6 +42,13 @@ pub(crate) struct PutOp {
     pub(crate) prev: bool,
 }
 
+impl PutOp {
+    /// A put without a lease and without options.
+    pub(crate) fn new(key: Bytes, value: Bytes) -> Self {
+        Self { key, value, lease: None, ignore_value: false, ignore_lease: false, prev: false }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GetOp {
     pub(crate) key: Bytes,
@@ -119,14 +126,7 @@ pub(crate) struct TxnOp {
 impl Op {
     /// Writes a key.
     pub fn put(key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Self {
-        Self(OpKind::Put(PutOp {
-            key: Bytes::copy_from_slice(key.as_ref()),
-            value: value.into(),
-            lease: None,
-            ignore_value: false,
-            ignore_lease: false,
-            prev: false,
-        }))
+        Self(OpKind::Put(PutOp::new(Bytes::copy_from_slice(key.as_ref()), value.into())))
     }
 
     /// Reads a key. The read sees the writes of earlier operations in the transaction.

@@ -1,6 +1,7 @@
 //! Backup tests: a damaged backup is refused, and a restored state has the keys of the backup and no history.
 
-use super::kit::{Lab, MAP_BYTES, body, cursor, rows, show, show_changes, txn};
+use super::kit::{Lab, MAP_BYTES, body, cursor, page, rows, show, show_changes, single};
+use super::snapshots;
 use crate::api::level::Level;
 use crate::api::{Command, Position};
 use crate::error::{Error, ErrorKind, Fault, Reason};
@@ -10,9 +11,8 @@ use crate::mvcc::fuzz::{rows_of, stream_of_rows};
 use crate::mvcc::head::Head;
 use crate::mvcc::records::{Format, KeyChange, LargeValue, MetaRow, Table, TableRow};
 use crate::mvcc::restore::Restorer;
-use crate::mvcc::snapshot::{SnapshotLoader, SnapshotReader};
 use crate::mvcc::{CommittedEntry, EntryBody, LogPosition, Store, View, tables};
-use crate::types::{BackupInfo, KeyValue, LeaseId, Op, OpResult, Revision};
+use crate::types::{BackupInfo, LeaseId, Op, Revision};
 use bytes::Bytes;
 use proptest::prelude::*;
 use std::path::Path;
@@ -92,11 +92,7 @@ fn refusal_of(refused: Result<BackupInfo, Fault>) -> (u64, String) {
 }
 
 fn all_keys(view: &View) -> Vec<String> {
-    let found = view.query(&txn([], [Op::range(..)], [])).unwrap().unwrap();
-    match &found.results[..] {
-        [OpResult::Range(page)] => page.entries.iter().map(|kv: &KeyValue| show(kv)).collect(),
-        other => panic!("{other:?}"),
-    }
+    page(view, Op::range(..)).unwrap().entries.iter().map(show).collect()
 }
 
 #[test]
@@ -107,10 +103,7 @@ fn a_backup_consists_of_a_header_and_the_snapshot() {
     golden.extend([0; 15]);
     golden.extend(b"\x11\x00\x00\x00\x04jobs");
     golden.extend(crc32c::crc32c(&golden).to_be_bytes());
-    let mut reader = SnapshotReader::new(lab.view());
-    while let Some(chunk) = reader.next_chunk(1 << 20).unwrap() {
-        golden.extend_from_slice(&chunk);
-    }
+    golden.extend(snapshots::stream(lab.view(), 1 << 20).concat());
     assert_eq!(bytes.escape_ascii().to_string(), golden.escape_ascii().to_string());
     let view = lab.view();
     let expected = BackupInfo {
@@ -388,9 +381,9 @@ fn the_history_of_a_restored_state_begins_with_its_next_write() {
     assert_eq!(events(None, base), Ok(vec![]), "the mark is no event");
     assert_eq!(events(Some("a"), base), Ok(vec![]));
 
-    apply(&store, 0, Command::Txn(txn([], [Op::put("b", "8")], [])));
-    apply(&store, 1, Command::Txn(txn([], [Op::delete("a")], [])));
-    apply(&store, 2, Command::Txn(txn([], [Op::put("gone", "9")], [])));
+    apply(&store, 0, single(Op::put("b", "8")));
+    apply(&store, 1, single(Op::delete("a")));
+    apply(&store, 2, single(Op::put("gone", "9")));
     store.view().unwrap().verify().unwrap();
     let (one, three) = (base.next(), base.next().next().next());
     let seen = events(None, base).unwrap();
@@ -401,28 +394,14 @@ fn the_history_of_a_restored_state_begins_with_its_next_write() {
     assert_eq!(events(Some("b"), base).unwrap(), seen[..1]);
     assert_eq!(events(None, one).unwrap(), seen);
     let then = |at: Revision| {
-        let op = txn([], [Op::range(..).at(at)], []);
-        let found = store.view().unwrap().query(&op).unwrap()?;
-        match found.results.into_iter().next() {
-            Some(OpResult::Range(page)) => Ok(page.entries.iter().map(show).collect::<Vec<_>>()),
-            other => panic!("{other:?}"),
-        }
+        let found = page(&store.view().unwrap(), Op::range(..).at(at));
+        found.map(|page| page.entries.iter().map(show).collect::<Vec<_>>())
     };
     assert_eq!(then(before), Err(Reason::Compacted { at: base }));
     assert_eq!(then(base), Ok(all_keys(&lab().view())));
 
     // A snapshot of a restored state includes the marker row that begins its history. Compaction deletes this row.
-    let load = |view: View| {
-        let folder = tempfile::tempdir().unwrap();
-        let mut loader = SnapshotLoader::new_with(folder.path(), MAP_BYTES, Sync::Never).unwrap();
-        let mut reader = SnapshotReader::new(view);
-        while let Some(chunk) = reader.next_chunk(500).unwrap() {
-            loader.push(&chunk).unwrap();
-        }
-        let loaded = loader.finish().unwrap();
-        (folder, loaded)
-    };
-    let (_folder, loaded) = load(store.view().unwrap());
+    let (_folder, loaded) = snapshots::copy(store.view().unwrap(), 500);
     assert_eq!(rows(&loaded), rows(&store));
     for store in [&store, &loaded] {
         apply(store, 3, Command::Compact(one.next()));
@@ -433,7 +412,7 @@ fn the_history_of_a_restored_state_begins_with_its_next_write() {
         assert_eq!(events.count(), 2);
         store.view().unwrap().verify().unwrap();
     }
-    load(store.view().unwrap()).1.view().unwrap().verify().unwrap();
+    snapshots::copy(store.view().unwrap(), 500).1.view().unwrap().verify().unwrap();
 }
 
 #[test]

@@ -1,40 +1,13 @@
 //! Tests with large amounts of data: long histories, large revisions, large values and long ranges.
 
-use super::kit::{Lab, TERM, body, cursor, is_thorough, txn};
+use super::kit::{Lab, TERM, body, cursor, follow, is_thorough, single, txn};
 use crate::api::{Applied, Command, Position};
 use crate::error::Reason;
 use crate::mvcc::View;
-use crate::types::{
-    Changes, Compare, KeyRange, LeaseId, Op, OpKind, OpResult, Page, RangeOp, Revision, Shows,
-    SortBy, TxnOp, limits,
-};
+use crate::types::{Compare, KeyRange, LeaseId, Op, OpResult, Page, Revision, SortBy, limits};
 use bytes::Bytes;
 
 const MAP_BYTES: usize = 1 << 30;
-
-/// Calls `View::events` until a watch reaches the newest revision. Returns the events by revision, and the number of
-/// calls (*steps*). If a revision was split over several steps, its parts are joined.
-fn follow(view: &View, range: impl Into<KeyRange>, bytes_max: usize) -> (Vec<Changes>, u64) {
-    let mut cursor = cursor(range, 0);
-    let (mut all, mut steps) = (Vec::<Changes>::new(), 0);
-    loop {
-        let events = view.events(&cursor, view.revision(), bytes_max).unwrap().unwrap();
-        for changes in events.changes {
-            match all.last_mut() {
-                Some(last) if last.revision == changes.revision => {
-                    last.events.extend(changes.events);
-                }
-                _ => all.push(changes),
-            }
-        }
-        assert!(events.next > cursor.next);
-        cursor.next = events.next;
-        steps += 1;
-        if !events.more {
-            return (all, steps);
-        }
-    }
-}
 
 #[test]
 fn a_command_sees_the_effects_of_earlier_commands_in_the_same_batch() {
@@ -44,7 +17,7 @@ fn a_command_sees_the_effects_of_earlier_commands_in_the_same_batch() {
         Command::Txn(txn([when], [Op::put(key, "v").prev()], [Op::get("a")]))
     };
     let grant = Command::Grant { id: Some(7.into()), ttl: std::time::Duration::from_secs(9) };
-    let leased = Command::Txn(TxnOp::single(Op::put("l", "1").lease(7.into()).0));
+    let leased = single(Op::put("l", "1").lease(7.into()));
     let commands = [
         put("a", 0),
         put("a", 1),
@@ -75,27 +48,23 @@ fn a_watch_of_a_long_history_gets_each_event_once_in_order_over_several_reads() 
     let events = if is_thorough() { 100_000 } else { 25_000 };
     let quiet = events / 2;
     let mut lab = Lab::with_map(MAP_BYTES);
-    let mut number = 0;
-    while number < events {
-        let puts = (number..number + 5000).map(|number| {
+    for first in (0..events).step_by(5000) {
+        lab.batch((first..first + 5000).map(|number| {
             let key = if number == quiet { "quiet".into() } else { format!("k{}", number % 1000) };
-            Command::Txn(TxnOp::single(Op::put(key, number.to_string()).0))
-        });
-        let commands: Vec<_> = puts.collect();
-        lab.batch(commands);
-        number += 5000;
+            single(Op::put(key, number.to_string()))
+        }));
     }
     let view = lab.view();
-    let (all, steps) = follow(&view, .., 256 * 1024);
+    let (all, steps) = follow(&view, cursor(.., 0), 256 * 1024).unwrap();
     let revisions = all.iter().map(|changes| changes.revision.get());
     assert!(revisions.eq(2..=events + 1), "every revision, in order, once");
     assert!(steps > events / 4000, "{steps}");
 
-    let (all, steps) = follow(&view, KeyRange::prefix("q"), usize::MAX);
+    let (all, steps) = follow(&view, cursor(KeyRange::prefix("q"), 0), usize::MAX).unwrap();
     assert_eq!((all.len(), all[0].revision.get()), (1, quiet + 2));
     assert_eq!(steps, events / 4096 + 1, "a step looks at so many rows at most");
 
-    let (all, steps) = follow(&view, "quiet", usize::MAX);
+    let (all, steps) = follow(&view, cursor("quiet", 0), usize::MAX).unwrap();
     assert_eq!((all.len(), steps), (1, 1), "one key is looked up, not searched for");
     assert_eq!(lab.page(Op::range(..).count_only()).count, 1001);
 }
@@ -105,10 +74,7 @@ fn a_revision_too_large_for_one_read_of_a_watch_is_split_across_several_reads() 
     const KEYS: u64 = 10_000;
     let mut lab = Lab::with_map(MAP_BYTES);
     for first in (0..KEYS).step_by(1000) {
-        let puts = (first..first + 1000)
-            .map(|number| Command::Txn(TxnOp::single(Op::put(format!("k{number:05}"), "v").0)));
-        let commands: Vec<_> = puts.collect();
-        lab.batch(commands);
+        lab.batch((first..first + 1000).map(|n| single(Op::put(format!("k{n:05}"), "v"))));
     }
     let (result, revision) = lab.run(Op::delete(KeyRange::prefix("k"))).unwrap();
     assert!(matches!(result, OpResult::Deleted { count: KEYS, .. }));
@@ -121,7 +87,7 @@ fn a_revision_too_large_for_one_read_of_a_watch_is_split_across_several_reads() 
         (KeyRange::key("none"), 0),
     ] {
         for bytes_max in [1000, 100_000, usize::MAX] {
-            let (all, _) = follow(&view, range.clone(), bytes_max);
+            let (all, _) = follow(&view, cursor(range.clone(), 0), bytes_max).unwrap();
             let of_delete = all.iter().find(|changes| changes.revision.get() == revision);
             assert_eq!(of_delete.map_or(0, |changes| changes.events.len()), found);
         }
@@ -177,9 +143,8 @@ fn a_range_read_above_the_page_size_limit_is_returned_in_consecutive_pages() {
     let keys_only = lab.page(Op::range(..).keys_only());
     assert_eq!((keys_only.entries.len(), keys_only.more), (9, false));
     for descending in [false, true] {
-        let Op(OpKind::Range(mut op)) = Op::range(..) else { panic!("a range") };
-        (op.sort, op.descending) = (SortBy::Value, descending);
-        let page = lab.page(Op(OpKind::Range(op)));
+        let op = Op::range(..).sort(SortBy::Value);
+        let page = lab.page(if descending { op.descending() } else { op });
         let keys: Vec<_> = page.entries.iter().map(|kv| kv.key[1]).collect();
         assert_eq!(keys, if descending { [0, 1, 2] } else { [8, 7, 6] });
         assert!(page.more && page.count == 9);
@@ -194,19 +159,18 @@ fn data_deleted_by_the_newest_revision_does_not_count_as_used_space_after_compac
     for number in 0..3000 {
         lab.put(&format!("{number:0200}"), "ten bytes.");
     }
-    let full = |lab: &mut Lab, revision: Revision| {
-        lab.apply(Command::Compact(revision)).unwrap();
+    let used_after_compaction = |lab: &mut Lab| {
+        let newest = lab.view().revision();
+        lab.apply(Command::Compact(newest)).unwrap();
         while !lab.store().compact_step(1000).unwrap() {}
         lab.store().bytes_in_use().unwrap()
     };
-    let newest = lab.view().revision();
-    let before = full(&mut lab, newest);
-    let newest = Revision::from(lab.run(Op::delete(..)).unwrap().1);
-    let after = full(&mut lab, newest);
+    let before = used_after_compaction(&mut lab);
+    lab.run(Op::delete(..)).unwrap();
+    let after = used_after_compaction(&mut lab);
     assert!(after < before / 10, "{after} of {before}");
     lab.put("k", "v");
-    let newest = lab.view().revision();
-    assert!(full(&mut lab, newest) < before / 10);
+    assert!(used_after_compaction(&mut lab) < before / 10);
 }
 
 #[test]
@@ -320,9 +284,7 @@ fn entries_shifted_into_a_page_by_earlier_writes_count_towards_the_answer_size_l
     let revision = lab.view().revision();
     let limit = limits::ANSWER_BYTES_MAX as u64;
     let first = || Op::range(KeyRange::prefix("k")).limit(1);
-    let range =
-        || RangeOp { limit: 1, sort: SortBy::ModRevision, ..RangeOp::new(KeyRange::prefix("k")) };
-    let youngest = || Op(OpKind::Range(range()));
+    let youngest = || first().sort(SortBy::ModRevision);
     let shifts: [(Op, &dyn Fn() -> Op); 3] = [
         (Op::delete("k0"), &first),
         (Op::delete("k0".."k1"), &first),
@@ -361,19 +323,16 @@ fn a_write_that_scans_too_many_keys_is_rejected() {
     assert_eq!(lab.txn([exist()], [put(), Op::range(all()).limit(1)], []).map(drop), refused);
     assert_eq!(lab.txn([exist(), exist()], [put()], []).map(drop), refused);
     // Locking (a put, then a read of a range's first keys) skips the answer size check, but not the scan limit.
-    let first = RangeOp { limit: 1, shows: Shows::Entries, ..RangeOp::new(KeyRange::all()) };
-    let none = RangeOp { mod_revision_max: Some(Revision::from(1)), ..first.clone() };
-    let long = RangeOp { limit: limit as u32 + 1, ..first.clone() };
-    let listing = |range: RangeOp| [put(), Op(OpKind::Range(range))];
-    assert_eq!(lab.txn([exist()], listing(first), []).map(drop), refused);
-    assert_eq!(lab.txn([], listing(long), []).map(drop), refused);
-    assert_eq!(lab.txn([], listing(none), []).map(drop), refused);
+    let first = || Op::range(KeyRange::all()).without_count().limit(1);
+    let none = first().max_mod_revision(Revision::from(1));
+    let long = first().limit(limit as u32 + 1);
+    assert_eq!(lab.txn([exist()], [put(), first()], []).map(drop), refused);
+    assert_eq!(lab.txn([], [put(), long], []).map(drop), refused);
+    assert_eq!(lab.txn([], [put(), none], []).map(drop), refused);
     let nested = [put(), Op::txn([exist()], [Op::range(all()).count_only()], [])];
     assert_eq!(lab.txn([], nested, []).map(drop), refused);
     // In a scan of an old revision, keys that were created later also count towards the limit.
-    let once_op =
-        RangeOp { at: Some(Revision::from(2)), shows: Shows::Count, ..RangeOp::new(all()) };
-    let once = || Op(OpKind::Range(once_op.clone()));
+    let once = || Op::range(all()).count_only().at(Revision::from(2));
     assert_eq!(lab.txn([], [put(), once(), once()], []).map(drop), refused);
     // The limit also holds for a transaction that could write but takes a branch that only reads.
     assert_eq!(lab.txn([exist()], [Op::range(all()).count_only()], [put()]).map(drop), refused);
@@ -389,8 +348,8 @@ fn a_write_that_scans_too_many_keys_is_rejected() {
         assert_eq!(lab.txn([], [put(), once(), once()], []).map(drop), refused);
         // Scan at the revision at which the transaction begins. After a put in the transaction, this is an old
         // revision, so the deleted keys count towards the limit. Before the put they do not.
-        let present = RangeOp { at: Some(lab.view().revision()), ..once_op.clone() };
-        let present = || Op(OpKind::Range(present.clone()));
+        let newest = lab.view().revision();
+        let present = || once().at(newest);
         assert_eq!(lab.txn([], [put(), present(), present()], []).map(drop), refused);
         lab.txn([], [present(), present(), put()], []).unwrap();
         lab.reopen();
@@ -401,15 +360,7 @@ fn a_write_that_scans_too_many_keys_is_rejected() {
     let differs = |count: u64| (0..count).map(|_| Compare::value("large").differs("v"));
     lab.txn(differs(limit / 256), [put()], []).unwrap();
     assert_eq!(lab.txn(differs(limit / 256 + 1), [put()], []).map(drop), refused);
-    let sorted = RangeOp { sort: SortBy::Value, ..RangeOp::new(KeyRange::key("large")) };
-    let sorted = || {
-        Op(OpKind::Range(RangeOp {
-            shows: Shows::Both,
-            limit: 1,
-            keys_only: true,
-            ..sorted.clone()
-        }))
-    };
+    let sorted = || Op::range(KeyRange::key("large")).sort(SortBy::Value).limit(1).keys_only();
     let reads = |count: u64| [put()].into_iter().chain((0..count).map(|_| sorted()));
     lab.txn([], reads(limit / 258), []).unwrap();
     assert_eq!(lab.txn([], reads(limit / 257 + 1), []).map(drop), refused);
@@ -439,8 +390,8 @@ fn a_full_lease_rejects_more_keys_and_its_expiry_postpones_the_expiry_of_other_l
     let put = |key: &str, lease| Op::put(key, "w").lease(lease);
     let revision = |done: Result<(OpResult, u64), Reason>| done.map(drop);
     assert_eq!(revision(lab.run(put("more", full))), is_full);
-    let nested = TxnOp { then: vec![put("more", full)], ..TxnOp::default() };
-    assert_eq!(revision(lab.run(Op(OpKind::Txn(nested)))), is_full);
+    let nested = Op::txn([], [put("more", full)], []);
+    assert_eq!(revision(lab.run(nested)), is_full);
     // The number of keys of the lease is read from the state, so the lease is still full after a restart.
     lab.reopen();
     assert_eq!(revision(lab.run(put("more", full))), is_full);

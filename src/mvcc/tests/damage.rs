@@ -161,12 +161,8 @@ fn reading_a_value_that_was_damaged_in_the_data_file_fails_as_corrupt() {
         let path = folder.path().join("data.mdb");
         let mut bytes = fs::read(&path).unwrap();
         let length = marker.len().min(100);
-        let offsets: Vec<_> = bytes
-            .windows(length)
-            .enumerate()
-            .filter(|(_, window)| *window == &marker[..length])
-            .map(|(at, _)| at)
-            .collect();
+        let is_marker = |at: &usize| bytes[*at..].starts_with(&marker[..length]);
+        let offsets: Vec<_> = (0..bytes.len()).filter(is_marker).collect();
         assert!(!offsets.is_empty());
         offsets.iter().for_each(|at| bytes[at + 17] ^= 0x10);
         fs::write(&path, bytes).unwrap();
@@ -290,13 +286,8 @@ fn a_full_scan_detects_a_damaged_lmdb_page_that_hides_keys_from_lookups() {
     let file = fs::File::options().write(true).open(&path).unwrap();
     let all = |view: View| {
         let mut scan = FullScan::new(view);
-        loop {
-            match scan.step(4096) {
-                Ok(0) => return Ok(()),
-                Ok(_) => {}
-                Err(fault) => return Err(fault),
-            }
-        }
+        while scan.step(4096)? > 0 {}
+        Ok::<_, Fault>(())
     };
     let there = || (0..2000).filter(|n| lab.get(&format!("rot-{n:06}")).is_some()).count();
     let prefix = b"rot-00";

@@ -4,12 +4,12 @@
 //! The tuple that `send` takes holds the client id, the sequence number of the request, and the client's *lowest
 //! outstanding number*: the lowest sequence number whose answer the client still waits for.
 
-use super::kit::{Lab, TERM};
+use super::kit::{Lab, TERM, single};
 use crate::api::{Applied, CLIENT_TICKS, Command, Proposal, RequestOrigin};
 use crate::error::Reason;
 use crate::mvcc::dedup::Outcome;
 use crate::mvcc::{CommittedEntry, EntryBody};
-use crate::types::{Op, OpResult, TxnOp, limits};
+use crate::types::{Op, OpResult, limits};
 
 fn register(lab: &mut Lab) -> u64 {
     match lab.apply(Command::Register) {
@@ -25,7 +25,7 @@ fn send(lab: &mut Lab, id: (u64, u64, u64), op: Op) -> Outcome {
 
 fn request(lab: &mut Lab, (client, sequence, lowest): (u64, u64, u64), op: Op) -> CommittedEntry {
     let origin = RequestOrigin { client, sequence, lowest_outstanding: lowest, again: false };
-    let proposal = Proposal { origin: Some(origin), command: Command::Txn(TxnOp::single(op.0)) };
+    let proposal = Proposal { origin: Some(origin), command: single(op) };
     lab.entry(EntryBody::Command(proposal.into()))
 }
 
@@ -104,9 +104,8 @@ fn at_the_limit_of_outstanding_requests_a_newer_one_is_rejected_but_the_oldest_i
         let outcomes = lab.store().apply(batch).unwrap().outcomes;
         assert!(outcomes.iter().all(|outcome| matches!(outcome, Some(Ok(_)))));
     }
-    let limit = far;
     let refused = send(&mut lab, (client, far + 1, 1), Op::put("k", "far"));
-    assert_eq!(refused, Err(Reason::TooManyOutstanding { limit }));
+    assert_eq!(refused, Err(Reason::TooManyOutstanding { limit: far }));
     send(&mut lab, (client, 1, 1), Op::put("k", "lowest")).unwrap();
     assert_eq!(lab.get("k").unwrap().value, "lowest");
     send(&mut lab, (client, far + 1, 2), Op::put("k", "far")).unwrap();

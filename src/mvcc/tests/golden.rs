@@ -2,7 +2,7 @@
 //!
 //! The expected results were checked against a real etcd, except where quorate differs on purpose.
 
-use super::kit::{Lab, cursor, show, show_changes, txn};
+use super::kit::{Lab, TERM, cursor, show, show_changes, txn};
 use crate::api::{Applied, Command, Position};
 use crate::error::Reason;
 use crate::mvcc::LeaseChange;
@@ -141,7 +141,7 @@ fn a_fixed_sequence_of_commands_gives_the_expected_revisions_results_and_events(
     // 19: `count` ignores the limit and the filters.
     let page = lab.page(Op::range(..).limit(1));
     assert_eq!((page.entries.len(), page.more, page.count), (1, true, 3));
-    let page = lab.page(edit_range(Op::range(..), |op| op.mod_revision_min = Some(rev(11))));
+    let page = lab.page(Op::range(..).min_mod_revision(rev(11)));
     let shown: Vec<_> = page.entries.iter().map(show).collect();
     assert_eq!(shown, ["n{11,11,1}=1", "o{11,11,1}=1"]);
     assert_eq!((page.more, page.count), (false, 3));
@@ -155,14 +155,11 @@ fn a_fixed_sequence_of_commands_gives_the_expected_revisions_results_and_events(
     );
 
     // 21: a watch from a future revision gets no events and does not advance until that revision exists.
-    for number in 13..=21 {
+    for number in 13..=19 {
         let events = lab.watch(.., 20).unwrap();
         assert!(events.changes.is_empty());
         assert_eq!(events.next, Position::start_of(rev(20)));
         assert_eq!(lab.put("w", "1"), number);
-        if number == 19 {
-            break;
-        }
     }
     lab.put("w", "20");
     lab.put("w", "21");
@@ -172,14 +169,11 @@ fn a_fixed_sequence_of_commands_gives_the_expected_revisions_results_and_events(
     lab.view().verify().unwrap();
 }
 
-fn edit_range(op: Op, edit: impl FnOnce(&mut crate::types::RangeOp)) -> Op {
-    match op.0 {
-        crate::types::OpKind::Range(mut range) => {
-            edit(&mut range);
-            Op(crate::types::OpKind::Range(range))
-        }
-        other => Op(other),
-    }
+/// Applies a command that must be acknowledged without creating a revision.
+#[track_caller]
+fn assert_acknowledged(lab: &mut Lab, command: Command) {
+    let revision = lab.view().revision();
+    assert_eq!(lab.apply(command), Ok(Applied::Acknowledged { revision }));
 }
 
 #[test]
@@ -310,11 +304,11 @@ fn leases_that_expire_together_delete_their_keys_in_one_revision_each_in_id_orde
     let due = vec![leases[3], leases[2], leases[1], leases[0], leases[2]];
     let expire = |deciding_term| Command::Expire { deciding_term, leases: due.clone() };
 
-    let void = lab.apply(expire(super::kit::TERM - 1));
+    let void = lab.apply(expire(TERM - 1));
     assert_eq!(void, Err(Reason::LeaderChanged), "decided in another term");
     assert_eq!(lab.view().leases().unwrap().len(), 3);
 
-    let batch = lab.batch([expire(super::kit::TERM)]);
+    let batch = lab.batch([expire(TERM)]);
     let expired = Applied::Expired { leases: leases[..3].to_vec(), revision: rev(6) };
     assert_eq!(*batch.outcomes, [Some(Ok(expired))]);
     let ended: Vec<_> = leases[..3].iter().map(|id| LeaseChange::Ended { id: *id }).collect();
@@ -332,11 +326,8 @@ fn a_range_is_sorted_before_its_limit_is_applied() {
         lab.put(key, value);
     }
     let first = |sort, descending| {
-        let op = edit_range(Op::range(..).limit(1), |op| {
-            op.sort = sort;
-            op.descending = descending;
-        });
-        let page = lab.page(op);
+        let op = Op::range(..).limit(1).sort(sort);
+        let page = lab.page(if descending { op.descending() } else { op });
         assert_eq!((page.count, page.more), (3, true));
         page.entries[0].key.clone()
     };
@@ -357,8 +348,7 @@ fn a_keys_only_range_returns_leases_and_a_count_only_range_ignores_limit_and_fil
     lab.put("b", "1");
     let page = lab.page(Op::range(..).keys_only());
     assert_eq!(show(&page.entries[0]), format!("a{{2,2,1}}@{lease}="));
-    let op = Op::range(..).count_only().limit(1);
-    let page = lab.page(edit_range(op, |op| op.mod_revision_min = Some(rev(50))));
+    let page = lab.page(Op::range(..).count_only().limit(1).min_mod_revision(rev(50)));
     assert_eq!((page.entries.len(), page.more, page.count), (0, false, 2));
 }
 
@@ -393,11 +383,7 @@ fn a_history_tick_compacts_up_to_the_revision_of_ten_ticks_ago() {
     let mut lab = Lab::new();
     lab.put("k", "1");
     let age = |lab: &mut Lab| {
-        let revision = lab.view().revision();
-        assert_eq!(
-            lab.apply(Command::HistoryTick { deciding_term: super::kit::TERM }),
-            Ok(Applied::Acknowledged { revision })
-        );
+        assert_acknowledged(lab, Command::HistoryTick { deciding_term: TERM });
         lab.view().compact_revision().get()
     };
     assert_eq!(age(&mut lab), 0);
@@ -412,7 +398,7 @@ fn a_history_tick_compacts_up_to_the_revision_of_ten_ticks_ago() {
     assert_eq!(age(&mut lab), 3);
     assert_eq!(lab.watch(.., 2).unwrap_err(), Reason::Compacted { at: rev(3) });
     // A tick from the leader of an earlier term is rejected, because the new leader measures its own interval.
-    let late = Command::HistoryTick { deciding_term: super::kit::TERM - 1 };
+    let late = Command::HistoryTick { deciding_term: TERM - 1 };
     assert_eq!(lab.apply(late), Err(Reason::LeaderChanged));
     // A `HistoryTick` never moves the compact revision back.
     lab.apply(Command::Compact(rev(4))).unwrap();
@@ -428,14 +414,7 @@ fn the_space_alarm_rejects_puts_and_grants_but_allows_deletes_and_compaction() {
     lab.run(Op::put("leased", "1").lease(lease)).unwrap();
     (0..3).for_each(|key| assert!(lab.put(&format!("k{key}"), "1") > 0));
     let revision = lab.view().revision();
-    let room = |lab: &mut Lab, is_short| {
-        let revision = lab.view().revision();
-        assert_eq!(
-            lab.apply(Command::SpaceAlarm { is_raised: is_short }),
-            Ok(Applied::Acknowledged { revision })
-        );
-    };
-    room(&mut lab, true);
+    assert_acknowledged(&mut lab, Command::SpaceAlarm { is_raised: true });
     lab.reopen();
     let put = || Op::put("k0", "2");
     assert_eq!(lab.run(put()), Err(Reason::NoSpace));
@@ -452,7 +431,7 @@ fn the_space_alarm_rejects_puts_and_grants_but_allows_deletes_and_compaction() {
     lab.apply(Command::Revoke(lease)).unwrap();
     lab.apply(Command::Compact(lab.view().revision())).unwrap();
     assert_eq!(lab.view().keys(), 2);
-    room(&mut lab, false);
+    assert_acknowledged(&mut lab, Command::SpaceAlarm { is_raised: false });
     lab.run(put()).unwrap();
     lab.view().verify().unwrap();
 }
@@ -475,7 +454,7 @@ fn invalid_commands_that_reach_the_state_machine_are_rejected_without_a_panic() 
     assert!(matches!(lab.run(Op::put(&long, "1")), Err(Reason::KeyTooLong { .. })));
     assert_eq!(lab.run(Op::delete("b".."a")), Err(Reason::EmptyRange));
     let many = vec![LeaseId::from(1); 1001];
-    let expire = Command::Expire { deciding_term: super::kit::TERM, leases: many };
+    let expire = Command::Expire { deciding_term: TERM, leases: many };
     assert!(matches!(lab.apply(expire), Err(Reason::TooManyOperations { .. })));
     let future = lab.apply(Command::Compact(rev(u64::MAX)));
     assert_eq!(future, Err(Reason::FutureRevision { current: rev(1) }));

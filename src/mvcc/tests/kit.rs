@@ -130,10 +130,7 @@ impl Lab {
     }
 
     pub(super) fn page(&self, op: Op) -> Page {
-        match self.query(op).unwrap() {
-            OpResult::Range(page) => page,
-            other => panic!("{other:?}"),
-        }
+        page(&self.view(), op).unwrap()
     }
 
     /// Returns the watch events for the keys in `range`, starting at revision `from`.
@@ -167,6 +164,54 @@ pub(super) fn rows(store: &Store) -> Vec<(Table, Vec<u8>, Vec<u8>)> {
         }));
     }
     all
+}
+
+/// Runs a range read on `view`.
+pub(super) fn page(view: &View, op: Op) -> Result<Page, Reason> {
+    match &view.query(&txn([], [op], [])).unwrap()?.results[..] {
+        [OpResult::Range(page)] => Ok(page.clone()),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Calls `View::events` until a watch reaches the newest revision. Returns the events by revision, and the number of
+/// calls (*steps*). If a revision was split over several steps, its parts are joined.
+pub(super) fn follow(
+    view: &View,
+    mut cursor: Cursor,
+    bytes_max: usize,
+) -> Result<(Vec<Changes>, u64), Reason> {
+    let end = Position::start_of(view.revision().next()).max(cursor.next);
+    let (mut all, mut steps) = (Vec::<Changes>::new(), 0);
+    loop {
+        let begin = cursor.next;
+        let events = view.events(&cursor, view.revision(), bytes_max).unwrap()?;
+        for changes in events.changes {
+            match all.last_mut() {
+                Some(last) if last.revision == changes.revision => {
+                    assert!(begin.sub > 0, "a revision comes in pieces only if it was cut");
+                    last.events.extend(changes.events);
+                }
+                _ => all.push(changes),
+            }
+        }
+        assert_eq!(events.fragment, events.next.sub > 0);
+        if events.fragment {
+            assert_eq!(all.last().unwrap().revision, events.next.revision);
+        }
+        cursor.next = events.next;
+        steps += 1;
+        if !events.more {
+            assert_eq!(events.next, end);
+            return Ok((all, steps));
+        }
+        assert!(begin < events.next && events.next < end, "each step moves on");
+    }
+}
+
+/// The command for a transaction that consists of `op`.
+pub(super) fn single(op: Op) -> Command {
+    Command::Txn(TxnOp::single(op.0))
 }
 
 pub(super) fn body(command: Command) -> EntryBody {

@@ -31,9 +31,7 @@ impl Lazy {
     pub(super) fn step(&mut self, tape: &mut Tape<'_>, log: &[CommittedEntry]) {
         match tape.below(6) {
             0 if !self.core.is_flushing() => self.flush = self.core.freeze(),
-            1 | 2 => {
-                self.write();
-            }
+            1 | 2 => self.write(),
             3 if self.flush.is_none() => self.flushed(),
             4 => drop(self.core.state_version().store().compact_step(1 + tape.below(4)).unwrap()),
             5 if tape.once_in(4) => self.reopen(log),

@@ -4,16 +4,13 @@
 //! stores a full copy of all keys for each revision, and a list of all events. A transaction works on a copy of the
 //! keys, which is dropped if an operation fails.
 
-use super::kit::{Lab, TERM, is_thorough, rows, txn};
+use super::kit::{self, Lab, TERM, follow, is_thorough, rows, single, txn};
 use super::lazy::Lazy;
-use crate::api::{
-    Applied, CLIENT_TICKS, Command, Cursor, HISTORY_TICKS, Position, Proposal, check_txn,
-};
+use crate::api::{Applied, CLIENT_TICKS, Command, Cursor, HISTORY_TICKS, Proposal, check_txn};
 use crate::codec::layout::Layout;
 use crate::error::Reason;
 use crate::mvcc::dedup::Outcome;
 use crate::mvcc::fuzz::tape::Tape;
-use crate::mvcc::snapshot::{SnapshotLoader, SnapshotReader};
 use crate::mvcc::{CommittedEntry, EntryBody, LeaseChange, View};
 use crate::types::{
     Changes, Compare, Event, KeyValue, LeaseId, Op, OpKind, OpResult, Operand, Page, PutOp,
@@ -27,7 +24,7 @@ use std::time::Duration;
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Model {
     /// The keys at each revision, indexed by revision. Revision 0 has no keys.
     states: Vec<Keys>,
@@ -62,19 +59,7 @@ struct Draft<'model> {
 
 impl Model {
     fn new() -> Self {
-        Self {
-            states: vec![Keys::new(); 2],
-            events: vec![Vec::new(); 2],
-            leases: BTreeMap::new(),
-            lease_chosen: 0,
-            compact_revision: 0,
-            history_ticks: Vec::new(),
-            is_short_of_room: false,
-            lease_changes: Vec::new(),
-            clients: BTreeMap::new(),
-            client_chosen: 0,
-            client_ticks: 0,
-        }
+        Self { states: vec![Keys::new(); 2], events: vec![Vec::new(); 2], ..Self::default() }
     }
 
     fn revision(&self) -> u64 {
@@ -532,7 +517,7 @@ impl Pair {
     fn check_watch(&self, view: &View, tape: &mut Tape<'_>) {
         let cursor = tape.cursor();
         let bytes_max = [usize::MAX, 0, 200, 600, 2000][tape.below(5)];
-        let seen = watch(view, cursor.clone(), bytes_max);
+        let seen = follow(view, cursor.clone(), bytes_max).map(|(changes, _)| changes);
         assert_eq!(seen, self.model.events_from(&cursor), "{cursor:?}");
     }
 
@@ -546,24 +531,14 @@ impl Pair {
         restored.verify().unwrap();
         assert_eq!(restored.revision().get(), revision.get() + 7);
         assert_eq!(restored.leases().unwrap(), leases);
-        let found = restored.query(&txn([], [Op::range(..)], [])).unwrap().unwrap();
-        let page = match found.results.into_iter().next() {
-            Some(OpResult::Range(page)) => page.entries,
-            other => panic!("{other:?}"),
-        };
-        assert!(page.iter().eq(self.model.now().values()));
+        let page = kit::page(&restored, Op::range(..)).unwrap();
+        assert!(page.entries.iter().eq(self.model.now().values()));
     }
 
     fn check_snapshot(&self, view: View) {
-        let (hash, folder) = (view.hash(), tempfile::tempdir().unwrap());
-        let sync = crate::lmdb::Sync::Never;
-        let mut loader =
-            SnapshotLoader::new_with(folder.path(), super::kit::MAP_BYTES, sync).unwrap();
-        let mut reader = SnapshotReader::new(view);
-        while let Some(chunk) = reader.next_chunk(333).unwrap() {
-            loader.push(&chunk).unwrap();
-        }
-        let loaded = loader.finish().unwrap().view().unwrap();
+        let hash = view.hash();
+        let (_folder, store) = super::snapshots::copy(view, 333);
+        let loaded = store.view().unwrap();
         assert_eq!(loaded.hash(), hash);
         assert_eq!(loaded.recompute_hash().unwrap(), hash);
         self.check_state(&loaded);
@@ -578,35 +553,6 @@ impl Pair {
             store.view().unwrap().verify().unwrap();
         }
         assert_eq!(rows(lab), rows(&lazy));
-    }
-}
-
-/// Reads a watch up to the newest revision, and joins the parts of each revision that was split over several reads.
-fn watch(view: &View, mut cursor: Cursor, bytes_max: usize) -> Result<Vec<Changes>, Reason> {
-    let mut all: Vec<Changes> = Vec::new();
-    loop {
-        let begin = cursor.next;
-        let events = view.events(&cursor, view.revision(), bytes_max).unwrap()?;
-        for changes in events.changes {
-            match all.last_mut() {
-                Some(last) if last.revision == changes.revision => {
-                    assert!(begin.sub > 0, "a revision comes in pieces only if it was cut");
-                    last.events.extend(changes.events);
-                }
-                _ => all.push(changes),
-            }
-        }
-        assert_eq!(events.fragment, events.next.sub > 0);
-        if events.fragment {
-            assert_eq!(all.last().unwrap().revision, events.next.revision);
-        }
-        cursor.next = events.next;
-        if !events.more {
-            let end = Position::start_of(view.revision().next());
-            assert_eq!(events.next, end.max(begin));
-            return Ok(all);
-        }
-        assert!(events.next > begin, "each step moves on");
     }
 }
 
@@ -637,10 +583,8 @@ fn a_long_history_of_a_key_is_readable_at_each_revision() {
     let mut pair =
         Pair { lab: Lab::new(), lazy: Lazy::new(), model: Model::new(), log: Vec::new() };
     for number in 0..CHANGES {
-        let put = |key: &'static str| {
-            Command::Txn(TxnOp::single(Op::put(key, number.to_string()).0)).into()
-        };
-        let delete = Command::Txn(TxnOp::single(Op::delete("k".."l").0)).into();
+        let put = |key: &str| single(Op::put(key, number.to_string())).into();
+        let delete = single(Op::delete("k".."l")).into();
         pair.batch(&[put("k"), put("other")]);
         if number % 37 == 36 {
             pair.batch(&[delete]);
@@ -657,18 +601,12 @@ fn a_long_history_of_a_key_is_readable_at_each_revision() {
     let step = if is_thorough() { 1 } else { 5 };
     for view in [pair.lab.view(), pair.lazy.view()] {
         for revision in (compacted..=newest).step_by(step) {
-            let read = txn(
-                [],
-                [
-                    Op::get("k").at(Revision::from(revision)),
-                    Op::range(..).at(Revision::from(revision)),
-                ],
-                [],
-            );
+            let at = Revision::from(revision);
+            let read = txn([], [Op::get("k").at(at), Op::range(..).at(at)], []);
             assert_eq!(view.query(&read).unwrap(), pair.model.draft().transaction(&read));
-            let cursor = super::kit::cursor("k", revision);
+            let cursor = kit::cursor("k", revision);
             let bytes_max = [usize::MAX, 600][(revision % 2) as usize];
-            let seen = watch(&view, cursor.clone(), bytes_max);
+            let seen = follow(&view, cursor.clone(), bytes_max).map(|(changes, _)| changes);
             assert_eq!(seen, pair.model.events_from(&cursor), "from {revision}");
         }
     }

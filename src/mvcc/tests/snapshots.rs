@@ -1,6 +1,6 @@
 //! Tests for snapshots: loading a snapshot reproduces the original state, and the loader refuses a damaged snapshot.
 
-use super::kit::{Lab, MAP_BYTES, cursor, show_changes};
+use super::kit::{Lab, MAP_BYTES, body, cursor, show_changes, single};
 use crate::api::Command;
 use crate::lmdb::Sync;
 use crate::mvcc::snapshot::{ANOTHER_VERSION, LoadError, SnapshotLoader, SnapshotReader};
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use std::path::Path;
 use std::sync::OnceLock;
+use tempfile::TempDir;
 
 /// A state with small and large values, deleted keys, a lease, members, and a partly compacted history.
 fn lab() -> Lab {
@@ -30,7 +31,7 @@ fn lab() -> Lab {
     lab
 }
 
-fn stream(view: View, bytes_max: usize) -> Vec<Bytes> {
+pub(super) fn stream(view: View, bytes_max: usize) -> Vec<Bytes> {
     let mut reader = SnapshotReader::new(view);
     std::iter::from_fn(|| reader.next_chunk(bytes_max).unwrap()).collect()
 }
@@ -39,6 +40,13 @@ fn load(folder: &Path, chunks: &[Bytes]) -> Result<Store, LoadError> {
     let mut loader = SnapshotLoader::new_with(folder, MAP_BYTES, Sync::Never)?;
     chunks.iter().try_for_each(|chunk| loader.push(chunk))?;
     loader.finish()
+}
+
+/// Loads a snapshot of `view`, in chunks of `bytes_max` bytes, into a new folder.
+pub(super) fn copy(view: View, bytes_max: usize) -> (TempDir, Store) {
+    let folder = tempfile::tempdir().unwrap();
+    let store = load(folder.path(), &stream(view, bytes_max)).unwrap();
+    (folder, store)
 }
 
 fn load_in_new_folder(chunks: &[Bytes]) -> Result<(), LoadError> {
@@ -90,10 +98,8 @@ fn a_snapshot_is_the_same_before_and_after_compacted_rows_are_deleted() {
 #[test]
 fn a_loaded_store_continues_from_the_log_position_of_the_snapshot() {
     let mut lab = lab();
-    let folder = tempfile::tempdir().unwrap();
-    let store = load(folder.path(), &stream(lab.view(), 4096)).unwrap();
-    let put = crate::types::TxnOp::single(Op::put("next", vec![1; 500]).0);
-    let entry = lab.entry(super::kit::body(Command::Txn(put)));
+    let (_folder, store) = copy(lab.view(), 4096);
+    let entry = lab.entry(body(single(Op::put("next", vec![1; 500]))));
     let there = lab.store().apply(std::slice::from_ref(&entry)).unwrap();
     let here = store.apply(&[entry]).unwrap();
     assert_eq!(*here.outcomes, *there.outcomes);
@@ -104,8 +110,7 @@ fn a_loaded_store_continues_from_the_log_position_of_the_snapshot() {
 #[test]
 fn a_snapshot_of_an_empty_state_can_be_loaded() {
     let lab = Lab::new();
-    let folder = tempfile::tempdir().unwrap();
-    let store = load(folder.path(), &stream(lab.view(), 100)).unwrap();
+    let (_folder, store) = copy(lab.view(), 100);
     assert_eq!(store.view().unwrap().applied(), None);
     assert_eq!(store.view().unwrap().revision(), Revision::FIRST);
 }

@@ -258,6 +258,7 @@ pub(crate) fn random_u128() -> u128 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::log::tests::empty_log;
 
     fn founder(address: &str, incarnation: u64) -> Founder {
         Founder { address: address.into(), incarnation }
@@ -300,8 +301,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_founding_record_survives_reopening() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = LogStore::open(folder.path(), 16 << 20).unwrap();
+        let (_folder, log) = empty_log(16 << 20);
         let mut records = Records::open(&log).await.unwrap();
         let founding = BootstrapRecord::new("x", vec![founder("a:1", records.incarnation)], None);
         records.found(&log, founding.clone()).await.unwrap();
@@ -312,8 +312,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_record_of_a_joined_member_survives_reopening() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = LogStore::open(folder.path(), 16 << 20).unwrap();
+        let (_folder, log) = empty_log(16 << 20);
         let mut records = Records::open(&log).await.unwrap();
         let base = Some(Base { revision: 7, hash: 1 });
         let founding = BootstrapRecord::new("x", vec![founder("a:1", 10)], base);
@@ -348,8 +347,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_founder_is_refused_if_its_initial_state_differs_from_the_groups_backup() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = LogStore::open(folder.path(), 16 << 20).unwrap();
+        let (_folder, log) = empty_log(16 << 20);
         let mut records = Records::open(&log).await.unwrap();
         let base = Some(Base { revision: 7, hash: 1 });
         records.check_base(base).unwrap();

@@ -57,9 +57,9 @@ fn can_be_spared(members: &Membership, without: &[u64]) -> bool {
 mod tests {
     use super::*;
     use crate::error::Reason;
-    use crate::mvcc::{CommittedEntry, EntryBody, LogPosition};
+    use crate::mvcc::EntryBody;
     use crate::raft::Peer;
-    use std::path::Path;
+    use crate::raft::state::tests::{empty_state, entry_with};
     use std::sync::Arc;
 
     /// A membership of the nodes 1 to 9. Each number n in `configs` adds a voter set with the nodes 1 to n.
@@ -83,14 +83,13 @@ mod tests {
     }
 
     /// The state of a group that has `voters` voters now, and had five before.
-    fn of(folder: &Path, voters: u64) -> Arc<State> {
-        let state = State::open_unsynced(folder);
+    fn of(voters: u64) -> (tempfile::TempDir, Arc<State>) {
+        let (folder, state) = empty_state();
         for (index, voters) in (1..).zip([5, voters]) {
-            let position = LogPosition { term: 1, node: 1, index };
             let body = EntryBody::Membership(members(&[voters]).to_bytes());
-            state.apply_for_test(&[CommittedEntry { position, body }]);
+            state.apply_for_test(&[entry_with(index, body)]);
         }
-        state
+        (folder, state)
     }
 
     #[tokio::test]
@@ -100,15 +99,13 @@ mod tests {
         for (fault, voters, is_end) in
             [(damaged(), 3, true), (damaged(), 1, false), (other(), 3, true), (other(), 1, true)]
         {
-            let folder = tempfile::tempdir().unwrap();
-            let state = of(folder.path(), voters);
+            let (_folder, state) = of(voters);
             let error = state.report_damage(fault.clone(), &[1]);
             assert_eq!(error.reason(), fault.reason());
             assert_eq!(state.check().is_err(), is_end, "{fault:?} of {voters}");
         }
         // An error about too many concurrent readers is not damage, so the member keeps running.
-        let folder = tempfile::tempdir().unwrap();
-        let state = of(folder.path(), 3);
+        let (_folder, state) = of(3);
         state.report_damage(Fault::from_reason(Reason::TooManyRequests), &[1]);
         state.check().unwrap();
     }

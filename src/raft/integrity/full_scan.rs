@@ -210,43 +210,27 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Command;
-    use crate::mvcc::{CommittedEntry, EntryBody, LogPosition};
-    use crate::types::{Op, TxnOp};
-    use std::path::Path;
+    use crate::raft::state::tests::{empty_state, op_entry};
+    use crate::types::Op;
 
     const SMALL: ScanLimits = ScanLimits { piece_bytes: 100, ..ScanLimits::NORMAL };
 
-    async fn with_keys(folder: &Path) -> Arc<State> {
-        let state = State::open_unsynced(folder);
-        put(&state, 1..100);
+    async fn put_and_flush(state: &Arc<State>, indexes: std::ops::Range<u64>) {
+        let put = |index| op_entry(index, Op::put(format!("k{index}"), vec![7; 500]));
+        state.apply_for_test(&indexes.map(put).collect::<Vec<_>>());
         state.flush().await.unwrap();
-        state
-    }
-
-    fn put(state: &Arc<State>, indexes: std::ops::Range<u64>) {
-        let entries: Vec<_> = indexes
-            .map(|index| {
-                let put = Op::put(format!("k{index}"), vec![7; 500]);
-                let position = LogPosition { term: 1, node: 1, index };
-                let command = Command::Txn(TxnOp::single(put.0));
-                CommittedEntry { position, body: EntryBody::Command(command.into()) }
-            })
-            .collect();
-        state.apply_for_test(&entries);
     }
 
     #[tokio::test]
     async fn a_scan_reads_all_rows_and_ends_early_if_the_file_grows_too_much() {
-        let folder = tempfile::tempdir().unwrap();
-        let state = with_keys(folder.path()).await;
+        let (_folder, state) = empty_state();
+        put_and_flush(&state, 1..100).await;
         let result = state.scan_rows(state.rows().await.unwrap(), &SMALL).await.unwrap();
         // A large value is read twice: with its key, and as a row of its own.
         assert!(matches!(result, ScanResult::AllRows(100_000..)), "{result:?}");
         let rows = state.rows().await.unwrap();
         for part in 1..40 {
-            put(&state, part * 100..part * 100 + 100);
-            state.flush().await.unwrap();
+            put_and_flush(&state, part * 100..part * 100 + 100).await;
         }
         let limits = ScanLimits { growth: 1 << 20, ..SMALL };
         assert_eq!(state.scan_rows(rows, &limits).await.unwrap(), ScanResult::TooLong);
@@ -254,8 +238,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn several_pending_scan_requests_wake_the_scan_task_only_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let state = State::open_unsynced(folder.path());
+        let (_folder, state) = empty_state();
         state.request_scan();
         state.request_scan();
         timeout(EVERY, state.scan_requested.notified()).await.unwrap();

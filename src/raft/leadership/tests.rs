@@ -15,7 +15,7 @@ use crate::raft::log::tests::seam;
 use crate::raft::state::State;
 use crate::raft::state::state_machine::{SnapshotData, StateMachine};
 use crate::raft::{Payload, Peer, Types, Vote};
-use crate::types::{Op, TxnOp};
+use crate::types::{Op, OpResult, TxnOp};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -145,12 +145,8 @@ impl Member {
     fn value(&self, key: &str) -> Option<String> {
         let read = TxnOp::single(Op::get(key).0);
         let outcome = self.state.read(&read).unwrap().unwrap();
-        match outcome.results.into_iter().next() {
-            Some(crate::types::OpResult::Get(kv)) => {
-                kv.map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
-            }
-            _ => unreachable!(),
-        }
+        let [OpResult::Get(kv)] = &outcome.results[..] else { unreachable!() };
+        kv.as_ref().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
     }
 }
 

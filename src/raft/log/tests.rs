@@ -109,6 +109,13 @@ fn vote(term: u64) -> Vote {
     Vote { leader_id: RaftLeaderId::new(term, 1), committed: true }
 }
 
+/// Opens an empty log in a new folder.
+pub(crate) fn empty_log(segment_bytes: u64) -> (TempDir, LogStore) {
+    let folder = tempfile::tempdir().unwrap();
+    let log = LogStore::open(folder.path(), segment_bytes).unwrap();
+    (folder, log)
+}
+
 fn close(log: LogStore) {
     assert!(log.close(Duration::from_secs(10)), "a handle leaked");
 }
@@ -149,8 +156,7 @@ async fn all(log: &mut LogStore) -> Vec<(u64, u64)> {
 
 #[tokio::test]
 async fn vote_entries_purge_and_commit_index_survive_reopening() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
+    let (folder, mut log) = empty_log(SEGMENT);
     log.save_vote(&vote(3)).await.unwrap();
     append(&mut log, blanks(1, 0..10)).await.await.unwrap().unwrap();
     log.truncate_after(Some(at(1, 6))).await.unwrap();
@@ -169,8 +175,7 @@ async fn vote_entries_purge_and_commit_index_survive_reopening() {
 
 #[tokio::test]
 async fn entries_are_readable_at_once_and_acknowledged_after_the_fsync() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
+    let (folder, mut log) = empty_log(SEGMENT);
     let seam = seam::of(folder.path());
     seam.set(seam::Disk::Holds);
     let mut answer = append(&mut log, blanks(1, 0..3)).await;
@@ -187,8 +192,7 @@ async fn entries_are_readable_at_once_and_acknowledged_after_the_fsync() {
 
 #[tokio::test]
 async fn a_crash_loses_only_entries_that_were_not_acknowledged() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
+    let (folder, mut log) = empty_log(SEGMENT);
     log.save_vote(&vote(1)).await.unwrap();
     append(&mut log, blanks(1, 0..3)).await.await.unwrap().unwrap();
     seam::of(folder.path()).set(seam::Disk::Holds);
@@ -205,8 +209,7 @@ async fn a_crash_loses_only_entries_that_were_not_acknowledged() {
 async fn after_a_crash_the_log_never_has_a_write_without_all_earlier_writes() {
     // Crash after each number of written jobs. The disk must never hold a job without all earlier jobs.
     for written in 0..6 {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
+        let (folder, mut log) = empty_log(SEGMENT);
         for step in 0..6 {
             if step == written {
                 log.flush().await.unwrap();
@@ -241,8 +244,7 @@ async fn after_a_crash_the_log_never_has_a_write_without_all_earlier_writes() {
 
 #[tokio::test]
 async fn when_flushed_waits_for_the_replacement_of_a_truncated_entry() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
+    let (folder, mut log) = empty_log(SEGMENT);
     append(&mut log, blanks(3, 0..9)).await.await.unwrap().unwrap();
     seam::of(folder.path()).set(seam::Disk::Holds);
     log.truncate_after(Some(at(3, 4))).await.unwrap();
@@ -256,8 +258,7 @@ async fn when_flushed_waits_for_the_replacement_of_a_truncated_entry() {
 
 #[tokio::test]
 async fn after_a_failed_write_all_later_jobs_fail_even_if_the_disk_recovers() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
+    let (folder, mut log) = empty_log(SEGMENT);
     seam::of(folder.path()).set(seam::Disk::Fails);
     let error = append(&mut log, blanks(1, 0..1)).await.await.unwrap().unwrap_err();
     assert!(error.to_string().contains("the disk fails"), "{error}");
@@ -269,8 +270,7 @@ async fn after_a_failed_write_all_later_jobs_fail_even_if_the_disk_recovers() {
 
 #[tokio::test]
 async fn appends_that_queue_up_during_a_slow_write_share_one_fsync() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
+    let (folder, mut log) = empty_log(SEGMENT);
     let seam = seam::of(folder.path());
     let blocks = |log: &LogStore| log.bytes() / block::BLOCK_BYTES as u64;
     seam.set(seam::Disk::Holds);
@@ -292,15 +292,9 @@ async fn appends_that_queue_up_during_a_slow_write_share_one_fsync() {
 
 #[tokio::test]
 async fn old_entries_are_read_from_the_disk_in_bounded_batches() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(folder.path(), 4 << 20).unwrap();
-    let value = vec![7; 300 << 10];
+    let (_folder, mut log) = empty_log(4 << 20);
     for index in 0..100 {
-        let put = crate::types::Op::put("k", value.clone());
-        let command = crate::api::Command::Txn(crate::types::TxnOp::single(put.0));
-        let payload = EntryPayload::Normal(crate::api::Proposal::from(command).into());
-        let entry = Entry::new(at(1, index), payload);
-        append(&mut log, vec![entry]).await.await.unwrap().unwrap();
+        append(&mut log, vec![put(index, 300 << 10)]).await.await.unwrap().unwrap();
     }
     assert!(log.shared().tail_bytes <= TAIL_BYTES_KEPT + (1 << 20), "memory is bounded");
     assert_eq!(all(&mut log).await, (0..100).map(|index| (1, index)).collect::<Vec<_>>());
@@ -320,8 +314,7 @@ pub(crate) fn set_format(file: &mut [u8], format: u16) {
 
 #[tokio::test]
 async fn opening_fails_if_a_bit_is_flipped_or_the_format_is_unsupported() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
+    let (folder, mut log) = empty_log(SEGMENT);
     append(&mut log, blanks(1, 0..3)).await.await.unwrap().unwrap();
     close(log);
     let path = folder.path().join("log-00000001");
@@ -348,17 +341,11 @@ async fn opening_fails_if_a_bit_is_flipped_or_the_format_is_unsupported() {
 
 #[tokio::test]
 async fn append_blocks_when_too_many_bytes_are_waiting_for_a_stalled_disk() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(folder.path(), 4 << 20).unwrap();
+    let (folder, mut log) = empty_log(4 << 20);
     seam::of(folder.path()).set(seam::Disk::Holds);
-    let value = bytes::Bytes::from(vec![7; 1 << 20]);
     let mut taken = 0;
     for index in 0..1000 {
-        let put = crate::types::Op::put("k", value.clone());
-        let command = crate::api::Command::Txn(crate::types::TxnOp::single(put.0));
-        let payload = EntryPayload::Normal(crate::api::Proposal::from(command).into());
-        let entry = Entry::new(at(1, index), payload);
-        let append = std::pin::pin!(log.append(vec![entry], IOFlushed::noop()));
+        let append = std::pin::pin!(log.append(vec![put(index, 1 << 20)], IOFlushed::noop()));
         if futures::poll!(append).is_pending() {
             break;
         }
@@ -374,8 +361,7 @@ async fn append_blocks_when_too_many_bytes_are_waiting_for_a_stalled_disk() {
 async fn a_read_returns_the_old_entries_if_the_log_is_truncated_or_purged_meanwhile() {
     let old: Vec<_> = (0..8).map(|index| (1, index)).collect();
     for cut in ["replaced", "truncated", "purged"] {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
+        let (folder, mut log) = empty_log(SEGMENT);
         append(&mut log, blanks(1, 0..6)).await.await.unwrap().unwrap();
         // After the reopening, memory holds only the entries that are appended from here on.
         let mut log = reopen(log, &folder);
@@ -422,8 +408,7 @@ fn put(index: u64, bytes: usize) -> Entry {
 /// the batch was never acknowledged, so the log must open without it.
 #[tokio::test]
 async fn a_partly_written_last_batch_is_ignored_and_never_overwritten() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
+    let (folder, mut log) = empty_log(SEGMENT);
     append(&mut log, blanks(1, 0..3)).await.await.unwrap().unwrap();
     let before = log.bytes() as usize;
     append(&mut log, vec![put(3, 2000)]).await.await.unwrap().unwrap();
@@ -455,8 +440,7 @@ async fn a_partly_written_last_batch_is_ignored_and_never_overwritten() {
 /// was synced. So the log must report damage, and not treat the gap as an interrupted write.
 #[tokio::test]
 async fn opening_fails_if_a_written_block_is_missing() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
+    let (folder, mut log) = empty_log(SEGMENT);
     for index in 0..5 {
         append(&mut log, blanks(1, index..index + 1)).await.await.unwrap().unwrap();
     }
@@ -476,8 +460,7 @@ async fn opening_fails_if_a_written_block_is_missing() {
 /// time.
 #[tokio::test]
 async fn a_regularly_purged_log_reuses_its_files_and_keeps_at_most_three() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
+    let (folder, mut log) = empty_log(SEGMENT);
     log.save_vote(&vote(7)).await.unwrap();
     for index in 0..1000 {
         append(&mut log, vec![put(index, 300)]).await.await.unwrap().unwrap();
@@ -505,8 +488,7 @@ async fn a_regularly_purged_log_reuses_its_files_and_keeps_at_most_three() {
 #[tokio::test]
 async fn opening_fails_if_a_file_is_missing() {
     for missing in 0..2 {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = LogStore::open(folder.path(), 16 << 10).unwrap();
+        let (folder, mut log) = empty_log(16 << 10);
         for index in 0..80 {
             append(&mut log, vec![put(index, 300)]).await.await.unwrap().unwrap();
         }
@@ -523,16 +505,9 @@ async fn opening_fails_if_a_file_is_missing() {
 /// entry from memory would still fit.
 #[tokio::test]
 async fn a_size_limited_read_skips_no_entry_between_disk_and_memory() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(folder.path(), SEGMENT).unwrap();
-    let large = |index| {
-        let put = crate::types::Op::put("k", vec![7; READ_BYTES_MAX / 3]);
-        let command = crate::api::Command::Txn(crate::types::TxnOp::single(put.0));
-        let payload = EntryPayload::Normal(crate::api::Proposal::from(command).into());
-        Entry::new(at(1, index), payload)
-    };
-    let written = append(&mut log, (0..6).map(large).collect()).await;
-    written.await.unwrap().unwrap();
+    let (folder, mut log) = empty_log(SEGMENT);
+    let large = |index| put(index, READ_BYTES_MAX / 3);
+    append(&mut log, (0..6).map(large).collect()).await.await.unwrap().unwrap();
     // After the reopening, the earlier entries are on the disk only.
     let mut log = reopen(log, &folder);
     append(&mut log, blanks(1, 6..9)).await.await.unwrap().unwrap();

@@ -170,7 +170,7 @@ fn is_removed(error: &Error) -> Option<u64> {
 }
 
 /// openraft's network factory: creates this member's connections to the other members.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Network {
     identity: Identity,
     timing: Timing,
@@ -206,7 +206,6 @@ impl Network {
         ),
         source: SnapshotSource,
     ) -> Self {
-        let group_commit = GroupCommit::default();
         Self {
             identity,
             timing,
@@ -216,7 +215,7 @@ impl Network {
             level,
             exits,
             source,
-            group_commit,
+            group_commit: GroupCommit::default(),
             spares: SpareConnections::new(timing.election_max()),
         }
     }
@@ -235,17 +234,9 @@ impl Network {
         });
         PeerConnection {
             client,
-            own: self.identity.node,
             target,
             peer: peer.clone(),
-            timing: self.timing,
-            refusals: self.refusals.clone(),
-            connection_log: self.connection_log.clone(),
-            level: self.level.clone(),
-            exits: self.exits.clone(),
-            source: self.source.clone(),
-            group_commit: self.group_commit.clone(),
-            spares: self.spares.clone(),
+            network: self.clone(),
             timeout_factor: 1,
         }
     }
@@ -296,22 +287,19 @@ impl RaftNetworkFactory<Types> for Network {
 #[derive(Debug)]
 pub(crate) struct PeerConnection {
     client: PeerClient,
-    own: u64,
     target: u64,
     peer: Peer,
-    timing: Timing,
-    refusals: Refusals,
-    connection_log: ConnectionLog,
-    level: GroupLevel,
-    exits: ProcessExits,
-    source: SnapshotSource,
-    group_commit: GroupCommit,
-    spares: SpareConnections,
+    /// What all connections of this member share.
+    network: Network,
     /// Multiplies the timeout of large messages. It doubles after a call has timed out, and halves after a fast answer.
     timeout_factor: u32,
 }
 
 impl PeerConnection {
+    fn state(&self) -> &Arc<State> {
+        &self.network.source.state
+    }
+
     async fn call<Q: Layout, A: Layout>(
         &mut self,
         method: u16,
@@ -323,7 +311,7 @@ impl PeerConnection {
         let body = Bytes::from(body);
         // Extend openraft's timeout, which is meant for heartbeats. A large message takes longer on a slow disk or
         // connection, and would otherwise time out and be sent again for ever.
-        let least = option.hard_ttl().max(self.timing.election_max());
+        let least = option.hard_ttl().max(self.network.timing.election_max());
         let transmission = Duration::from_secs_f64(body.len() as f64 / SLOWEST);
         let timeout = (least * self.timeout_factor).min(least + transmission);
         let sent = Instant::now();
@@ -331,8 +319,8 @@ impl PeerConnection {
         let sent_bytes = body.len() as u64;
         let answer = self.client.call(method, body, timeout).await;
         if let Ok(answer) = &answer {
-            self.source.state.meters.count(Count::PeerSent, sent_bytes);
-            self.source.state.meters.count(Count::PeerReceived, answer.len() as u64);
+            self.state().meters.count(Count::PeerSent, sent_bytes);
+            self.state().meters.count(Count::PeerReceived, answer.len() as u64);
         }
         self.timeout_factor = match &answer {
             Err(error) if matches!(error.reason(), Reason::DeadlinePassed { .. }) => {
@@ -342,11 +330,11 @@ impl PeerConnection {
             _ => self.timeout_factor,
         };
         point(Point::PeerAnswered);
-        self.refusals.note(self.target, &answer);
-        self.connection_log.called(self.target, &self.peer, &answer);
-        self.exits.called(self.target, &answer);
-        self.level.note(self.target, answer.is_ok().then(|| self.client.level()));
-        self.client.require_level(self.level.current());
+        self.network.refusals.note(self.target, &answer);
+        self.network.connection_log.called(self.target, &self.peer, &answer);
+        self.network.exits.called(self.target, &answer);
+        self.network.level.note(self.target, answer.is_ok().then(|| self.client.level()));
+        self.client.require_level(self.network.level.current());
         answer.and_then(read_answer).map_err(|error| rpc_error(&error))
     }
 
@@ -369,9 +357,9 @@ impl PeerConnection {
             select(pin!(self.call(method, request, option)), ahead).await.factor_first().0?
         };
         let (target, unused) = ((self.target, self.peer.clone()), self.client.another());
-        self.spares.put(target.clone(), std::mem::replace(&mut self.client, unused));
+        self.network.spares.put(target.clone(), std::mem::replace(&mut self.client, unused));
         if method == method::VOTE {
-            self.spares.put(target, other);
+            self.network.spares.put(target, other);
         }
         Ok(answer)
     }
@@ -381,7 +369,7 @@ impl PeerConnection {
     /// proceed. The follower then gets a snapshot.
     fn check_not_purged(&self, rpc: &AppendEntriesRequest<Types>) -> Result<(), RPCError<Types>> {
         let before = rpc.prev_log_id.as_ref().map_or(0, |id| id.index);
-        let cut = self.source.state.log_cut.load(Ordering::Relaxed);
+        let cut = self.state().log_cut.load(Ordering::Relaxed);
         if rpc.entries.is_empty() || before >= cut {
             return Ok(());
         }
@@ -402,9 +390,9 @@ impl PeerConnection {
         };
         let at = snapshot.meta.last_log_id.as_ref().map(position);
         point(Point::SnapshotSend);
-        let sending = self.source.state.sending.begin();
+        let sending = self.state().sending.begin();
         let transfer = new_transfer_id()?;
-        let begin = [transfer.to_bytes(), self.source.state.bytes_of_rows().to_bytes()].concat();
+        let begin = [transfer.to_bytes(), self.state().bytes_of_rows().to_bytes()].concat();
         let begun = self.client.call(method::SNAPSHOT_BEGIN, begin.into(), CHUNK_TIMEOUT).await;
         if let Err(error) = begun {
             // `TooManyRequests` means that the receiver lacks disk space or file descriptors. Pause before returning
@@ -418,10 +406,12 @@ impl PeerConnection {
         }
         tracing::info!(to = self.target, ?at, "sending a snapshot");
         let mut reader = SnapshotReader::new(*view);
-        let (mut offset, mut progress) = (0u64, self.source.state.transfer(&reader)?);
+        let (mut offset, mut progress) = (0u64, self.state().transfer(&reader)?);
+        let own = self.network.identity.node;
+        let rate_limiter = self.network.source.rate_limiter.clone();
         loop {
             let sent = (offset, reader.store().bytes()?);
-            if let Err(reason) = progress.check(&self.source.rate_limiter, sent, sending.all()) {
+            if let Err(reason) = progress.check(&rate_limiter, sent, sending.all()) {
                 // Drop the view before the pause, so that LMDB can reuse its pages during the next attempt.
                 drop((sending, reader));
                 sleep(PAUSE).await;
@@ -437,13 +427,12 @@ impl PeerConnection {
             (reader, chunk) = read.await?;
             // A read error means that this member's own tables are damaged. Report that to the state, because openraft
             // would treat the returned error as a failed connection and only retry.
-            let chunk =
-                chunk.map_err(|fault| self.source.state.report_damage(fault, &[self.own]))?;
+            let chunk = chunk.map_err(|fault| self.state().report_damage(fault, &[own]))?;
             let Some(chunk) = chunk else { break };
             self.send_chunk(transfer, offset, &chunk).await?;
-            self.source.state.meters.count(Count::PeerSent, chunk.len() as u64);
+            self.state().meters.count(Count::PeerSent, chunk.len() as u64);
             offset += chunk.len() as u64;
-            self.source.rate_limiter.after(chunk.len()).await;
+            rate_limiter.after(chunk.len()).await;
         }
         // Close the view before the receiver validates the snapshot, because the view keeps pages from being reused.
         drop(reader);
@@ -469,7 +458,7 @@ impl PeerConnection {
             if heard.elapsed() > RESUME_LIMIT || begun.elapsed() > INSTALL_LIMIT {
                 return Err(error);
             }
-            sleep(self.timing.heartbeat).await;
+            sleep(self.network.timing.heartbeat).await;
         }
     }
 
@@ -478,7 +467,7 @@ impl PeerConnection {
     /// checksum of each row, which does not reveal missing or duplicated rows.
     fn refused(&self, error: Error) -> Error {
         if matches!(error.reason(), Reason::Malformed { what } if what.starts_with(DAMAGED)) {
-            self.source.state.request_scan();
+            self.state().request_scan();
         }
         error
     }
@@ -509,7 +498,7 @@ impl PeerConnection {
     /// does not answer in time.
     async fn received(&mut self, transfer: u64, until: Instant) -> Option<u64> {
         while Instant::now() < until {
-            sleep(self.timing.heartbeat).await;
+            sleep(self.network.timing.heartbeat).await;
             point(Point::SnapshotResumes);
             let asked =
                 self.client.call(method::SNAPSHOT_RESUME, transfer.to_bytes(), CHUNK_TIMEOUT);
@@ -577,7 +566,7 @@ impl RaftNetworkV2<Types> for PeerConnection {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
-        let appends = delaying_commits(self.group_commit.clone(), appends);
+        let appends = delaying_commits(self.network.group_commit.clone(), appends);
         stream_append_sequential(self, Box::pin(appends), option)
     }
 
@@ -605,16 +594,14 @@ impl RaftNetworkV2<Types> for PeerConnection {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let connection_log = self.connection_log.clone();
-        let target = self.target;
         let sent = audible(async {
             let began = Instant::now();
             let sent = self.send(vote, snapshot).await;
             if sent.is_ok() {
-                self.source.state.meters.count(Count::SnapshotsSent, 1);
-                self.source.state.meters.time(Timed::SnapshotSend, began.elapsed());
+                self.state().meters.count(Count::SnapshotsSent, 1);
+                self.state().meters.time(Timed::SnapshotSend, began.elapsed());
             }
-            connection_log.sent_snapshot(target, &sent);
+            self.network.connection_log.sent_snapshot(self.target, &sent);
             sent
         });
         select_biased! {

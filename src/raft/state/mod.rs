@@ -33,7 +33,7 @@ mod flush_recorder;
 pub(super) mod flushes;
 pub(crate) mod state_machine;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod threads;
 pub(crate) mod watches;
 

@@ -287,6 +287,7 @@ mod tests {
     use crate::api::{Command, Proposal};
     use crate::mvcc::LogPosition;
     use crate::raft::log::tests::seam;
+    use crate::raft::state::tests::last_flushed;
     use crate::types::{Op, TxnOp};
     use futures::{StreamExt, stream};
     use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -313,10 +314,6 @@ mod tests {
         machine.state.view_in_order().await.map(drop).map_err(io_error)
     }
 
-    fn tables(machine: &StateMachine) -> Option<u64> {
-        machine.state.store().unwrap().view().unwrap().applied().map(|at| at.index)
-    }
-
     /// If the tables were ahead of the log, a loss of power would leave a state that its log contradicts. Only the
     /// flush waits for the log; reads and writes do not.
     #[tokio::test]
@@ -333,10 +330,10 @@ mod tests {
             assert!(futures::poll!(&mut flushing).is_pending());
             tokio::task::yield_now().await;
         }
-        assert_eq!(tables(&machine), None, "no entry may be in the tables yet");
+        assert_eq!(last_flushed(&machine.state), None, "no entry may be in the tables yet");
         seam.set(seam::Disk::Works);
         flushing.await.unwrap();
-        assert_eq!(tables(&machine), Some(1));
+        assert_eq!(last_flushed(&machine.state), Some(1));
     }
 
     #[tokio::test]
@@ -350,7 +347,7 @@ mod tests {
         for _ in 0..3 {
             assert!(machine.state.flush().await.is_err());
         }
-        assert_eq!(tables(&machine), None);
+        assert_eq!(last_flushed(&machine.state), None);
     }
 
     #[tokio::test]

@@ -15,15 +15,31 @@ use crate::types::{Op, OpResult, TxnOp};
 use futures::FutureExt;
 use std::pin::pin;
 use std::sync::mpsc;
+use tempfile::TempDir;
 
-fn entry(index: u64) -> mvcc::CommittedEntry {
-    let put = crate::types::Op::put(format!("k{index}"), "v");
-    entry_of(index, Command::Txn(TxnOp::single(put.0)))
+/// The entry with this index, written by node 1 in term 1.
+pub(crate) fn entry_with(index: u64, body: EntryBody) -> mvcc::CommittedEntry {
+    mvcc::CommittedEntry { position: mvcc::LogPosition { term: 1, node: 1, index }, body }
 }
 
 pub(super) fn entry_of(index: u64, command: Command) -> mvcc::CommittedEntry {
-    let position = mvcc::LogPosition { term: 1, node: 1, index };
-    mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) }
+    entry_with(index, EntryBody::Command(command.into()))
+}
+
+/// An entry whose transaction has only the operation `op`.
+pub(crate) fn op_entry(index: u64, op: Op) -> mvcc::CommittedEntry {
+    entry_of(index, Command::Txn(TxnOp::single(op.0)))
+}
+
+fn entry(index: u64) -> mvcc::CommittedEntry {
+    op_entry(index, Op::put(format!("k{index}"), "v"))
+}
+
+/// Opens an empty state in a new folder.
+pub(crate) fn empty_state() -> (TempDir, Arc<State>) {
+    let folder = tempfile::tempdir().unwrap();
+    let state = State::open_unsynced(folder.path());
+    (folder, state)
 }
 
 impl State {
@@ -52,8 +68,7 @@ impl State {
     pub(crate) fn rewrite_for_test(self: &Arc<Self>, times: u64) {
         let next = self.progress().applied.map_or(0, |index| index + 1);
         for index in next..next + times {
-            let position = mvcc::LogPosition { term: 1, node: 1, index };
-            self.apply_for_test(&[mvcc::CommittedEntry { position, body: mvcc::EntryBody::Blank }]);
+            self.apply_for_test(&[entry_with(index, EntryBody::Blank)]);
             let (done, flushed) = mpsc::channel();
             let tell = move |_: &Arc<Self>| done.send(()).unwrap();
             self.send(ApplyJob::Flush(Arc::clone(self), Box::new(tell))).unwrap();
@@ -75,20 +90,39 @@ fn hold(send: impl FnOnce(threads::StateCallback)) -> mpsc::Sender<()> {
 }
 
 /// Blocks the apply thread.
-fn hold_applying(state: &Arc<State>) -> mpsc::Sender<()> {
+pub(super) fn hold_applying(state: &Arc<State>) -> mpsc::Sender<()> {
     hold(|wait| state.send(ApplyJob::Look(Arc::clone(state), wait)).unwrap())
 }
 
 /// Blocks the flush thread.
-fn hold_flushing(state: &Arc<State>) -> mpsc::Sender<()> {
+pub(super) fn hold_flushing(state: &Arc<State>) -> mpsc::Sender<()> {
     hold(|wait| state.send_to_disk(FlushJob::Run(Arc::clone(state), wait)).unwrap())
 }
 
-async fn submit(state: &Arc<State>, indexes: std::ops::Range<u64>) {
-    let last = indexes.end - 1;
-    let entries: Vec<_> = indexes.map(entry).collect();
+/// Submits the entries as one batch, and waits until they are applied.
+pub(super) async fn submit_entries(state: &Arc<State>, entries: Vec<mvcc::CommittedEntry>) {
+    let last = entries.last().unwrap().position.index;
     state.submit(entries, Vec::new(), 100).await.unwrap();
-    state.progress_changes().wait_for(|head| head.applied >= Some(last)).await.unwrap();
+    state.progress_changes().wait_for(|head| head.applied == Some(last)).await.unwrap();
+}
+
+async fn submit(state: &Arc<State>, indexes: std::ops::Range<u64>) {
+    submit_entries(state, indexes.map(entry).collect()).await;
+}
+
+/// The index of the last entry that was flushed into the tables.
+pub(super) fn last_flushed(state: &State) -> Option<u64> {
+    state.store().unwrap().view().unwrap().applied().map(|at| at.index)
+}
+
+/// Simulates damage on the disk: flips one bit of `value` in the LMDB file of an open state.
+pub(crate) fn damage(folder: &Path, value: &[u8]) {
+    use std::os::unix::fs::FileExt;
+    let path = folder.join("state-000001/data.mdb");
+    let bytes = std::fs::read(&path).unwrap();
+    let at = bytes.windows(value.len()).position(|window| window == value).expect("it is there");
+    let file = std::fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(&[value[0] ^ 1], at as u64).unwrap();
 }
 
 fn commits(state: &State) -> usize {
@@ -102,8 +136,7 @@ fn read(state: &State, op: Op) -> TxnOutcome {
 /// Readers see applied entries without a flush. A flush costs a sync of the disk, so it must not follow every entry.
 #[tokio::test]
 async fn applied_entries_are_visible_at_once_and_flushed_on_request() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     state.flush().await.unwrap();
     let before = commits(&state);
     for index in 0..5 {
@@ -121,7 +154,7 @@ async fn applied_entries_are_visible_at_once_and_flushed_on_request() {
     };
     let hash = look();
     assert_eq!(commits(&state), before);
-    assert_eq!(state.store().unwrap().view().unwrap().applied(), None);
+    assert_eq!(last_flushed(&state), None);
     state.flush().await.unwrap();
     assert_eq!(commits(&state) - before, 1, "one flush for all entries");
     assert_eq!(look(), hash);
@@ -133,8 +166,7 @@ async fn applied_entries_are_visible_at_once_and_flushed_on_request() {
 
 #[tokio::test]
 async fn entries_are_applied_and_read_during_a_slow_flush() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     submit(&state, 0..10).await;
     let held = hold_flushing(&state);
     let mut settled = pin!(state.flush());
@@ -147,8 +179,7 @@ async fn entries_are_applied_and_read_during_a_slow_flush() {
     assert!(futures::poll!(&mut settled).is_pending());
     drop(held);
     settled.await.unwrap();
-    let flushed = state.store().unwrap().view().unwrap().applied().map(|at| at.index);
-    assert!(flushed >= Some(9));
+    assert!(last_flushed(&state) >= Some(9));
     state.flush().await.unwrap();
     let view = state.store().unwrap().view().unwrap();
     assert_eq!(view.applied().map(|at| at.index), Some(19));
@@ -160,15 +191,12 @@ async fn entries_are_applied_and_read_during_a_slow_flush() {
 /// crash in the same way. A small state needs no marker, because all its pages are read when it is opened.
 #[tokio::test]
 async fn the_page_scan_marker_stays_until_the_log_found_at_startup_is_applied() {
-    let folder = tempfile::tempdir().unwrap();
+    let (folder, state) = empty_state();
     let walk = folder.path().join("state-000001/WALK");
-    let state = State::open_unsynced(folder.path());
     assert!(!walk.exists());
     for index in 0..40 {
         let put = Op::put(format!("k{index}"), vec![7; 1 << 20]);
-        let body = EntryBody::Command(Command::Txn(TxnOp::single(put.0)).into());
-        let position = mvcc::LogPosition { term: 1, node: 1, index };
-        state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);
+        state.apply_for_test(&[op_entry(index, put)]);
     }
     state.flush().await.unwrap();
     assert!(state.close(CLOSING));
@@ -208,14 +236,10 @@ fn a_crash_while_a_start_verifies_makes_the_next_start_scan_all_pages() {
         drop(State::open_with(Path::new(&folder), 256 << 20, open));
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (folder, state) = empty_state();
     // Create free pages for the small rows, so that the large value below ends up at the end of the file.
     state.rewrite_for_test(20);
-    let command = Command::Txn(TxnOp::single(Op::put("k", vec![7; 1 << 20]).0));
-    let position = mvcc::LogPosition { term: 1, node: 1, index: 20 };
-    let body = EntryBody::Command(command.into());
-    state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);
+    state.apply_for_test(&[op_entry(20, Op::put("k", vec![7; 1 << 20]))]);
     state.rewrite_for_test(1);
     assert!(state.close(CLOSING));
     let name =
@@ -229,14 +253,9 @@ fn a_crash_while_a_start_verifies_makes_the_next_start_scan_all_pages() {
 /// A full memtable is flushed without a request, and the apply thread waits if the disk does not keep up.
 #[tokio::test]
 async fn memory_is_bounded_however_slow_the_disk_is() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     let value = Bytes::from(vec![7; 1 << 20]);
-    let large = |index: u64| {
-        let command = Command::Txn(TxnOp::single(Op::put("k", value.clone()).0));
-        let position = mvcc::LogPosition { term: 1, node: 1, index };
-        mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) }
-    };
+    let large = |index| op_entry(index, Op::put("k", value.clone()));
     // `most` is how many entries of 1 MiB fit into memory: two memtables and a full queue. Each memtable can exceed
     // `FLUSH_BYTES` by the size of the queue, because the apply thread can apply the whole queue at once.
     let queue = u64::from(QUEUE_UNITS) >> 10;
@@ -268,18 +287,13 @@ async fn memory_is_bounded_however_slow_the_disk_is() {
 /// A compaction starts a flush by itself, and the compacted history is then removed from the tables.
 #[tokio::test]
 async fn a_compaction_is_visible_at_once_and_reaches_the_tables_without_a_flush_request() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     submit(&state, 0..5).await;
     state.flush().await.unwrap();
-    let position = mvcc::LogPosition { term: 1, node: 1, index: 5 };
-    let command = Command::Compact(Revision::from(4));
-    let compaction = mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) };
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(compact_in_steps(Arc::clone(&state)));
     let before = commits(&state);
-    state.submit(vec![compaction], Vec::new(), 100).await.unwrap();
-    state.progress_changes().wait_for(|head| head.applied == Some(5)).await.unwrap();
+    submit_entries(&state, vec![entry_of(5, Command::Compact(Revision::from(4)))]).await;
     assert_eq!(state.view().unwrap().compact_revision(), Revision::from(4));
     while commits(&state) < before + 2 {
         tokio::task::yield_now().await;
@@ -290,8 +304,7 @@ async fn a_compaction_is_visible_at_once_and_reaches_the_tables_without_a_flush_
 /// Callers that wait for a flush get an error, whether they began to wait before or after the panic.
 #[tokio::test]
 async fn all_pending_and_later_flushes_fail_after_a_panic_of_the_flush_thread() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     submit(&state, 0..1).await;
     let panics = state.when_flushed(|_| -> Result<(), Fault> { panic!("the disk is on fire") });
     let (one, other) = (state.flush(), state.flush());
@@ -306,8 +319,7 @@ async fn all_pending_and_later_flushes_fail_after_a_panic_of_the_flush_thread() 
 /// The test requests ten flushes while the flush thread is blocked. All requests after the first share one flush.
 #[tokio::test]
 async fn flush_requests_that_arrive_during_a_flush_are_served_by_one_further_flush() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     submit(&state, 0..1).await;
     state.flush().await.unwrap();
     let before = commits(&state);
@@ -322,15 +334,13 @@ async fn flush_requests_that_arrive_during_a_flush_are_served_by_one_further_flu
         settled.await.unwrap();
     }
     assert!(commits(&state) - before <= 2, "the first flush, and one for all others");
-    let view = state.store().unwrap().view().unwrap();
-    assert_eq!(view.applied().map(|at| at.index), Some(9));
+    assert_eq!(last_flushed(&state), Some(9));
 }
 
 /// A submitted batch can have more entries than the apply thread applies at once, so the thread has to split it.
 #[tokio::test]
 async fn a_batch_that_the_apply_thread_must_split_is_applied_completely() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     submit(&state, 0..1000).await;
     state.flush().await.unwrap();
     let page = read(&state, Op::range("k".."l").limit(1));
@@ -339,8 +349,7 @@ async fn a_batch_that_the_apply_thread_must_split_is_applied_completely() {
 
 #[tokio::test]
 async fn a_job_on_the_apply_thread_sees_exactly_the_entries_submitted_before_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     let held = hold_applying(&state);
     state.submit(vec![entry(0)], Vec::new(), 100).await.unwrap();
     let mut between = pin!(state.view_in_order());
@@ -356,8 +365,7 @@ async fn a_job_on_the_apply_thread_sees_exactly_the_entries_submitted_before_it(
 /// but still in the tables.
 #[tokio::test]
 async fn a_read_returns_the_newest_value_before_and_after_a_flush() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     let large = Bytes::from(vec![7; 100_000]);
     let ops = [
         Op::put("k", large.clone()),
@@ -366,11 +374,7 @@ async fn a_read_returns_the_newest_value_before_and_after_a_flush() {
         Op::put("k", large.clone()),
     ];
     for (index, op) in ops.into_iter().enumerate() {
-        let command = Command::Txn(TxnOp::single(op.0));
-        let position = mvcc::LogPosition { term: 1, node: 1, index: index as u64 };
-        let entry = mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) };
-        state.submit(vec![entry], Vec::new(), 100).await.unwrap();
-        state.progress_changes().wait_for(|head| head.applied == Some(index as u64)).await.unwrap();
+        submit_entries(&state, vec![op_entry(index as u64, op)]).await;
         let shown = read(&state, Op::get("k"));
         state.flush().await.unwrap();
         assert_eq!(read(&state, Op::get("k")), shown, "before a flush and after");
@@ -384,8 +388,7 @@ async fn a_read_returns_the_newest_value_before_and_after_a_flush() {
 /// If the start of a node is cancelled, its state is dropped without a call to `close`.
 #[tokio::test]
 async fn a_state_dropped_without_close_releases_its_tables_and_can_be_reopened() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (folder, state) = empty_state();
     submit(&state, 0..5).await;
     state.flush().await.unwrap();
     let env = state.store().unwrap();
@@ -397,8 +400,7 @@ async fn a_state_dropped_without_close_releases_its_tables_and_can_be_reopened()
 
 #[tokio::test]
 async fn submitting_entries_waits_while_the_apply_queue_is_full() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     let held = hold_applying(&state);
     let half = QUEUE_UNITS as usize * 1024 / 2;
     state.submit(vec![entry(0)], Vec::new(), half).await.unwrap();
@@ -414,36 +416,32 @@ async fn submitting_entries_waits_while_the_apply_queue_is_full() {
 /// After an entry that cannot be applied, later entries must not be applied either.
 #[tokio::test]
 async fn after_an_entry_fails_to_apply_nothing_more_is_applied_or_flushed() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    state.submit(vec![entry(3)], Vec::new(), 100).await.unwrap();
-    state.progress_changes().wait_for(|head| head.applied == Some(3)).await.unwrap();
+    let (_folder, state) = empty_state();
+    submit(&state, 3..4).await;
     state.submit(vec![entry(1)], Vec::new(), 100).await.unwrap();
     state.fault().wait_for(Option::is_some).await.unwrap();
     state.submit(vec![entry(4)], Vec::new(), 100).await.unwrap();
     assert!(state.flush().await.is_err() && state.view_in_order().await.is_err());
     assert_eq!(state.progress().applied, Some(3), "answered entries stay visible");
     assert_eq!(
-        state.store().unwrap().view().unwrap().applied(),
+        last_flushed(&state),
         None,
         "after a failure nothing is flushed; the log has the entries"
     );
 }
 
-/// A state, and a loaded snapshot of it that can replace it.
-fn state_and_loaded(folder: &Path) -> (Arc<State>, Loaded) {
-    let state = State::open_unsynced(folder);
-    let position = mvcc::LogPosition { term: 1, node: 1, index: 0 };
-    state.apply_for_test(&[mvcc::CommittedEntry { position, body: EntryBody::Blank }]);
+/// A state in a new folder, and a loaded snapshot of it that can replace it.
+fn state_and_loaded() -> (TempDir, Arc<State>, Loaded) {
+    let (folder, state) = empty_state();
+    state.apply_for_test(&[entry_with(0, EntryBody::Blank)]);
     let settled = futures::executor::block_on(state.durable_view()).unwrap();
     let loaded = copy(&state, settled).unwrap();
-    (state, loaded)
+    (folder, state, loaded)
 }
 
 #[tokio::test]
 async fn the_files_of_a_snapshot_are_kept_if_switching_to_it_fails() {
-    let folder = tempfile::tempdir().unwrap();
-    let (state, loaded) = state_and_loaded(folder.path());
+    let (folder, state, loaded) = state_and_loaded();
     let draft = loaded.folder.path.clone();
     // After a failed swap, the file `CURRENT` can name the old or the new state, so the new state must be kept. This
     // test makes the swap fail before `CURRENT` names the new state.
@@ -456,24 +454,18 @@ async fn the_files_of_a_snapshot_are_kept_if_switching_to_it_fails() {
 
 #[tokio::test]
 async fn installing_a_snapshot_fails_after_the_state_is_shut_down() {
-    let folder = tempfile::tempdir().unwrap();
-    let (state, loaded) = state_and_loaded(folder.path());
+    let (folder, state, loaded) = state_and_loaded();
     state.abandon();
     state.swap(loaded).await.unwrap_err();
     assert!(state.view().is_err());
-    let limit = Duration::from_secs(5);
-    assert!(
-        Store::open(&Generations::open(folder.path()).unwrap().current(), 256 << 20)
-            .unwrap()
-            .close(limit)
-    );
+    let current = Generations::open(folder.path()).unwrap().current();
+    assert!(Store::open(&current, 256 << 20).unwrap().close(Duration::from_secs(5)));
 }
 
 /// The flush thread of a dropped node still finishes its jobs. No other node may open the folder until they are done.
 #[tokio::test]
 async fn a_dropped_node_keeps_its_folder_locked_until_the_flush_thread_is_done() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (folder, state) = empty_state();
     state.hold(Arc::new(FolderLock::take(folder.path()).unwrap()));
     let flushes = hold_flushing(&state);
     state.abandon();
@@ -488,8 +480,7 @@ async fn a_dropped_node_keeps_its_folder_locked_until_the_flush_thread_is_done()
 /// jobs must not change which state the file `CURRENT` names.
 #[tokio::test]
 async fn a_queued_snapshot_is_not_installed_after_its_node_is_dropped() {
-    let folder = tempfile::tempdir().unwrap();
-    let (state, loaded) = state_and_loaded(folder.path());
+    let (folder, state, loaded) = state_and_loaded();
     state.hold(Arc::new(FolderLock::take(folder.path()).unwrap()));
     let current = || std::fs::read_to_string(folder.path().join("CURRENT")).unwrap();
     let before = current();
@@ -546,8 +537,7 @@ async fn installing_a_snapshot_drops_the_recorded_hashes_of_the_old_state() {
 /// `StateDiffers` makes reads fail. After a fault such as a disk error, the applied entries can still be read.
 #[tokio::test]
 async fn a_state_that_differs_from_the_group_is_not_readable() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     submit(&state, 0..5).await;
     state.fail(Fault::from_reason(Reason::StateDiffers { index: 4, own: 1, others: 2 }));
     let refused = [
@@ -575,8 +565,7 @@ async fn marking_a_state_as_damaged_does_not_overwrite_its_mark_as_diverged() {
         (&damaged, &differs, &differs),
         (&damaged, &damaged, &damaged),
     ] {
-        let folder = tempfile::tempdir().unwrap();
-        let state = State::open_unsynced(folder.path());
+        let (folder, state) = empty_state();
         state.distrust(first.1.clone(), first.0 == DistrustReason::Differs).await.unwrap();
         state.fail(Fault::from_reason(Reason::StateDiffers { index: 4, own: 1, others: 2 }));
         state.distrust(second.1.clone(), second.0 == DistrustReason::Differs).await.unwrap();

@@ -21,13 +21,14 @@ fn id(term: u64, index: u64) -> LogId {
     log_id(LogPosition { term, node: term, index })
 }
 
-/// Creates a log with entries of these terms, beginning at index 0.
-async fn log(folder: &Path, terms: &[u64]) -> LogStore {
-    let mut log = LogStore::open(folder, 64 << 20).unwrap();
+/// Creates a data folder whose log has entries of these terms, beginning at index 0.
+async fn log(terms: &[u64]) -> (tempfile::TempDir, LogStore) {
+    let folder = tempfile::tempdir().unwrap();
+    let mut log = LogStore::open(&folder.path().join("raft"), 64 << 20).unwrap();
     let entry = |(index, term)| Entry::new(id(term, index), EntryPayload::Blank);
     let entries: Vec<_> = (0..).zip(terms.iter().copied()).map(entry).collect();
     log.append(entries, IOFlushed::noop()).await.unwrap();
-    log
+    (folder, log)
 }
 
 /// Calls [`fit`] for a state whose last entry is `at`. Returns the log's last entry, or `None` if the state is refused.
@@ -41,8 +42,7 @@ async fn end_after_fitting(log: &LogStore, at: LogId) -> Option<Option<LogId>> {
 
 #[tokio::test]
 async fn a_fetched_state_that_matches_or_is_ahead_of_the_log_truncates_no_entries() {
-    let folder = tempfile::tempdir().unwrap();
-    let log = log(folder.path(), &[0, 1, 1, 2, 2]).await;
+    let (_folder, log) = log(&[0, 1, 1, 2, 2]).await;
     for at in [id(0, 0), id(1, 2), id(2, 4)] {
         assert_eq!(end_after_fitting(&log, at).await, Some(Some(id(2, 4))), "{at}");
     }
@@ -53,18 +53,16 @@ async fn a_fetched_state_that_matches_or_is_ahead_of_the_log_truncates_no_entrie
 
 #[tokio::test]
 async fn a_repair_truncates_only_the_log_entries_that_conflict_with_the_fetched_state() {
-    let folder = tempfile::tempdir().unwrap();
     let cases: [(&[u64], LogId, Option<LogId>); 3] = [
         (&[0, 1, 2, 2, 2], id(3, 3), Some(id(2, 2))),
         (&[0, 1, 1, 2], id(3, 1), Some(id(0, 0))),
         (&[3, 3], id(4, 0), None),
     ];
     for (number, (terms, at, end)) in cases.into_iter().enumerate() {
-        let folder = folder.path().join(number.to_string());
-        let log = log(&folder, terms).await;
+        let (folder, log) = log(terms).await;
         assert_eq!(end_after_fitting(&log, at).await, Some(end), "case {number}");
         assert!(log.close(Duration::from_secs(10)));
-        let log = LogStore::open(&folder, 64 << 20).unwrap();
+        let log = LogStore::open(&folder.path().join("raft"), 64 << 20).unwrap();
         assert_eq!(log.ends().1, end, "case {number}: the truncation is on the disk");
     }
 }
@@ -73,11 +71,10 @@ async fn a_repair_truncates_only_the_log_entries_that_conflict_with_the_fetched_
 /// had all committed entries, so the state's last entry cannot have been committed, and the state is refused.
 #[tokio::test]
 async fn a_state_is_refused_if_the_log_has_a_later_term_at_or_before_its_index() {
-    let folder = tempfile::tempdir().unwrap();
     let cases: [(&[u64], LogId); 3] =
         [(&[0, 1, 5, 5], id(4, 9)), (&[0, 1, 5, 5, 6], id(4, 3)), (&[5, 5], id(4, 0))];
     for (number, (terms, at)) in cases.into_iter().enumerate() {
-        let log = log(&folder.path().join(number.to_string()), terms).await;
+        let (_folder, log) = log(terms).await;
         let before = log.ends();
         assert_eq!(end_after_fitting(&log, at).await, None, "case {number}");
         assert_eq!(log.ends(), before);
@@ -86,8 +83,7 @@ async fn a_state_is_refused_if_the_log_has_a_later_term_at_or_before_its_index()
 
 #[tokio::test]
 async fn a_fetched_state_is_refused_if_it_leaves_a_gap_or_conflicts_with_committed_entries() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = log(folder.path(), &[0, 1, 1, 2, 2, 3]).await;
+    let (_folder, mut log) = log(&[0, 1, 1, 2, 2, 3]).await;
     log.purge(id(2, 3)).await.unwrap();
     log.save_committed(Some(id(2, 4))).await.unwrap();
     assert_eq!(end_after_fitting(&log, id(1, 2)).await, None, "entries would be missing");
@@ -110,7 +106,6 @@ async fn a_repair_raises_the_vote_to_the_term_of_the_fetched_state_and_never_low
         leader_id: *log_id(LogPosition { term, node, index: 0 }).committed_leader_id(),
         committed,
     };
-    let folder = tempfile::tempdir().unwrap();
     let raised = [
         // No vote yet.
         (None, vote(5, 5, true)),
@@ -122,16 +117,15 @@ async fn a_repair_raises_the_vote_to_the_term_of_the_fetched_state_and_never_low
         (Some(vote(6, 1, false)), vote(6, 1, false)),
         (Some(vote(7, 1, true)), vote(7, 1, true)),
     ];
-    for (number, (own, expected)) in raised.into_iter().enumerate() {
-        let folder = folder.path().join(number.to_string());
-        let mut log = log(&folder, &[0, 1]).await;
+    for (own, expected) in raised {
+        let (folder, mut log) = log(&[0, 1]).await;
         if let Some(own) = &own {
             log.save_vote(own).await.unwrap();
         }
         raise_vote(&log, id(5, 9)).await.unwrap();
         assert_eq!(log.vote(), Some(expected), "{own:?}");
         assert!(log.close(Duration::from_secs(10)));
-        let log = LogStore::open(&folder, 64 << 20).unwrap();
+        let log = LogStore::open(&folder.path().join("raft"), 64 << 20).unwrap();
         assert_eq!(log.vote(), Some(expected), "{own:?}: the vote is on the disk");
     }
 }
@@ -175,18 +169,16 @@ struct Seeder {
     pulled: AtomicUsize,
 }
 
-struct Peers(Arc<Seeder>);
-
-impl Handler for Peers {
+impl Handler for Seeder {
     fn welcome(&self, _: &Preamble) -> Welcome {
-        Welcome { status: PreambleStatus::Ok, callee: Endpoint::new(1, self.0.node) }
+        Welcome { status: PreambleStatus::Ok, callee: Endpoint::new(1, self.node) }
     }
 
     /// Answers with a member list that contains only the fake member.
     fn service(&self, _: u64, _: bool, _: SilentEnd) -> Service {
         let member = Member {
-            id: NodeId::from(self.0.node),
-            address: self.0.address.get().cloned().unwrap_or_default(),
+            id: NodeId::from(self.node),
+            address: self.address.get().cloned().unwrap_or_default(),
             is_voter: true,
             is_leader: true,
             behind: Some(0),
@@ -199,7 +191,7 @@ impl Handler for Peers {
     }
 
     fn hello(&self, _: PeerKind, hello: &Hello) -> PreambleStatus {
-        if hello.to == self.0.node { PreambleStatus::Ok } else { PreambleStatus::WrongTarget }
+        if hello.to == self.node { PreambleStatus::Ok } else { PreambleStatus::WrongTarget }
     }
 
     fn peer_call(
@@ -209,9 +201,9 @@ impl Handler for Peers {
         number: u16,
         _: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Error>> {
-        let asked = if number == method::REPAIR_BEGIN { &self.0.begun } else { &self.0.pulled };
+        let asked = if number == method::REPAIR_BEGIN { &self.begun } else { &self.pulled };
         asked.fetch_add(1, Ordering::Relaxed);
-        ready(Ok(self.0.stands.lock().unwrap().to_bytes())).boxed()
+        ready(Ok(self.stands.lock().unwrap().to_bytes())).boxed()
     }
 }
 
@@ -220,7 +212,7 @@ async fn seeder(node: u64, stands: LogId) -> (Arc<Seeder>, Server) {
     let (stands, address) = (Mutex::new(stands), OnceLock::new());
     let seeder = Arc::new(Seeder { node, stands, address, begun: 0.into(), pulled: 0.into() });
     let listener = bind("127.0.0.1:0", Security::Loopback).await.unwrap();
-    let server = serve(listener, Arc::new(Peers(Arc::clone(&seeder))));
+    let server = serve(listener, Arc::<Seeder>::clone(&seeder));
     seeder.address.set(server.local_address().to_string()).unwrap();
     (seeder, server)
 }
@@ -245,8 +237,7 @@ async fn a_repair_finds_the_current_members_if_all_known_members_have_left() {
     let nobody = Peer { address: "127.0.0.1:1".into(), incarnation: 2 };
     // Two cases: a current member listens at the address of a founding member, or only at a seed address.
     for (founder, seeds) in [(founder, vec![]), (nobody, vec![address])] {
-        let folder = tempfile::tempdir().unwrap();
-        let log = log(&folder.path().join("raft"), &[0, 1, 1]).await;
+        let (folder, log) = log(&[0, 1, 1]).await;
         let pulled = seeder.pulled.load(Ordering::Relaxed);
         Generations::open(folder.path()).unwrap().distrust(b"").unwrap();
         let repair = StateRepair::find(folder.path(), 64 << 20).unwrap().unwrap();
@@ -268,8 +259,7 @@ async fn a_repair_finds_the_current_members_if_all_known_members_have_left() {
 /// The repair must refuse an unusable state before the transfer, which can be gigabytes and slows the sender down.
 #[tokio::test]
 async fn a_repair_does_not_download_a_state_that_ends_before_the_local_log_begins() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = log(&folder.path().join("raft"), &[0, 1, 1, 2, 2, 3]).await;
+    let (folder, mut log) = log(&[0, 1, 1, 2, 2, 3]).await;
     log.purge(id(2, 3)).await.unwrap();
     let (seeder, server) = seeder(2, id(1, 2)).await;
     let peer = Peer { address: server.local_address().to_string(), incarnation: 2 };

@@ -3,17 +3,19 @@
 use super::*;
 use crate::api::Call;
 use crate::lmdb;
-use crate::mvcc::{self, EntryBody, LogPosition};
+use crate::mvcc::{self, EntryBody};
 use crate::raft::levels::group_level::LevelOption;
 use crate::raft::state::State;
 use crate::raft::state::state_machine::meta;
-use crate::types::{Op, TxnOp};
+use crate::raft::state::tests::{damage, empty_state, entry_with, op_entry};
+use crate::types::Op;
 use crate::wire::{
     Handler, Preamble, PreambleStatus, Security, Server, Service, SilentEnd, Welcome, bind, serve,
 };
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
 use openraft::storage::Snapshot;
+use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 
@@ -131,7 +133,7 @@ impl Handler for Peer {
 struct Kit {
     receiver: Arc<Mutex<Receiver>>,
     connection: PeerConnection,
-    _folder: tempfile::TempDir,
+    _folder: TempDir,
     _server: Server,
     _wire: tokio::task::JoinSet<()>,
 }
@@ -154,8 +156,7 @@ async fn kit(then: &[(usize, Then)], bytes_per_second: u64) -> Kit {
     });
     let identity = Identity { group: 1, node: 1, incarnation: 1 };
     let rate_limiter = RateLimiter::new(NonZeroU64::new(bytes_per_second).unwrap());
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (folder, state) = empty_state();
     let level = GroupLevel::new(Arc::clone(&state), LevelOption::default());
     let source = SnapshotSource { rate_limiter, state };
     let timing = Timing { heartbeat: BEATS };
@@ -168,28 +169,20 @@ async fn kit(then: &[(usize, Then)], bytes_per_second: u64) -> Kit {
 }
 
 /// A state of about three megabytes.
-fn filled(folder: &std::path::Path) -> Arc<State> {
-    let state = State::open_unsynced(folder);
-    let entries: Vec<_> = (0..6)
-        .map(|index| {
-            let value = Bytes::from(vec![index as u8; 500_000]);
-            let command =
-                crate::api::Command::Txn(TxnOp::single(Op::put(format!("k{index}"), value).0));
-            let position = LogPosition { term: 1, node: 1, index };
-            mvcc::CommittedEntry { position, body: EntryBody::Command(command.into()) }
-        })
-        .collect();
-    state.apply_for_test(&entries);
-    state
+fn filled() -> (TempDir, Arc<State>) {
+    let (folder, state) = empty_state();
+    let put = |index| op_entry(index, Op::put(format!("k{index}"), vec![index as u8; 500_000]));
+    state.apply_for_test(&(0..6).map(put).collect::<Vec<_>>());
+    (folder, state)
 }
 
-/// A snapshot of the state from `filled`, and the bytes that its transfer sends.
-fn snapshot(folder: &std::path::Path) -> (SnapshotOf, Vec<u8>) {
-    let state = filled(folder);
+/// The folder of a state from `filled`, a snapshot of that state, and the bytes that its transfer sends.
+fn snapshot() -> (TempDir, SnapshotOf, Vec<u8>) {
+    let (folder, state) = filled();
     let view = || futures::executor::block_on(state.durable_view()).unwrap();
     let mut reader = SnapshotReader::new(view());
     let bytes = std::iter::from_fn(|| reader.next_chunk(1 << 20).unwrap()).flatten().collect();
-    (of(view()), bytes)
+    (folder, of(view()), bytes)
 }
 
 fn of(view: mvcc::View) -> SnapshotOf {
@@ -206,7 +199,7 @@ async fn send(kit: &mut Kit, snapshot: SnapshotOf) -> Result<Vote, Error> {
 #[tokio::test]
 async fn the_timeout_of_large_messages_grows_after_a_timeout() {
     let mut kit = kit(&[], 1 << 40).await;
-    let late = 3 * kit.connection.timing.election_max();
+    let late = 3 * kit.connection.network.timing.election_max();
     let mut ask = async |bytes: usize| {
         let (body, option) = (Bytes::from(vec![7; bytes]), RPCOption::new(BEATS));
         kit.connection.call::<Bytes, Bytes>(method::SNAPSHOT_END, &body, &option).await
@@ -225,8 +218,7 @@ async fn the_timeout_of_large_messages_grows_after_a_timeout() {
 
 #[tokio::test]
 async fn a_snapshot_resumes_after_its_connection_broke() {
-    let folder = tempfile::tempdir().unwrap();
-    let (snapshot, expected) = snapshot(folder.path());
+    let (_folder, snapshot, expected) = snapshot();
     let then = [(2, Then::BreaksBefore), (3, Then::BreaksBefore), (5, Then::BreaksAfter)];
     let mut kit = kit(&then, 1 << 40).await;
     send(&mut kit, snapshot).await.unwrap();
@@ -235,30 +227,26 @@ async fn a_snapshot_resumes_after_its_connection_broke() {
     assert_eq!((receiver.begun, receiver.resumed), (1, 3), "the transfer did not begin again");
     let chunks = expected.len().div_ceil(CHUNK_BYTES);
     assert_eq!(receiver.chunks, chunks + 2, "only chunks that had not arrived were sent again");
-    assert!(!kit.connection.source.state.sending.is_any());
+    assert!(!kit.connection.state().sending.is_any());
 }
 
 #[tokio::test]
 async fn a_snapshot_transfer_fails_instead_of_resuming_if_the_receiver_restarted() {
-    let folder = tempfile::tempdir().unwrap();
-    let (snapshot, _) = snapshot(folder.path());
+    let (_folder, snapshot, _) = snapshot();
     let mut kit = kit(&[(2, Then::Forgets)], 1 << 40).await;
     let error = send(&mut kit, snapshot).await.unwrap_err();
     assert!(is_lost(&error), "openraft tries again: {error:?}");
     assert_eq!(kit.receiver.lock().unwrap().resumed, 1);
-    assert!(!kit.connection.source.state.sending.is_any());
+    assert!(!kit.connection.state().sending.is_any());
 }
 
 #[tokio::test]
 async fn a_transfer_fails_if_the_receiver_reports_an_unexpected_offset_at_resume() {
-    let folder = tempfile::tempdir().unwrap();
-    let (snapshot, _) = snapshot(folder.path());
-    let mut kit = kit(&[], 1 << 40).await;
-    kit.receiver.lock().unwrap().then.insert(1, Then::BreaksAfter);
-    let peer = Arc::clone(&kit.receiver);
+    let (_folder, snapshot, _) = snapshot();
     // Break the connection at the second chunk, and add a byte to the data that the receiver holds. When the sender
     // tries to resume, the receiver reports an offset at which no chunk begins.
-    peer.lock().unwrap().then.insert(2, Then::BreaksBefore);
+    let mut kit = kit(&[(1, Then::BreaksAfter), (2, Then::BreaksBefore)], 1 << 40).await;
+    let peer = Arc::clone(&kit.receiver);
     let sending = send(&mut kit, snapshot);
     let meddling = async {
         while peer.lock().unwrap().chunks < 2 {
@@ -276,9 +264,8 @@ async fn a_transfer_fails_if_the_receiver_reports_an_unexpected_offset_at_resume
 #[tokio::test]
 async fn a_sender_checks_all_its_rows_if_its_snapshot_is_refused_as_damaged() {
     let wants_scan =
-        |kit: &Kit| kit.connection.source.state.scan_requested.notified().now_or_never().is_some();
-    let folder = tempfile::tempdir().unwrap();
-    let (snapshot, _) = snapshot(folder.path());
+        |kit: &Kit| kit.connection.state().scan_requested.notified().now_or_never().is_some();
+    let (_folder, snapshot, _) = snapshot();
     let mut kit = kit(&[], 1 << 40).await;
     kit.receiver.lock().unwrap().is_damaged = true;
     kit.connection.refused(Reason::Malformed { what: "snapshot: so".to_owned() }.into());
@@ -291,14 +278,13 @@ async fn a_sender_checks_all_its_rows_if_its_snapshot_is_refused_as_damaged() {
 /// At two megabytes per second, three megabytes take a second and a half.
 #[tokio::test]
 async fn a_snapshot_is_sent_at_the_configured_rate() {
-    let folder = tempfile::tempdir().unwrap();
-    let (snapshot, expected) = snapshot(folder.path());
+    let (_folder, snapshot, expected) = snapshot();
     const RATE: u64 = 2_000_000;
     let mut kit = kit(&[], RATE).await;
     let begun = Instant::now();
     // Use a new rate limiter. The old one would credit its idle time to the transfer, which could then end early.
-    kit.connection.source.rate_limiter = RateLimiter::new(NonZeroU64::new(RATE).unwrap());
-    let sending = kit.connection.source.state.sending.clone();
+    kit.connection.network.source.rate_limiter = RateLimiter::new(NonZeroU64::new(RATE).unwrap());
+    let sending = kit.connection.state().sending.clone();
     assert!(!sending.is_any());
     let mut sent = pin!(send(&mut kit, snapshot).fuse());
     select_biased! {
@@ -345,11 +331,11 @@ async fn refusals_by_learners_are_ignored_unless_they_report_this_members_remova
 /// takes ten seconds for each chunk would keep the file growing for days.
 #[tokio::test]
 async fn a_snapshot_that_is_too_slow_is_aborted() {
-    let folder = tempfile::tempdir().unwrap();
-    let (snapshot, _) = snapshot(folder.path());
+    let (_folder, snapshot, _) = snapshot();
     let mut kit = kit(&[], 1 << 40).await;
     // Enforce the minimum rate from the start. The configured rate is so high that any real transfer is too slow.
-    kit.connection.source.rate_limiter = kit.connection.source.rate_limiter.clone().impatient();
+    let source = &mut kit.connection.network.source;
+    source.rate_limiter = source.rate_limiter.clone().impatient();
     let error = send(&mut kit, snapshot).await.unwrap_err();
     let Reason::TransferTooSlow { bytes, .. } = *error.reason() else { panic!("{error:?}") };
     assert_eq!(
@@ -357,19 +343,18 @@ async fn a_snapshot_that_is_too_slow_is_aborted() {
         bytes,
         "nothing was sent after that"
     );
-    assert!(!kit.connection.source.state.sending.is_any(), "the view is closed");
-    kit.connection.source.state.check().expect("the sender has not failed");
+    assert!(!kit.connection.state().sending.is_any(), "the view is closed");
+    kit.connection.state().check().expect("the sender has not failed");
 }
 
 /// The sender's database cannot reuse pages during a transfer, so without the abort the writes of a busy group would
 /// fill the leader's disk. During the next attempt, writes can reuse the pages that the aborted attempt has released.
 #[tokio::test]
 async fn a_snapshot_is_aborted_if_the_file_grows_too_much_and_a_later_one_succeeds() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = filled(folder.path());
+    let (_folder, state) = filled();
     let mut kit = kit(&[], 1 << 40).await;
     let disk = lmdb::DiskSpace { all: 1 << 30, left: 6 << 20 };
-    *kit.connection.source.state.pretended.lock().unwrap() = Some(disk);
+    *kit.connection.state().pretended.lock().unwrap() = Some(disk);
     let mut given_up = 0;
     loop {
         let view = state.durable_view().await.unwrap();
@@ -385,45 +370,31 @@ async fn a_snapshot_is_aborted_if_the_file_grows_too_much_and_a_later_one_succee
         let Err(error) = sent else { break };
         assert!(matches!(error.reason(), Reason::TransferTooSlow { .. }), "{error:?}");
         assert!(begun.elapsed() >= PAUSE, "openraft begins the next one at once");
-        assert!(!kit.connection.source.state.sending.is_any());
+        assert!(!kit.connection.state().sending.is_any());
         given_up += 1;
     }
     assert!((1..10).contains(&given_up), "{given_up}");
 }
 
-/// Simulates damage on the disk: flips one bit of `value` in the LMDB file of an open state.
-fn damage(folder: &std::path::Path, value: &[u8]) {
-    use std::os::unix::fs::FileExt;
-    let path = folder.join("state-000001/data.mdb");
-    let bytes = std::fs::read(&path).unwrap();
-    let at = bytes.windows(value.len()).position(|window| window == value).expect("it is there");
-    let file = std::fs::File::options().write(true).open(path).unwrap();
-    file.write_all_at(&[value[0] ^ 1], at as u64).unwrap();
-}
-
 /// If the sender sent damaged rows, the receiver would refuse the snapshot, and the sender would repeat it for ever.
 #[tokio::test]
 async fn damaged_rows_abort_a_snapshot_and_stop_the_sender_if_a_majority_remains() {
-    let folder = tempfile::tempdir().unwrap();
     for (voters, is_spare) in [(3, true), (1, false)] {
-        let folder = folder.path().join(format!("{voters}"));
-        std::fs::create_dir(&folder).unwrap();
-        let (snapshot, _) = snapshot(&folder);
+        let (folder, snapshot, _) = snapshot();
         let peer =
             |id: u64| (id, crate::raft::Peer { address: format!("a:{id}"), incarnation: id });
         // Add one learner to the voters. It must not count towards the majority.
         let nodes = (1..=voters + 1).map(peer).collect::<BTreeMap<_, _>>();
         let members = crate::raft::Membership::new(vec![(1..=voters).collect()], nodes).unwrap();
-        damage(&folder, &[3; 1000]);
+        damage(folder.path(), &[3; 1000]);
         let mut kit = kit(&[], 1 << 40).await;
         // A sender with damaged rows stops only if the other voters are a majority without it. It must decide this from
         // its current membership, so apply a membership entry that the snapshot does not contain.
-        let position = LogPosition { term: 1, node: 1, index: 9 };
         let body = EntryBody::Membership(members.to_bytes());
-        kit.connection.source.state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);
+        kit.connection.state().apply_for_test(&[entry_with(9, body)]);
         let error = send(&mut kit, snapshot).await.unwrap_err();
         assert!(matches!(error.reason(), Reason::Corrupt { .. }), "{error:?}");
-        let fault = kit.connection.source.state.check().err();
+        let fault = kit.connection.state().check().err();
         let expected = is_spare.then(|| error.reason().clone());
         assert_eq!(fault.map(|it| it.reason().clone()), expected, "{voters} voters");
     }

@@ -14,12 +14,14 @@ use crate::raft::log::tests::seam::{self, Disk};
 use crate::raft::member::{MemberParts, RaftMember};
 use crate::raft::replication::network::SNAPSHOT_RATE;
 use crate::raft::state::State;
+use crate::raft::state::tests::empty_state;
 use crate::raft::{Entry, EntryPayload, Membership, Peer};
 use crate::wire::Security;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::path::Path;
 use std::time::Duration;
+use tempfile::TempDir;
 use tokio::time::timeout;
 
 const LONG: Duration = Duration::from_secs(20);
@@ -29,38 +31,29 @@ fn membership() -> Membership {
     Membership::new(vec![BTreeSet::from([1, 2, 3])], peers).unwrap()
 }
 
-/// A member that receives only the messages of the test.
-async fn member(folder: &Path) -> RaftMember {
-    member_at(folder, SNAPSHOT_RATE).await
-}
-
-/// Like `member`, with the given rate for sending snapshots.
-async fn member_at(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
+/// A member that receives only the messages of the test, with the given rate for sending snapshots.
+async fn member(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
     let log = LogStore::open(&folder.join("raft"), 64 << 20).unwrap();
     let state = State::open(folder, 64 << 20).unwrap();
     let bootstrap =
         BootstrapState::new(Founders::alone("group"), Records::open(&log).await.unwrap());
     let identity = Identity { group: 1, node: 2, incarnation: 1 };
     let retention = Retention { snapshot_every: 1000, kept: 1000, ..Retention::default() };
-    let timing = Timing::default();
-    let history = History::All;
-    let quota = Quota::default();
-    let security = Security::Plaintext;
     let parts = MemberParts {
         traffic: Default::default(),
         log_dir: None,
         slow_request: Duration::MAX,
         profile: crate::types::MemberProfile::empty(),
         identity,
-        timing,
-        quota,
-        history,
+        timing: Timing::default(),
+        quota: Quota::default(),
+        history: History::All,
         retention,
         snapshot_rate,
         log,
         state,
         bootstrap,
-        security,
+        security: Security::Plaintext,
         level: LevelOption::default(),
         detects_exits: true,
         exits: ProcessExits::default(),
@@ -68,10 +61,17 @@ async fn member_at(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
     RaftMember::start(parts).await.unwrap()
 }
 
+/// Starts a member in a new folder, and creates its fake leader with the given `term`.
+async fn follower(term: u64) -> (TempDir, RaftMember, FakeLeader) {
+    let folder = tempfile::tempdir().unwrap();
+    let member = member(folder.path(), SNAPSHOT_RATE).await;
+    let leader = FakeLeader::of(&member, term);
+    (folder, member, leader)
+}
+
 /// The chunks of a snapshot whose last applied entry is `body`, at `position`.
 fn snapshot(position: LogPosition, body: EntryBody) -> Vec<Bytes> {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     state.apply_for_test(&[mvcc::CommittedEntry { position, body }]);
     let flushed = futures::executor::block_on(state.durable_view()).unwrap();
     let mut reader = SnapshotReader::new(flushed);
@@ -89,6 +89,11 @@ impl FakeLeader {
     /// Creates a fake leader with id 1 and the given `term`, which sends to `member`.
     fn of(member: &RaftMember, term: u64) -> Self {
         Self { server: Arc::new(PeerServer::new(Arc::clone(&member.context))), node: 1, term }
+    }
+
+    /// Another fake leader, which sends to the same member.
+    fn other(&self, node: u64, term: u64) -> Self {
+        Self { server: Arc::clone(&self.server), node, term }
     }
 
     fn at(&self, index: u64) -> LogPosition {
@@ -136,15 +141,31 @@ impl FakeLeader {
     /// Sends a snapshot whose last entry, at `index`, was written by the leader `writer`.
     async fn install_of(&self, writer: &Self, index: u64) -> Vote {
         self.call(PeerKind::Snapshot, method::SNAPSHOT_BEGIN, Bytes::new()).await;
-        let mut offset = 0_u64;
-        for chunk in snapshot(writer.at(index), EntryBody::Membership(membership().to_bytes())) {
-            let body = [&offset.to_bytes()[..], &chunk].concat();
-            self.call(PeerKind::Snapshot, method::SNAPSHOT_CHUNK, body.into()).await;
-            offset += chunk.len() as u64;
-        }
+        let body = EntryBody::Membership(membership().to_bytes());
+        self.send_chunks(&snapshot(writer.at(index), body)).await;
         let answer =
             self.call(PeerKind::Snapshot, method::SNAPSHOT_END, self.vote().to_bytes()).await;
         Vote::from_bytes(answer).unwrap()
+    }
+
+    async fn try_call(&self, number: u16, body: Bytes) -> Result<Bytes, Error> {
+        let answer = Arc::clone(&self.server).call(PeerKind::Snapshot, self.node, number, body);
+        timeout(LONG, answer).await.expect("it ends in time")
+    }
+
+    /// Sends the chunks of a snapshot from its start. Returns the offset after the last chunk.
+    async fn send_chunks(&self, chunks: &[Bytes]) -> u64 {
+        let mut offset = 0;
+        for bytes in chunks {
+            self.try_call(method::SNAPSHOT_CHUNK, chunk(offset, bytes)).await.unwrap();
+            offset += bytes.len() as u64;
+        }
+        offset
+    }
+
+    async fn received(&self, transfer: u64) -> Option<u64> {
+        let answer = self.try_call(method::SNAPSHOT_RESUME, transfer.to_bytes()).await;
+        Option::<u64>::from_bytes(answer.unwrap()).unwrap()
     }
 }
 
@@ -164,9 +185,7 @@ async fn a_snapshot_with_an_unreadable_membership_is_refused_as_malformed() {
 /// Installing the snapshot would move openraft's log position backwards, which panics in a build with assertions.
 #[tokio::test]
 async fn a_snapshot_is_acknowledged_but_not_installed_if_the_log_has_all_its_entries() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = member(folder.path()).await;
-    let leader = FakeLeader::of(&member, 3);
+    let (_folder, member, leader) = follower(3).await;
     leader.append(0, 4, None).await;
     assert_eq!(leader.install(2).await, leader.vote());
     assert_eq!(member.context.progress().applied, None, "nothing was installed");
@@ -178,11 +197,8 @@ async fn a_snapshot_is_acknowledged_but_not_installed_if_the_log_has_all_its_ent
 /// The log id of an entry names the leader that wrote the entry, which need not be the sender of the snapshot.
 #[tokio::test]
 async fn a_snapshot_is_not_installed_if_the_log_has_its_entries_from_an_earlier_leader() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = member(folder.path()).await;
-    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
-    let older = FakeLeader { server: Arc::clone(&server), node: 1, term: 3 };
-    let leader = FakeLeader { server, node: 3, term: 4 };
+    let (_folder, member, older) = follower(3).await;
+    let leader = older.other(3, 4);
     leader.append_of(&older, 0, 4, None).await;
     assert_eq!(leader.install_of(&older, 2).await, leader.vote());
     assert_eq!(member.context.progress().applied, None, "nothing was installed");
@@ -198,7 +214,7 @@ async fn a_snapshot_is_not_installed_if_the_log_has_its_entries_from_an_earlier_
 async fn an_installed_snapshot_that_is_sent_again_after_a_restart_is_acknowledged() {
     let folder = tempfile::tempdir().unwrap();
     for _ in 0..2 {
-        let member = member(folder.path()).await;
+        let member = member(folder.path(), SNAPSHOT_RATE).await;
         let leader = FakeLeader::of(&member, 3);
         assert_eq!(leader.install(2).await, leader.vote());
         assert_eq!(member.context.progress().applied, Some(2));
@@ -212,12 +228,9 @@ async fn an_installed_snapshot_that_is_sent_again_after_a_restart_is_acknowledge
 /// installation, a loss of power would leave a log that contradicts the state, and the member could not start.
 #[tokio::test]
 async fn a_snapshot_is_installed_after_conflicting_entries_are_removed_from_disk() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = member(folder.path()).await;
-    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
-    let deposed = FakeLeader { server: Arc::clone(&server), node: 1, term: 3 };
+    let (folder, member, deposed) = follower(3).await;
     deposed.append(0, 6, Some(0)).await;
-    let leader = FakeLeader { server, node: 3, term: 4 };
+    let leader = deposed.other(3, 4);
     // Send an empty append, so that the member writes the new leader's vote before the test stalls the disk.
     leader.append(0, 0, None).await;
     let disk = seam::of(&folder.path().join("raft"));
@@ -234,10 +247,7 @@ async fn a_snapshot_is_installed_after_conflicting_entries_are_removed_from_disk
 /// A failed member must not take part in the comparison of state hashes, nor send its state to repair another member.
 #[tokio::test]
 async fn a_member_serves_its_state_hashes_and_repair_data_only_until_it_fails() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = member(folder.path()).await;
-    let server = Arc::new(PeerServer::new(Arc::clone(&member.context)));
-    let leader = FakeLeader { server: Arc::clone(&server), node: 1, term: 3 };
+    let (_folder, member, leader) = follower(3).await;
     leader.append(0, 20, Some(19)).await;
     timeout(LONG, member.context.applied(19)).await.expect("it ends in time").unwrap();
     let said = leader.call(PeerKind::Raft, method::HASH_CHECKPOINTS, Bytes::new()).await;
@@ -265,7 +275,7 @@ async fn a_member_serves_its_state_hashes_and_repair_data_only_until_it_fails() 
     );
 
     let call = async |kind, number, body: &'static [u8]| {
-        let answer = Arc::clone(&server).call(kind, 1, number, Bytes::from_static(body));
+        let answer = Arc::clone(&leader.server).call(kind, 1, number, Bytes::from_static(body));
         timeout(LONG, answer).await.expect("it ends in time").unwrap_err().reason().clone()
     };
     let calls =
@@ -291,7 +301,7 @@ async fn a_member_serves_its_state_hashes_and_repair_data_only_until_it_fails() 
 #[tokio::test]
 async fn a_state_sent_for_a_repair_shares_the_rate_limit_of_snapshots() {
     let folder = tempfile::tempdir().unwrap();
-    let member = member_at(folder.path(), NonZeroU64::new(1 << 20).unwrap()).await;
+    let member = member(folder.path(), NonZeroU64::new(1 << 20).unwrap()).await;
     let leader = FakeLeader::of(&member, 3);
     leader.append(0, 20, Some(19)).await;
     timeout(LONG, member.context.applied(19)).await.expect("it ends in time").unwrap();
@@ -309,9 +319,7 @@ async fn a_state_sent_for_a_repair_shares_the_rate_limit_of_snapshots() {
 /// and no hash has a majority, this member's state may be wrong, and a second copy could give it a majority.
 #[tokio::test]
 async fn a_state_is_not_sent_for_a_repair_while_no_hash_has_a_majority() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = member(folder.path()).await;
-    let leader = FakeLeader::of(&member, 3);
+    let (_folder, member, leader) = follower(3).await;
     leader.append(0, 4, Some(3)).await;
     timeout(LONG, member.context.applied(3)).await.expect("it ends in time").unwrap();
     let others = Verdict::Others { index: 3, nodes: [1].into() };
@@ -338,12 +346,11 @@ async fn a_state_is_not_sent_for_a_repair_while_no_hash_has_a_majority() {
     }
 }
 
-/// Returns a started member, its fake leader, and the chunks of a snapshot that the leader can send to it.
-async fn incoming(folder: &Path) -> (RaftMember, FakeLeader, Vec<Bytes>) {
-    let member = member(folder).await;
-    let leader = FakeLeader::of(&member, 1);
+/// Like `follower`, and also returns the chunks of a snapshot that the leader can send to the member.
+async fn incoming() -> (TempDir, RaftMember, FakeLeader, Vec<Bytes>) {
+    let (folder, member, leader) = follower(1).await;
     let chunks = snapshot(leader.at(5), EntryBody::Membership(membership().to_bytes()));
-    (member, leader, chunks.iter().flat_map(halves).collect())
+    (folder, member, leader, chunks.iter().flat_map(halves).collect())
 }
 
 fn halves(chunk: &Bytes) -> [Bytes; 2] {
@@ -355,22 +362,9 @@ fn chunk(offset: u64, chunk: &Bytes) -> Bytes {
     [&offset.to_bytes()[..], chunk].concat().into()
 }
 
-impl FakeLeader {
-    async fn try_call(&self, number: u16, body: Bytes) -> Result<Bytes, Error> {
-        let answer = Arc::clone(&self.server).call(PeerKind::Snapshot, self.node, number, body);
-        timeout(LONG, answer).await.expect("it ends in time")
-    }
-
-    async fn received(&self, transfer: u64) -> Option<u64> {
-        let answer = self.try_call(method::SNAPSHOT_RESUME, transfer.to_bytes()).await;
-        Option::<u64>::from_bytes(answer.unwrap()).unwrap()
-    }
-}
-
 #[tokio::test]
 async fn a_snapshot_receiver_reports_its_offset_and_accepts_only_the_next_chunk() {
-    let folder = tempfile::tempdir().unwrap();
-    let (member, leader, chunks) = incoming(folder.path()).await;
+    let (_folder, member, leader, chunks) = incoming().await;
     assert_eq!(leader.received(7).await, None);
     leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
     assert_eq!((leader.received(7).await, leader.received(8).await), (Some(0), None));
@@ -394,8 +388,7 @@ async fn a_snapshot_receiver_reports_its_offset_and_accepts_only_the_next_chunk(
 /// The test drops each call after 0, 1 or 2 polls. The receiver must never report a part of a chunk as received.
 #[tokio::test]
 async fn a_snapshot_chunk_is_written_fully_or_not_at_all_if_its_call_is_dropped() {
-    let folder = tempfile::tempdir().unwrap();
-    let (member, leader, chunks) = incoming(folder.path()).await;
+    let (_folder, member, leader, chunks) = incoming().await;
     leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
     let mut offset = 0;
     for (number, bytes) in chunks.iter().enumerate() {
@@ -421,18 +414,11 @@ async fn a_snapshot_chunk_is_written_fully_or_not_at_all_if_its_call_is_dropped(
 /// The validation of a snapshot can take longer than a call's timeout. The sender's repeated call gets the result.
 #[tokio::test]
 async fn snapshot_validation_continues_after_its_call_is_dropped() {
-    let folder = tempfile::tempdir().unwrap();
-    let (member, leader, chunks) = incoming(folder.path()).await;
+    let (_folder, member, leader, chunks) = incoming().await;
     leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
-    let mut offset = 0;
-    for bytes in &chunks {
-        leader.try_call(method::SNAPSHOT_CHUNK, chunk(offset, bytes)).await.unwrap();
-        offset += bytes.len() as u64;
-    }
+    let offset = leader.send_chunks(&chunks).await;
     for _ in 0..3 {
-        let mut call = Box::pin(leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes()));
-        let _ = futures::poll!(&mut call);
-        drop(call);
+        poll_immediate(leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes())).await;
     }
     leader.try_call(method::SNAPSHOT_CHUNK, chunk(offset, &chunks[0])).await.unwrap_err();
     leader.try_call(method::SNAPSHOT_BEGIN, 8_u64.to_bytes()).await.unwrap();
@@ -440,14 +426,8 @@ async fn snapshot_validation_continues_after_its_call_is_dropped() {
     leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes()).await.unwrap_err();
 
     leader.try_call(method::SNAPSHOT_BEGIN, 9_u64.to_bytes()).await.unwrap();
-    let mut offset = 0;
-    for bytes in &chunks {
-        leader.try_call(method::SNAPSHOT_CHUNK, chunk(offset, bytes)).await.unwrap();
-        offset += bytes.len() as u64;
-    }
-    let mut call = Box::pin(leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes()));
-    let _ = futures::poll!(&mut call);
-    drop(call);
+    leader.send_chunks(&chunks).await;
+    poll_immediate(leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes())).await;
     leader.try_call(method::SNAPSHOT_END, leader.vote().to_bytes()).await.unwrap();
     assert_eq!(member.context.progress().applied, Some(5));
 }
@@ -455,10 +435,9 @@ async fn snapshot_validation_continues_after_its_call_is_dropped() {
 /// An unfinished snapshot must not take disk space for ever if its sender has ended or no longer leads.
 #[tokio::test]
 async fn a_partly_received_snapshot_is_dropped_after_five_idle_minutes() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_member, leader, chunks) = incoming(folder.path()).await;
+    let (_folder, _member, leader, chunks) = incoming().await;
     leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
-    leader.try_call(method::SNAPSHOT_CHUNK, chunk(0, &chunks[0])).await.unwrap();
+    leader.send_chunks(&chunks[..1]).await;
     let snapshots = &leader.server.snapshots;
     assert!(snapshots.take_idle().is_none());
     tokio::time::pause();
@@ -470,10 +449,9 @@ async fn a_partly_received_snapshot_is_dropped_after_five_idle_minutes() {
 
 #[tokio::test]
 async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_member, leader, chunks) = incoming(folder.path()).await;
+    let (_folder, _member, leader, chunks) = incoming().await;
     leader.try_call(method::SNAPSHOT_BEGIN, 7_u64.to_bytes()).await.unwrap();
-    leader.try_call(method::SNAPSHOT_CHUNK, chunk(0, &chunks[0])).await.unwrap();
+    leader.send_chunks(&chunks[..1]).await;
     leader.try_call(method::SNAPSHOT_BEGIN, 8_u64.to_bytes()).await.unwrap();
     assert_eq!((leader.received(7).await, leader.received(8).await), (None, Some(0)));
     // Act as a sender of an older version, whose message has no transfer id.
@@ -485,13 +463,13 @@ async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
     // been idle longest.
     leader.try_call(method::SNAPSHOT_BEGIN, 9_u64.to_bytes()).await.unwrap();
     for node in 2..5 {
-        let other = FakeLeader { server: Arc::clone(&leader.server), node, term: 1 };
+        let other = leader.other(node, 1);
         other.try_call(method::SNAPSHOT_BEGIN, node.to_bytes()).await.unwrap();
     }
     assert_eq!(leader.received(9).await, Some(0));
-    let fifth = FakeLeader { server: Arc::clone(&leader.server), node: 5, term: 1 };
+    let fifth = leader.other(5, 1);
     fifth.try_call(method::SNAPSHOT_BEGIN, 5_u64.to_bytes()).await.unwrap();
-    let second = FakeLeader { server: Arc::clone(&leader.server), node: 2, term: 1 };
+    let second = leader.other(2, 1);
     assert_eq!((leader.received(9).await, second.received(2).await), (Some(0), None));
 }
 
@@ -500,9 +478,7 @@ async fn a_new_snapshot_replaces_an_unfinished_one_of_its_sender() {
 /// defragmentation would go on, and the sender would be refused again and again.
 #[tokio::test]
 async fn an_incoming_snapshot_waits_until_a_defragmentation_has_freed_its_disk_space() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = member(folder.path()).await;
-    let leader = FakeLeader::of(&member, 1);
+    let (_folder, member, leader) = follower(1).await;
     let state = Arc::clone(&member.context.state);
     let copying = state.pretend_to_copy();
     let disk = |left| Some(crate::lmdb::DiskSpace { all: 1 << 30, left });
@@ -518,8 +494,7 @@ async fn an_incoming_snapshot_waits_until_a_defragmentation_has_freed_its_disk_s
 /// A crashed leader can leave its connections open without answering, so calls to it must end once another leads.
 #[tokio::test(start_paused = true)]
 async fn calls_to_a_replaced_leader_are_abandoned_after_a_heartbeat() {
-    let folder = tempfile::tempdir().unwrap();
-    let member = member(folder.path()).await;
+    let (_folder, member, _) = follower(1).await;
     let context = &member.context;
     let led_by = |term, leader| LeadershipTerm { term, leader, ..LeadershipTerm::default() };
     let before = led_by(1, Some(1));

@@ -7,8 +7,9 @@ use super::*;
 use crate::api::Command;
 use crate::mvcc::{self, Generations};
 use crate::raft::state::state_machine::copy;
-use crate::raft::state::tests::entry_of;
-use crate::raft::state::threads::StateCallback;
+use crate::raft::state::tests::{
+    damage, empty_state, entry_of, hold_applying, hold_flushing, op_entry,
+};
 use crate::types::{Changes, Op, Revision, TxnOp};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -40,7 +41,7 @@ const FAST: DefragmentLimits = DefragmentLimits {
 fn nth(index: u64) -> mvcc::CommittedEntry {
     let dice = index.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(23);
     match index {
-        1900 => return entry_of(index, Command::Txn(TxnOp::single(Op::delete("k".."l").0))),
+        1900 => return op_entry(index, Op::delete("k".."l")),
         1999 => return entry_of(index, Command::Compact(Revision::from(1600))),
         _ => {}
     }
@@ -54,7 +55,7 @@ fn nth(index: u64) -> mvcc::CommittedEntry {
         _ if index > 300 => return entry_of(index, Command::Compact(Revision::from(index / 3))),
         _ => Op::put(key, "v"),
     };
-    entry_of(index, Command::Txn(TxnOp::single(op.0)))
+    op_entry(index, op)
 }
 
 /// Applies the entries that `nth` generates for `indexes`.
@@ -63,24 +64,27 @@ fn apply(state: &Arc<State>, indexes: std::ops::Range<u64>) {
     state.apply_for_test(&entries);
 }
 
-/// A state at entry 1999. Most pages of its file are free.
-async fn with_free_pages(folder: &Path) -> Arc<State> {
-    let state = State::open_unsynced(folder);
+/// Like `apply`, and then flushes the entries into the tables.
+async fn apply_and_flush(state: &Arc<State>, indexes: std::ops::Range<u64>) {
+    apply(state, indexes);
+    state.flush().await.unwrap();
+}
+
+/// A state at entry 1999, in a new folder. Most pages of its file are free.
+async fn with_free_pages() -> (tempfile::TempDir, Arc<State>) {
+    let (folder, state) = empty_state();
     for part in 0..20 {
-        apply(&state, part * 100..part * 100 + 100);
-        state.flush().await.unwrap();
+        apply_and_flush(&state, part * 100..part * 100 + 100).await;
     }
     while !state.compact_step(1000).await.unwrap().0 {}
     assert!(FAST.are_passed(state.store().unwrap().free().unwrap()));
-    state
+    (folder, state)
 }
 
 /// The content of a state that has applied the entries before `upto` and was never defragmented.
 async fn expected(upto: u64) -> Content {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
-    apply(&state, 0..upto);
-    state.flush().await.unwrap();
+    let (_folder, state) = empty_state();
+    apply_and_flush(&state, 0..upto).await;
     content(&state)
 }
 
@@ -120,8 +124,7 @@ async fn check(folder: &Path, state: Arc<State>, upto: u64) {
 
 #[tokio::test]
 async fn defragmentation_shrinks_the_file_while_entries_are_applied() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = with_free_pages(folder.path()).await;
+    let (folder, state) = with_free_pages().await;
     let reader = state.view().unwrap();
     let hash = reader.hash();
 
@@ -173,16 +176,14 @@ async fn defragmentation_shrinks_the_file_while_entries_are_applied() {
 /// replaced.
 #[tokio::test]
 async fn entries_that_are_applied_during_defragmentation_are_kept() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = with_free_pages(folder.path()).await;
+    let (folder, state) = with_free_pages().await;
     for round in 0..3 {
         let from = 2000 + round * 300;
         state.flush().await.unwrap();
         let (view, recording) = state.begin_recording(TAIL_BYTES).await.unwrap();
         let source = view.store();
         for part in 0..3 {
-            apply(&state, from + part * 50..from + part * 50 + 50);
-            state.flush().await.unwrap();
+            apply_and_flush(&state, from + part * 50..from + part * 50 + 50).await;
         }
         let mut copy = Some(state.copy(view, &source, &FAST).await.unwrap());
         assert_eq!(
@@ -190,8 +191,7 @@ async fn entries_that_are_applied_during_defragmentation_are_kept() {
             Some(from - 1)
         );
         assert_eq!(state.catch_up(&mut copy, &source).await.unwrap(), 3);
-        apply(&state, from + 150..from + 200);
-        state.flush().await.unwrap();
+        apply_and_flush(&state, from + 150..from + 200).await;
         // These entries are flushed only after the tables are replaced.
         apply(&state, from + 200..from + 300);
         state.put_in_place(source, copy.take().unwrap()).await.unwrap();
@@ -207,16 +207,11 @@ async fn entries_that_are_applied_during_defragmentation_are_kept() {
 /// While the copy replaces the tables, flushes wait, but the apply thread goes on.
 #[tokio::test]
 async fn entries_are_still_applied_while_the_defragmented_copy_replaces_the_tables() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = with_free_pages(folder.path()).await;
+    let (folder, state) = with_free_pages().await;
     let (view, _recording) = state.begin_recording(TAIL_BYTES).await.unwrap();
     let source = view.store();
     let copy = state.copy(view, &source, &FAST).await.unwrap();
-    let (blocked, release) = std::sync::mpsc::channel::<()>();
-    let wait = Box::new(move |_: &Arc<State>| {
-        let _ = release.recv();
-    });
-    state.send_to_disk(FlushJob::Run(Arc::clone(&state), wait)).unwrap();
+    let blocked = hold_flushing(&state);
     let mut switch = Box::pin(state.put_in_place(source.clone(), copy));
     assert!(futures::poll!(&mut switch).is_pending());
     apply(&state, 2000..2100);
@@ -235,13 +230,11 @@ async fn entries_are_still_applied_while_the_defragmented_copy_replaces_the_tabl
 
 #[tokio::test]
 async fn defragmentation_is_abandoned_if_too_much_is_written_meanwhile() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = with_free_pages(folder.path()).await;
+    let (folder, state) = with_free_pages().await;
     let (view, recording) = state.begin_recording(10_000).await.unwrap();
     let source = view.store();
     for part in 0..20 {
-        apply(&state, 2000 + part * 10..2010 + part * 10);
-        state.flush().await.unwrap();
+        apply_and_flush(&state, 2000 + part * 10..2010 + part * 10).await;
     }
     let recorded = state.flush_recorder.with_tail(|tail| tail.as_ref().unwrap().flushes.len());
     assert_eq!(recorded, 0, "an abandoned recording takes no memory");
@@ -255,8 +248,7 @@ async fn defragmentation_is_abandoned_if_too_much_is_written_meanwhile() {
 
 #[tokio::test]
 async fn a_full_disk_aborts_the_defragmentation_but_does_not_stop_the_member() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = with_free_pages(folder.path()).await;
+    let (folder, state) = with_free_pages().await;
     // A file that cannot grow fails like a full disk, in the middle of a transaction.
     let full = DefragmentLimits { map_bytes: Some(256 << 10), ..FAST };
     let error = state.defragment(&full).await.unwrap_err();
@@ -279,8 +271,7 @@ async fn a_full_disk_aborts_the_defragmentation_but_does_not_stop_the_member() {
 /// A copy that filled the disk would leave no space for the Raft log, which every write needs.
 #[tokio::test]
 async fn defragmentation_stops_when_the_free_disk_space_is_low() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = with_free_pages(folder.path()).await;
+    let (folder, state) = with_free_pages().await;
     let (bytes, free) = state.store().unwrap().free().unwrap();
     assert!(DefragmentLimits::NORMAL.spare_bytes > 0 && bytes > free);
 
@@ -316,33 +307,20 @@ async fn defragmentation_stops_when_the_free_disk_space_is_low() {
 /// After a failure, a batch of entries may be applied only in part, so readers must not get a new version of the state.
 #[tokio::test]
 async fn readers_keep_the_old_tables_if_the_member_fails_while_they_are_replaced() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = with_free_pages(folder.path()).await;
+    let (folder, state) = with_free_pages().await;
     let (view, _recording) = state.begin_recording(TAIL_BYTES).await.unwrap();
     let source = view.store();
     let copy = state.copy(view, &source, &FAST).await.unwrap();
     // Block each of the two threads in turn, so that the member fails after the flush thread has made the copy current,
     // but before the apply thread shows the copy to readers.
-    let (flush_blocked, release_flush) = std::sync::mpsc::channel::<()>();
-    let (apply_blocked, release_apply) = std::sync::mpsc::channel::<()>();
-    let block = |release: std::sync::mpsc::Receiver<()>| {
-        Box::new(move |_: &Arc<State>| {
-            let _ = release.recv();
-        }) as StateCallback
-    };
-    state.send_to_disk(FlushJob::Run(Arc::clone(&state), block(release_flush))).unwrap();
+    let flush_blocked = hold_flushing(&state);
     let mut switch = Box::pin(state.put_in_place(source.clone(), copy));
     assert!(futures::poll!(&mut switch).is_pending());
     state.in_order(|_| Ok(())).await.unwrap();
-    state.send(ApplyJob::Look(Arc::clone(&state), block(release_apply))).unwrap();
+    let apply_blocked = hold_applying(&state);
     drop(flush_blocked);
-    // When this job runs, the flush thread has made the copy current and has replied.
-    let (done, is_done) = oneshot::channel();
-    let notify = Box::new(move |_: &Arc<State>| {
-        let _ = done.send(());
-    });
-    state.send_to_disk(FlushJob::Run(Arc::clone(&state), notify)).unwrap();
-    is_done.await.unwrap();
+    // When the next job runs, the flush thread has made the copy current and has replied.
+    drop(hold_flushing(&state));
     let current = std::fs::read_to_string(folder.path().join("CURRENT")).unwrap();
     assert!(current.starts_with("state-000002 "), "{current}");
 
@@ -354,8 +332,7 @@ async fn readers_keep_the_old_tables_if_the_member_fails_while_they_are_replaced
 
 #[tokio::test]
 async fn the_member_stops_if_switching_to_the_defragmented_copy_has_an_unknown_outcome() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = with_free_pages(folder.path()).await;
+    let (folder, state) = with_free_pages().await;
     let current = folder.path().join("CURRENT");
     std::fs::remove_file(&current).unwrap();
     std::fs::create_dir_all(current.join("in the way")).unwrap();
@@ -366,8 +343,7 @@ async fn the_member_stops_if_switching_to_the_defragmented_copy_has_an_unknown_o
 
 #[tokio::test]
 async fn defragmentation_is_aborted_if_a_snapshot_is_being_received_or_was_installed() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = with_free_pages(folder.path()).await;
+    let (folder, state) = with_free_pages().await;
 
     // A snapshot is being received.
     let draft = state.draft().unwrap();
@@ -380,8 +356,7 @@ async fn defragmentation_is_aborted_if_a_snapshot_is_being_received_or_was_insta
     let copied = state.copy(view, &source, &FAST).await.unwrap();
     let installed = copy(&state, state.durable_view().await.unwrap()).unwrap();
     state.swap(installed).await.unwrap();
-    let mut copied = Some(copied);
-    let refused = state.put_in_place(source.clone(), copied.take().unwrap()).await;
+    let refused = state.put_in_place(source.clone(), copied).await;
     assert!(matches!(refused, Err(DefragmentError::Snapshot)), "{refused:?}");
     drop((recording, source));
     assert!(state.store().unwrap().is(&state.view().unwrap().store()));
@@ -403,8 +378,7 @@ async fn defragmentation_is_aborted_if_a_snapshot_is_being_received_or_was_insta
 /// A snapshot or backup that is being sent continues to read the old file.
 #[tokio::test]
 async fn defragmentation_does_not_change_a_snapshot_that_is_being_sent() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = with_free_pages(folder.path()).await;
+    let (folder, state) = with_free_pages().await;
     let read = |reader: &mut SnapshotReader| {
         std::iter::from_fn(|| reader.next_chunk(1 << 20).unwrap()).flatten().collect::<Vec<u8>>()
     };
@@ -412,8 +386,7 @@ async fn defragmentation_does_not_change_a_snapshot_that_is_being_sent() {
     let mut reader = SnapshotReader::new(state.durable_view().await.unwrap());
     let mut sent = reader.next_chunk(100_000).unwrap().unwrap().to_vec();
     state.defragment(&FAST).await.unwrap();
-    apply(&state, 2000..2100);
-    state.flush().await.unwrap();
+    apply_and_flush(&state, 2000..2100).await;
     sent.extend(read(&mut reader));
     assert!(sent == whole);
     drop(reader);
@@ -424,8 +397,7 @@ async fn defragmentation_does_not_change_a_snapshot_that_is_being_sent() {
 /// in either the old file or the new one.
 #[tokio::test]
 async fn cancelling_a_defragmentation_at_any_step_loses_no_data() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = with_free_pages(folder.path()).await;
+    let (folder, state) = with_free_pages().await;
     let coarse = DefragmentLimits { piece_bytes: 1 << 20, ..FAST };
     let mut upto = 2000;
     for polls in 0.. {
@@ -456,8 +428,7 @@ async fn cancelling_a_defragmentation_at_any_step_loses_no_data() {
 /// The next start opens the old tables and ignores the unfinished copy.
 #[tokio::test]
 async fn the_old_tables_stay_in_use_if_the_member_stops_during_defragmentation() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = with_free_pages(folder.path()).await;
+    let (folder, state) = with_free_pages().await;
     let (view, recording) = state.begin_recording(TAIL_BYTES).await.unwrap();
     let source = view.store();
     let copied = state.copy(view, &source, &FAST).await.unwrap();
@@ -532,8 +503,7 @@ fn the_pause_between_defragmentations_doubles_after_each_failure() {
 /// The test deletes every second key, so that all pages are half empty but no page is free.
 #[tokio::test]
 async fn defragmentation_frees_half_empty_pages_when_the_quota_is_used_up() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     let keys = 4000;
     let put = |n: u64| Command::Txn(TxnOp::single(Op::put(format!("k{n:06}"), vec![7; 200]).0));
     let mut commands: Vec<_> = (0..keys).map(put).collect();
@@ -541,16 +511,9 @@ async fn defragmentation_frees_half_empty_pages_when_the_quota_is_used_up() {
     commands.extend((0..keys / 2).map(delete));
     commands.push(Command::Compact(Revision::from(keys + keys / 2 + 1)));
     commands.push(Command::SpaceAlarm { is_raised: true });
-    let mut index = 0;
-    for part in commands.chunks(500) {
-        let entries: Vec<_> = part
-            .iter()
-            .map(|command| {
-                index += 1;
-                entry_of(index, command.clone())
-            })
-            .collect();
-        state.apply_for_test(&entries);
+    let entries: Vec<_> = (1..).zip(commands).map(|(index, it)| entry_of(index, it)).collect();
+    for part in entries.chunks(500) {
+        state.apply_for_test(part);
         state.flush().await.unwrap();
     }
     let mut tasks = tokio::task::JoinSet::new();
@@ -578,19 +541,12 @@ async fn defragmentation_frees_half_empty_pages_when_the_quota_is_used_up() {
 /// which stops the member only if the other voters are a majority.
 #[tokio::test]
 async fn damaged_rows_abort_the_defragmentation_but_do_not_stop_the_member() {
-    use std::os::unix::fs::FileExt;
-    let folder = tempfile::tempdir().unwrap();
-    let state = with_free_pages(folder.path()).await;
+    let (folder, state) = with_free_pages().await;
     let value = vec![0xA7; 20_000];
     let put = Op::put("marked", Bytes::from(value.clone()));
-    state.apply_for_test(&[entry_of(2000, Command::Txn(TxnOp::single(put.0)))]);
+    state.apply_for_test(&[op_entry(2000, put)]);
     state.flush().await.unwrap();
-    let path = folder.path().join(&files(folder.path())[0]).join("data.mdb");
-    let bytes = std::fs::read(&path).unwrap();
-    let file = std::fs::File::options().write(true).open(path).unwrap();
-    let mut matches = bytes.windows(64).enumerate().filter(|(_, it)| **it == value[..64]);
-    let at = matches.next().expect("the value is in the file").0;
-    file.write_all_at(b"?", at as u64).unwrap();
+    damage(folder.path(), &value[..64]);
     let error = state.defragment(&FAST).await.unwrap_err();
     assert!(matches!(error, DefragmentError::Differs(_)), "{error}");
     state.check().unwrap();

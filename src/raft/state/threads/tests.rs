@@ -2,24 +2,20 @@
 
 use super::*;
 use crate::api::Command;
-use crate::mvcc::{CommittedEntry, EntryBody, LogPosition};
+use crate::raft::state::tests::{entry_of, op_entry};
 use crate::types::{LeaseId, Op, OpKind, TxnOp};
 
 #[test]
 fn an_entry_that_can_change_any_number_of_keys_is_the_last_of_its_apply_batch() {
-    let entry = |command: Command| {
-        let position = LogPosition { term: 1, node: 1, index: 1 };
-        CommittedEntry { position, body: EntryBody::Command(command.into()) }
-    };
-    let one = |op: Op| entry(Command::Txn(TxnOp::single(op.0)));
+    let one = |op: Op| op_entry(1, op);
     let put = || one(Op::put("k", "v"));
     let nested = TxnOp { otherwise: vec![Op::delete("a".."b")], ..TxnOp::default() };
     let leases = vec![LeaseId::from(1)];
     let wide = [
         one(Op::delete("a".."b")),
         one(Op(OpKind::Txn(nested))),
-        entry(Command::Revoke(LeaseId::from(1))),
-        entry(Command::Expire { deciding_term: 1, leases }),
+        entry_of(1, Command::Revoke(LeaseId::from(1))),
+        entry_of(1, Command::Expire { deciding_term: 1, leases }),
     ];
     for wide in wide {
         let entries = [put(), wide, put(), put()];

@@ -4,16 +4,14 @@
 //! caller polls the stream with numbered calls, and a call is outdated once a later call has arrived.
 
 use super::*;
-use crate::api::{Command, Proposal};
-use crate::mvcc::{CommittedEntry, EntryBody, LogPosition};
+use crate::api::Command;
 use crate::raft::state::State;
-use crate::raft::state::tests::entry_of;
-use crate::types::{Op, TxnOp};
+use crate::raft::state::tests::{empty_state, entry_of, op_entry, submit_entries};
+use crate::types::Op;
 
 /// Opens an empty state in a new folder, and the watch streams for one caller.
 fn open() -> (tempfile::TempDir, Arc<State>, WatchStreams) {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (folder, state) = empty_state();
     let watch_streams = state.watch_streams();
     (folder, state, watch_streams)
 }
@@ -21,8 +19,7 @@ fn open() -> (tempfile::TempDir, Arc<State>, WatchStreams) {
 /// Commits one put for each index, each in its own batch.
 fn commit(state: &Arc<State>, indexes: std::ops::Range<u64>, key: impl Fn(u64) -> String) {
     for index in indexes {
-        let put = Op::put(key(index), "v");
-        state.apply_for_test(&[entry_of(index, Command::Txn(TxnOp::single(put.0)))]);
+        state.apply_for_test(&[op_entry(index, Op::put(key(index), "v"))]);
     }
 }
 
@@ -50,6 +47,16 @@ fn taken(followed: WatchResponse) -> (u64, u64, Vec<u64>) {
     (number, progress.get(), revisions.collect())
 }
 
+/// Makes the first call of stream 1, which adds cursor 1 for `key` at revision 2. Splits the answer like `taken`.
+async fn begin_watching(streams: &WatchStreams, key: &str) -> (u64, u64, Vec<u64>) {
+    taken(streams.follow(step(0, vec![(CursorId(1), cursor(key, 2))], NOW)).await.unwrap())
+}
+
+/// Makes a call that adds no cursor. Splits the answer like `taken`.
+async fn next_answer(streams: &WatchStreams, after: u64, wait: Duration) -> (u64, u64, Vec<u64>) {
+    taken(streams.follow(step(after, vec![], wait)).await.unwrap())
+}
+
 const NOW: Duration = Duration::ZERO;
 const LONG: Duration = Duration::from_secs(60);
 
@@ -59,8 +66,7 @@ const LONG: Duration = Duration::from_secs(60);
 #[test]
 fn no_event_is_lost_or_repeated_under_concurrent_commits() {
     let commits = if std::env::var_os("THOROUGH").is_some() { 20_000 } else { 5000 };
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state) = empty_state();
     let follower = std::thread::spawn({
         let state = Arc::clone(&state);
         move || {
@@ -104,20 +110,14 @@ async fn adding_cursors_beyond_the_memory_limit_for_key_ranges_is_refused() {
 /// A watch reads the state in memory, and does not wait for a flush.
 #[tokio::test]
 async fn a_cursor_receives_events_before_the_state_is_flushed() {
-    let folder = tempfile::tempdir().unwrap();
-    let state = State::open_unsynced(folder.path());
+    let (_folder, state, watch_streams) = open();
     state.flush().await.unwrap();
-    let watch_streams = state.watch_streams();
     let added = vec![(CursorId(1), cursor(KeyRange::prefix("k"), 2))];
     let mut step = Box::pin(watch_streams.follow(step(0, added, LONG)));
     assert!(futures::poll!(&mut step).is_pending());
     let before = state.store().unwrap().commits();
     let submit = async |index, key: &str| {
-        let command = Command::Txn(TxnOp::single(Op::put(key, "v").0));
-        let body = EntryBody::Command(command.into());
-        let position = LogPosition { term: 1, node: 1, index };
-        state.submit(vec![CommittedEntry { position, body }], Vec::new(), 100).await.unwrap();
-        state.progress_changes().wait_for(|head| head.applied == Some(index)).await.unwrap();
+        submit_entries(&state, vec![op_entry(index, Op::put(key, "v"))]).await;
     };
     submit(0, "other").await;
     assert!(futures::poll!(&mut step).is_pending());
@@ -141,14 +141,13 @@ async fn a_cursor_receives_events_before_the_state_is_flushed() {
 async fn a_lost_answer_is_sent_again_when_the_caller_retries() {
     let (_folder, state, watch_streams) = open();
     commit(&state, 0..3, |_| "k".into());
-    let first = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
-    assert_eq!(taken(watch_streams.follow(first).await.unwrap()), (1, 4, vec![2, 3, 4]));
+    assert_eq!(begin_watching(&watch_streams, "k").await, (1, 4, vec![2, 3, 4]));
     commit(&state, 3..5, |_| "k".into());
-    let answer = taken(watch_streams.follow(step(1, vec![], NOW)).await.unwrap());
+    let answer = next_answer(&watch_streams, 1, NOW).await;
     assert_eq!(answer, (2, 6, vec![5, 6]));
     // Simulate the loss of answer 2: the caller again reports answer 1 as the last answer that it has received.
-    assert_eq!(taken(watch_streams.follow(step(1, vec![], NOW)).await.unwrap()), answer);
-    assert_eq!(taken(watch_streams.follow(step(2, vec![], NOW)).await.unwrap()), (3, 6, vec![]));
+    assert_eq!(next_answer(&watch_streams, 1, NOW).await, answer);
+    assert_eq!(next_answer(&watch_streams, 2, NOW).await, (3, 6, vec![]));
     // A caller that is two answers behind cannot be served.
     assert_eq!(
         watch_streams.follow(step(1, vec![], NOW)).await.unwrap(),
@@ -162,14 +161,13 @@ async fn a_lost_answer_is_sent_again_when_the_caller_retries() {
 #[tokio::test]
 async fn an_outdated_call_is_refused_and_does_not_replace_a_received_answer() {
     let (_folder, state, watch_streams) = open();
-    let first = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
-    assert_eq!(taken(watch_streams.follow(first).await.unwrap()), (1, 1, vec![]));
+    assert_eq!(begin_watching(&watch_streams, "k").await, (1, 1, vec![]));
     let late = step(1, vec![], LONG);
     commit(&state, 0..1, |_| "k".into());
-    assert_eq!(taken(watch_streams.follow(step(1, vec![], NOW)).await.unwrap()), (2, 2, vec![2]));
+    assert_eq!(next_answer(&watch_streams, 1, NOW).await, (2, 2, vec![2]));
     commit(&state, 1..2, |_| "k".into());
     assert_eq!(watch_streams.follow(late).await.unwrap(), WatchResponse::UnknownStream);
-    assert_eq!(taken(watch_streams.follow(step(2, vec![], NOW)).await.unwrap()), (3, 3, vec![3]));
+    assert_eq!(next_answer(&watch_streams, 2, NOW).await, (3, 3, vec![3]));
 }
 
 /// A call with `after` = 0 resets the stream. An outdated call must not do so: the caller's current cursors would be
@@ -191,8 +189,7 @@ async fn an_outdated_first_call_does_not_reset_the_cursors_of_the_stream() {
 #[tokio::test]
 async fn an_outdated_call_that_is_woken_wakes_the_current_call() {
     let (_folder, state, watch_streams) = open();
-    let first = step(0, vec![(CursorId(1), cursor("k", 2))], NOW);
-    taken(watch_streams.follow(first).await.unwrap());
+    begin_watching(&watch_streams, "k").await;
     let mut old = std::pin::pin!(watch_streams.follow(step(1, vec![], LONG)));
     let moment = Duration::from_millis(1);
     assert!(tokio::time::timeout(moment, old.as_mut()).await.is_err());
@@ -237,8 +234,7 @@ async fn cursors_woken_by_one_commit_are_read_in_batches_and_all_get_the_event()
     let added = (0..CURSORS).map(|id| (CursorId(id), cursor("k", 3))).collect();
     let (mut after, ..) = taken(watch_streams.follow(step(0, added, NOW)).await.unwrap());
     loop {
-        let (number, progress, _) =
-            taken(watch_streams.follow(step(after, vec![], NOW)).await.unwrap());
+        let (number, progress, _) = next_answer(&watch_streams, after, NOW).await;
         after = number;
         if progress == 2 {
             break;
@@ -254,30 +250,24 @@ async fn cursors_woken_by_one_commit_are_read_in_batches_and_all_get_the_event()
     }
     let mut seen = 0;
     while seen < CURSORS as usize {
-        let (number, _, revisions) =
-            taken(watch_streams.follow(step(after, vec![], LONG)).await.unwrap());
+        let (number, _, revisions) = next_answer(&watch_streams, after, LONG).await;
         (after, seen) = (number, seen + revisions.len());
         assert!(revisions.iter().all(|revision| *revision == 3));
     }
-    let (_, progress, revisions) =
-        taken(watch_streams.follow(step(after, vec![], NOW)).await.unwrap());
+    let (_, progress, revisions) = next_answer(&watch_streams, after, NOW).await;
     assert_eq!((progress, revisions.len(), seen as u64), (3, 0, CURSORS));
 }
 
 #[tokio::test]
 async fn a_cursor_without_events_advances_and_so_survives_a_compaction() {
     let (_folder, state, watch_streams) = open();
-    let added = vec![(CursorId(1), cursor("quiet", 2))];
-    taken(watch_streams.follow(step(0, added, NOW)).await.unwrap());
+    begin_watching(&watch_streams, "quiet").await;
     commit(&state, 0..10, |_| "loud".into());
-    let compact = Command::Compact(Revision::from(8));
-    let body = EntryBody::Command(Proposal::from(compact).into());
-    let position = LogPosition { term: 1, node: 1, index: 10 };
-    state.apply_for_test(&[CommittedEntry { position, body }]);
-    let (number, progress, _) = taken(watch_streams.follow(step(1, vec![], NOW)).await.unwrap());
+    state.apply_for_test(&[entry_of(10, Command::Compact(Revision::from(8)))]);
+    let (number, progress, _) = next_answer(&watch_streams, 1, NOW).await;
     assert_eq!((number, progress), (2, 11));
     commit(&state, 11..12, |_| "quiet".into());
-    let (_, _, revisions) = taken(watch_streams.follow(step(2, vec![], LONG)).await.unwrap());
+    let (_, _, revisions) = next_answer(&watch_streams, 2, LONG).await;
     assert_eq!(revisions, [12]);
 }
 
@@ -295,7 +285,7 @@ async fn cursors_on_every_kind_of_range_get_events_and_are_removed_with_their_st
     let added = added.map(|(id, range)| (CursorId(id as u64), cursor(range, 2))).collect();
     taken(watch_streams.follow(step(0, added, NOW)).await.unwrap());
     commit(&state, 0..1, |_| "b".into());
-    let (_, _, revisions) = taken(watch_streams.follow(step(1, vec![], LONG)).await.unwrap());
+    let (_, _, revisions) = next_answer(&watch_streams, 1, LONG).await;
     assert_eq!(revisions, [2; 5]);
     drop(watch_streams);
     let ranges = state.watches.ranges();
@@ -336,7 +326,7 @@ async fn reading_a_long_history_yields_to_other_tasks() {
 #[tokio::test]
 async fn a_shutdown_fails_waiting_and_new_watch_calls_with_closed() {
     let (_folder, state, watch_streams) = open();
-    taken(watch_streams.follow(step(0, vec![(CursorId(1), cursor("k", 2))], NOW)).await.unwrap());
+    begin_watching(&watch_streams, "k").await;
     let mut waiting = std::pin::pin!(watch_streams.follow(step(1, vec![], LONG)));
     let moment = Duration::from_millis(1);
     assert!(tokio::time::timeout(moment, waiting.as_mut()).await.is_err());
@@ -379,12 +369,7 @@ async fn a_failed_member_delivers_the_remaining_events_and_then_returns_its_erro
 async fn reports_of_ended_cursors_count_towards_the_size_limit_of_an_answer() {
     let (_folder, state, watch_streams) = open();
     commit(&state, 0..10, |_| "k".into());
-    let compact = Command::Compact(Revision::from(8));
-    let body = EntryBody::Command(Proposal::from(compact).into());
-    state.apply_for_test(&[CommittedEntry {
-        position: LogPosition { term: 1, node: 1, index: 10 },
-        body,
-    }]);
+    state.apply_for_test(&[entry_of(10, Command::Compact(Revision::from(8)))]);
     let added = (0..100).map(|id| (CursorId(id), cursor("k", 2))).collect();
     let mut follow = step(0, added, NOW);
     let mut ended = BTreeSet::new();
@@ -409,14 +394,13 @@ async fn an_answer_at_its_size_limit_reports_no_progress_past_unread_events() {
     let added =
         (0..2).map(|id| (CursorId(id), cursor(KeyRange::key(format!("k{id}")), 2))).collect();
     let mut follow = step(0, added, NOW);
-    follow.bytes_max = 200;
     let mut seen = 0;
     for _ in 0..1000 {
+        follow.bytes_max = 200;
         let (number, progress, revisions) = taken(watch_streams.follow(follow).await.unwrap());
         seen += revisions.len();
         assert!(progress == 101 || seen < 100, "progress {progress} after {seen} events");
         follow = step(number, vec![], NOW);
-        follow.bytes_max = 200;
         if seen == 100 {
             break;
         }

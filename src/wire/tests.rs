@@ -128,7 +128,7 @@ impl HandlerState {
         }
     }
 
-    async fn handle(&self, call: Call) -> Result<Response, Error> {
+    async fn handle(self: Arc<Self>, call: Call) -> Result<Response, Error> {
         match call.request {
             Request::Bootstrap(body) => self.act(body).await.map(Response::Bootstrap),
             // Tests set `forwarded: true` to ask for an answer that is too large.
@@ -147,11 +147,15 @@ impl HandlerState {
 }
 
 /// Implements `Handler` over a `HandlerState` that the test can inspect and change.
-struct TestHandler(Arc<HandlerState>);
+struct TestHandler {
+    state: Arc<HandlerState>,
+    /// Answers the calls of all Rpc connections.
+    service: Service,
+}
 
 impl Handler for TestHandler {
     fn welcome(&self, preamble: &Preamble) -> Welcome {
-        let status = match *self.0.status.lock().unwrap() {
+        let status = match *self.state.status.lock().unwrap() {
             PreambleStatus::Ok => preamble.check_group(GROUP),
             refusal => refusal,
         };
@@ -159,16 +163,12 @@ impl Handler for TestHandler {
     }
 
     fn service(&self, _: u64, _: bool, _: SilentEnd) -> Service {
-        self.0.services.fetch_add(1, Ordering::SeqCst);
-        let handler = self.0.clone();
-        Service::new(tower::service_fn(move |call: Call| {
-            let handler = handler.clone();
-            async move { handler.handle(call).await }
-        }))
+        self.state.services.fetch_add(1, Ordering::SeqCst);
+        self.service.clone()
     }
 
     fn hello(&self, _: PeerKind, _: &Hello) -> PreambleStatus {
-        *self.0.hello_status.lock().unwrap()
+        *self.state.hello_status.lock().unwrap()
     }
 
     fn peer_call(
@@ -179,8 +179,8 @@ impl Handler for TestHandler {
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Error>> {
         assert_eq!(from, CALLER);
-        self.0.seen.lock().unwrap().push(body.clone());
-        let handler = self.0.clone();
+        self.state.seen.lock().unwrap().push(body.clone());
+        let handler = self.state.clone();
         async move { handler.act(body).await }.boxed()
     }
 }
@@ -208,7 +208,10 @@ impl Kit {
     async fn with(address: &str, security: Security, bounds: ServerLimits) -> Self {
         let listener = bind(address, security).await.unwrap();
         let handler = HandlerState::new();
-        let server = serve_with(listener, Arc::new(TestHandler(handler.clone())), bounds);
+        let state = handler.clone();
+        let service = Service::new(tower::service_fn(move |call| state.clone().handle(call)));
+        let test_handler = TestHandler { state: handler.clone(), service };
+        let server = serve_with(listener, Arc::new(test_handler), bounds);
         let address = server.local_address().to_string();
         Self { handler, server, address }
     }
@@ -234,17 +237,22 @@ impl Kit {
         socket
     }
 
+    /// Asserts that the server closes a new connection if `bytes` follow the first handshake message.
+    async fn assert_closes_after(&self, kind: ConnectionKind, bytes: &[u8]) {
+        let mut socket = self.greeted(kind).await;
+        socket.write_all(bytes).await.unwrap();
+        assert_closed(&mut socket).await;
+    }
+
     /// Asserts that the server still answers. Retries failed calls: some tests give the server very short timeouts,
     /// which can expire on a slow machine.
     async fn assert_serves(&self) {
-        let asks = async {
-            let client = self.client();
-            while send_text(&client, "well").await.is_err() {
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, asks).await.expect("the server still answers");
+        retry_until_answered(&self.client()).await;
     }
+}
+
+async fn retry_until_answered(client: &RpcClient) {
+    wait_until("the server answers", async || send_text(client, "well").await.is_ok()).await;
 }
 
 fn client_of(address: &str) -> RpcClient {
@@ -346,14 +354,20 @@ async fn assert_closed(socket: &mut Socket) {
     }
 }
 
-/// Waits until this runtime has only `count` tasks left.
-async fn wait_for_tasks(count: usize) {
-    let settled = async {
-        while Handle::current().metrics().num_alive_tasks() > count {
+/// Checks `is_so` again and again until it holds. Panics with `what` after `TIMEOUT`.
+async fn wait_until(what: &str, is_so: impl AsyncFn() -> bool) {
+    let waited = async {
+        while !is_so().await {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(TIMEOUT, settled).await.expect("all other tasks end");
+    tokio::time::timeout(TIMEOUT, waited).await.expect(what);
+}
+
+/// Waits until this runtime has only `count` tasks left.
+async fn wait_for_tasks(count: usize) {
+    let metrics = Handle::current().metrics();
+    wait_until("all other tasks end", async || metrics.num_alive_tasks() <= count).await;
 }
 
 fn reason_of<T>(result: Result<T, Error>) -> Reason {

@@ -80,8 +80,7 @@ async fn a_nearly_full_disk_stops_writes_until_there_is_space() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_is_cancelled_when_the_state_file_grows_too_much() {
     let folder = tempfile::tempdir().unwrap();
-    let node = timeout(LONG, Node::builder(folder.path()).heartbeat(HEARTBEAT).solo()).await;
-    let node = node.expect("it hangs").unwrap();
+    let node = solo(folder.path()).await.unwrap();
     let client = node.client();
     client.put("k", vec![7; 10_000]).await.unwrap();
     pretend(&node, 0);
@@ -141,61 +140,54 @@ pub(super) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 /// The log must not grow without limit for the sake of a slow but reachable follower. That follower gets a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_is_compacted_although_a_slow_member_needs_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let small = |mut builder: NodeBuilder| {
+    let small = |_, mut builder: NodeBuilder| {
         builder.retention.bytes = 8 << 20;
         builder.snapshot_rate(200 << 20)
     };
-    let nodes = three(folder.path(), small).await;
-    let slow = nodes.iter().position(|node| !is_leader(node)).unwrap();
-    let log = folder.path().join(slow.to_string()).join("raft");
-    seam::of(&log).set(Disk::Slow(Duration::from_millis(150)));
-    let leader = nodes.iter().find(|node| is_leader(node)).unwrap();
+    let mut group = Group::start_with(3, small).await;
+    let slow = group.follower();
+    disk(&group.data(slow)).set(Disk::Slow(Duration::from_millis(150)));
+    let leader = group.node(group.leader().await);
     let (client, value) = (leader.client(), vec![7; 512 << 10]);
     let put = |number| client.put(format!("k{number}"), value.clone()).timeout(3 * LONG);
     let applied = |node: &Node| node.status().applied_index.unwrap_or(0);
     // A snapshot is installed as a new state, which the file `CURRENT` then names.
-    let current_state = || std::fs::read(log.with_file_name("CURRENT")).unwrap();
+    let current_state = || std::fs::read(group.data(slow).join("CURRENT")).unwrap();
     let first_state = current_state();
     // On a busy machine the leader can be so slow that the member keeps up with it. Write until it has fallen behind.
     let falls_behind = async {
         while current_state() == first_state {
             try_join_all((0..64).map(|number| put(number).into_future())).await.unwrap();
             let last = applied(leader);
-            until("the slow member catches up", || applied(&nodes[slow]) >= last).await;
+            until("the slow member catches up", || applied(group.node(slow)) >= last).await;
         }
     };
     timeout(3 * LONG, falls_behind).await.expect("the slow member gets no snapshot");
-    for node in nodes {
-        node.shutdown().await.unwrap();
-    }
+    group.shutdown().await;
 }
 
 /// A member without disk space for a snapshot must keep its state and vote, and catch up once it has space again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_disk_space_for_a_snapshot_keeps_running_and_catches_up_later() {
-    let folder = tempfile::tempdir().unwrap();
-    let nodes = three(folder.path(), |builder| builder.snapshot_every(50)).await;
-    let away = nodes.iter().position(|node| !is_leader(node)).unwrap();
-    let log = folder.path().join(away.to_string()).join("raft");
-    pretend(&nodes[away], 90);
-    seam::of(&log).set(Disk::Holds);
-    let leader = nodes.iter().find(|node| is_leader(node)).unwrap();
+    let mut group = Group::start_with(3, |_, builder| builder.snapshot_every(50)).await;
+    let follower = group.follower();
+    let (away, disk) = (group.node(follower), disk(&group.data(follower)));
+    pretend(away, 90);
+    disk.set(Disk::Holds);
+    let leader = group.node(group.leader().await);
     for number in 0..300 {
         leader.client().put(format!("k{number}"), "v").await.unwrap();
     }
     let last = leader.status().applied_index;
     until("the log is cut", || leader.shared().purged() > Some(20)).await;
-    seam::of(&log).set(Disk::Works);
+    disk.set(Disk::Works);
     // During this wait the leader offers the member snapshots that do not fit on its disk. The member must not fail.
-    let failed = timeout(HEARTBEAT * 20, nodes[away].failed()).await;
+    let failed = timeout(HEARTBEAT * 20, away.failed()).await;
     assert!(failed.is_err(), "{failed:?}");
-    assert!(nodes[away].status().applied_index < last);
-    pretend(&nodes[away], 900);
-    until("it comes as far", || nodes[away].status().applied_index >= last).await;
-    for node in nodes {
-        node.shutdown().await.unwrap();
-    }
+    assert!(away.status().applied_index < last);
+    pretend(away, 900);
+    until("it comes as far", || away.status().applied_index >= last).await;
+    group.shutdown().await;
 }
 
 /// While the quota is used up, only writes that need space are refused. Reads and deletes still work.

@@ -80,6 +80,10 @@ impl Group {
         self.nodes.iter().flatten()
     }
 
+    pub(super) fn follower(&self) -> usize {
+        self.running().position(|node| !is_leader(node)).expect("not all of them lead")
+    }
+
     /// Waits until a member leads, and returns its index.
     pub(super) async fn leader(&self) -> usize {
         let mut leader = None;

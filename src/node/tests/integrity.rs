@@ -15,10 +15,6 @@ async fn start(count: usize) -> Group {
 }
 
 impl Group {
-    fn follower(&self) -> usize {
-        self.running().position(|node| !is_leader(node)).expect("not all of them lead")
-    }
-
     /// Makes a member's state diverge: stops the member, writes a key through another member, applies a different value
     /// to the stopped member's state at the same log index, and restarts the member.
     async fn make_state_differ(&mut self, index: usize) {
@@ -178,9 +174,7 @@ async fn a_remote_client_switches_to_another_member_when_its_member_fails() {
 async fn a_member_marked_for_repair_starts_only_once_another_member_can_send_its_state() {
     let mut group = start(3).await;
     group.node(0).client().put("k", "v").await.unwrap();
-    for index in 0..3 {
-        group.stop(index).await;
-    }
+    group.shutdown().await;
     diverged::distrust(&group.data(0));
     // Damage the state so that it could not be opened anyway.
     std::fs::write(group.data(0).join("state-000001/data.mdb"), "rubbish").unwrap();
@@ -217,9 +211,7 @@ async fn a_repair_raises_the_term_of_the_members_vote_to_the_term_of_the_copied_
     let identity = group.node(away).shared().identity;
     group.stop(away).await;
     let before = diverged::applied_in(&group.data(away)).term;
-    for other in others {
-        group.stop(other).await;
-    }
+    group.shutdown().await;
     let again = try_join_all(others.map(|other| group.starting(other))).await.unwrap();
     for (other, node) in others.into_iter().zip(again) {
         timeout(LONG, node.ready()).await.expect("it hangs").unwrap();
@@ -315,9 +307,7 @@ async fn a_start_fails_if_the_state_is_damaged_and_no_other_member_is_up_to_repa
     group.node(0).client().put("k", VALUE).await.unwrap();
     // Wait until member 0 has applied the write. The acknowledgement shows only that a majority has stored it.
     timeout(LONG, group.node(0).ready()).await.expect("it hangs").unwrap();
-    for member in 0..3 {
-        group.stop(member).await;
-    }
+    group.shutdown().await;
     rot(&group.data(0), VALUE);
     diverged::distrust_as_damaged(&group.data(0));
     let start = group.builder(0).patience(HEARTBEAT * 5).form(group.addresses.clone());

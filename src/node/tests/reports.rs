@@ -121,58 +121,51 @@ async fn work(group: &Group) {
     }
 }
 
-#[test]
-fn a_healthy_group_logs_nothing_after_its_start() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_healthy_group_logs_nothing_after_its_start() {
     if !is_alone("reports::a_healthy_group_logs_nothing_after_its_start") {
         return;
     }
     let records = process_log();
-    let runtime = Runtime::new().unwrap();
-    runtime.block_on(async {
-        // Use a long heartbeat, so that the members log nothing if the test machine stalls for a second.
-        let group = Group::start(3, Duration::from_secs(1)).await;
-        let know_leader = || records.containing(&["the group has a leader"]).len() == 3;
-        until("each has logged its leader", know_leader).await;
-        let others = |line: &String| !line.contains(" quorate::");
-        let started = records.take();
-        assert!(!started.iter().any(others), "{started:#?}");
-        work(&group).await;
-        assert_eq!(records.take(), Vec::<String>::new());
-    });
+    // Use a long heartbeat, so that the members log nothing if the test machine stalls for a second.
+    let group = Group::start(3, Duration::from_secs(1)).await;
+    let know_leader = || records.containing(&["the group has a leader"]).len() == 3;
+    until("each has logged its leader", know_leader).await;
+    let others = |line: &String| !line.contains(" quorate::");
+    let started = records.take();
+    assert!(!started.iter().any(others), "{started:#?}");
+    work(&group).await;
+    assert_eq!(records.take(), Vec::<String>::new());
 }
 
-#[test]
-fn a_member_that_is_down_is_logged_once_and_once_when_it_is_back() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_is_down_is_logged_once_and_once_when_it_is_back() {
     if !is_alone("reports::a_member_that_is_down_is_logged_once_and_once_when_it_is_back") {
         return;
     }
     let records = process_log();
-    let runtime = Runtime::new().unwrap();
-    runtime.block_on(async {
-        let mut group = Group::start(3, Duration::from_millis(100)).await;
-        let down = (group.leader().await + 1) % 3;
-        let address = group.addresses[down].clone();
-        let others = [(down + 1) % 3, (down + 2) % 3].map(|index| group.node(index).id());
-        let of = |text: &str| {
-            let of =
-                |node: NodeId| records.containing(&[text, &address, &format!(" node={node} ")]);
-            others.map(|node| of(node).len())
-        };
-        records.take();
-        group.stop(down).await;
-        until("both miss it", || of("a member is not reached") == [1, 1]).await;
-        // The leader calls the stopped member ten times a second. These failed calls must add no log records.
-        sleep(Duration::from_secs(3)).await;
-        assert_eq!(of("reached"), [1, 1]);
-        group.restart(down).await;
-        until("both have it again", || of("a member is reached again") == [1, 1]).await;
-        assert_eq!(of("reached"), [2, 2]);
-        let refused = records.containing(&["a member is not reached", "unreachable: ", "refused"]);
-        assert_eq!(refused.len(), 2, "each says why");
-        let all = records.take();
-        let is_wrong = |line: &String| line.contains("Corrupt") || !line.contains(" quorate::");
-        assert!(!all.iter().any(is_wrong), "{all:#?}");
-    });
+    let mut group = Group::start(3, Duration::from_millis(100)).await;
+    let down = (group.leader().await + 1) % 3;
+    let address = group.addresses[down].clone();
+    let others = [(down + 1) % 3, (down + 2) % 3].map(|index| group.node(index).id());
+    let of = |text: &str| {
+        let of = |node: NodeId| records.containing(&[text, &address, &format!(" node={node} ")]);
+        others.map(|node| of(node).len())
+    };
+    records.take();
+    group.stop(down).await;
+    until("both miss it", || of("a member is not reached") == [1, 1]).await;
+    // The leader calls the stopped member ten times a second. These failed calls must add no log records.
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(of("reached"), [1, 1]);
+    group.restart(down).await;
+    until("both have it again", || of("a member is reached again") == [1, 1]).await;
+    assert_eq!(of("reached"), [2, 2]);
+    let refused = records.containing(&["a member is not reached", "unreachable: ", "refused"]);
+    assert_eq!(refused.len(), 2, "each says why");
+    let all = records.take();
+    let is_wrong = |line: &String| line.contains("Corrupt") || !line.contains(" quorate::");
+    assert!(!all.iter().any(is_wrong), "{all:#?}");
 }
 
 #[tokio::test]

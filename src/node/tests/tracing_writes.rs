@@ -40,8 +40,8 @@ impl<S: tracing::Subscriber + for<'a> LookupSpan<'a>> Layer<S> for EndedSpans {
     }
 }
 
-#[test]
-fn a_trace_goes_through_client_gateway_log_and_apply() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trace_goes_through_client_gateway_log_and_apply() {
     if !is_alone("tracing_writes::a_trace_goes_through_client_gateway_log_and_apply") {
         return;
     }
@@ -51,45 +51,43 @@ fn a_trace_goes_through_client_gateway_log_and_apply() {
         let all = ended.0.lock().unwrap();
         all.iter().filter(|span| span.starts_with(beginning)).cloned().collect::<Vec<_>>()
     };
-    Runtime::new().unwrap().block_on(async {
-        let group = Group::start(3, Duration::from_secs(1)).await;
-        let leader = group.leader().await;
-        let client = group.node(leader).client();
-        client.put("k", "v").into_future().instrument(tracing::info_span!("job")).await.unwrap();
-        // Wait until the root span `job` has ended. A span ends only after all its children, so this shows that no span
-        // outlives the write, although the log still holds the entry.
-        until("the root has ended", || !spans("job:").is_empty()).await;
-        for name in ["job/request:", "job/request/gateway/log:", "job/request/gateway/apply:"] {
-            assert_eq!(spans(name).len(), 1, "{name} in {:#?}", spans(""));
-        }
+    let group = Group::start(3, Duration::from_secs(1)).await;
+    let leader = group.leader().await;
+    let client = group.node(leader).client();
+    client.put("k", "v").into_future().instrument(tracing::info_span!("job")).await.unwrap();
+    // Wait until the root span `job` has ended. A span ends only after all its children, so this shows that no span
+    // outlives the write, although the log still holds the entry.
+    until("the root has ended", || !spans("job:").is_empty()).await;
+    for name in ["job/request:", "job/request/gateway/log:", "job/request/gateway/apply:"] {
+        assert_eq!(spans(name).len(), 1, "{name} in {:#?}", spans(""));
+    }
 
-        // Write through a follower, which forwards to the leader. The spans on both members share the field `write`.
-        let client = group.node((leader + 1) % 3).client();
-        client.delete("k").into_future().instrument(tracing::info_span!("far")).await.unwrap();
-        until("the root has ended", || !spans("far:").is_empty()).await;
-        let write = spans("far/request:")[0].split_once(" write=").unwrap().1.to_owned();
-        assert!(spans("far/request/gateway:")[0].ends_with(&write));
-        let at_leader =
-            format!("gateway: node={} kind=\"delete\" write={write}", group.node(leader).id());
-        until("the leader has a span", || spans(&at_leader).len() == 1).await;
+    // Write through a follower, which forwards to the leader. The spans on both members share the field `write`.
+    let client = group.node((leader + 1) % 3).client();
+    client.delete("k").into_future().instrument(tracing::info_span!("far")).await.unwrap();
+    until("the root has ended", || !spans("far:").is_empty()).await;
+    let write = spans("far/request:")[0].split_once(" write=").unwrap().1.to_owned();
+    assert!(spans("far/request/gateway:")[0].ends_with(&write));
+    let at_leader =
+        format!("gateway: node={} kind=\"delete\" write={write}", group.node(leader).id());
+    until("the leader has a span", || spans(&at_leader).len() == 1).await;
 
-        // Traced writes are batched like all others. The field `write` links each request's span to its gateway spans.
-        let puts = (0..50).map(|_| client.put("k", "v").into_future());
-        try_join_all(puts).instrument(tracing::info_span!("many")).await.unwrap();
-        until("the root has ended", || !spans("many:").is_empty()).await;
-        assert_eq!(spans("many/request:").len(), 50);
-        assert_eq!(spans("many/request/gateway:").len(), 1, "only the first write goes alone");
-        for request in &spans("many/request:") {
-            let write = format!(" write={}", request.split_once(" write=").unwrap().1);
-            let is_its = |span: &&String| span.contains("gateway:") && span.ends_with(&write);
-            let on_both = || spans("").iter().filter(is_its).count() == 2;
-            until("follower and leader have a span", on_both).await;
-        }
-    });
+    // Traced writes are batched like all others. The field `write` links each request's span to its gateway spans.
+    let puts = (0..50).map(|_| client.put("k", "v").into_future());
+    try_join_all(puts).instrument(tracing::info_span!("many")).await.unwrap();
+    until("the root has ended", || !spans("many:").is_empty()).await;
+    assert_eq!(spans("many/request:").len(), 50);
+    assert_eq!(spans("many/request/gateway:").len(), 1, "only the first write goes alone");
+    for request in &spans("many/request:") {
+        let write = format!(" write={}", request.split_once(" write=").unwrap().1);
+        let is_its = |span: &&String| span.contains("gateway:") && span.ends_with(&write);
+        let on_both = || spans("").iter().filter(is_its).count() == 2;
+        until("follower and leader have a span", on_both).await;
+    }
 }
 
-#[test]
-fn a_slow_request_is_logged_with_its_phases_and_a_flood_of_them_is_not() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_request_is_logged_with_its_phases_and_a_flood_of_them_is_not() {
     let name =
         "tracing_writes::a_slow_request_is_logged_with_its_phases_and_a_flood_of_them_is_not";
     if !is_alone(name) {
@@ -97,28 +95,26 @@ fn a_slow_request_is_logged_with_its_phases_and_a_flood_of_them_is_not() {
     }
     let records = process_log();
     let slow = |words: &[&str]| records.containing(&[&["a request was slow"], words].concat());
-    Runtime::new().unwrap().block_on(async {
-        let folder = tempfile::tempdir().unwrap();
-        let builder = Node::builder(folder.path()).slow_request(Duration::from_secs(1));
-        let node = builder.solo().await.unwrap();
-        let client = node.client();
-        let revision = client.put("k", "fast").await.unwrap();
-        disk(folder.path()).set(Disk::Slow(Duration::from_millis(1100)));
-        let read = client.get("k").min_revision(revision.next()).timeout(LONG).into_future();
-        futures::try_join!(client.put("k", "slow").timeout(LONG).into_future(), read).unwrap();
-        let seconds = |line: &str, phase: &str| -> Option<f64> {
-            let time = line.split_once(phase).expect(line).1.split(' ').next()?;
-            time.strip_suffix('s')?.parse().ok()
-        };
-        let write = slow(&["kind=\"put\"", "outcome=\"ok\"", " wait=", " apply="]).pop().unwrap();
-        assert!(seconds(&write, " sync=") > Some(1.0), "{write}");
-        assert!(seconds(&write, " commit=") > Some(1.0), "{write}");
-        let read = slow(&["kind=\"get\"", " quorum=", " read="]).pop().unwrap();
-        assert!(seconds(&read, " apply=") > Some(0.5), "{read}");
+    let folder = tempfile::tempdir().unwrap();
+    let builder = Node::builder(folder.path()).slow_request(Duration::from_secs(1));
+    let node = builder.solo().await.unwrap();
+    let client = node.client();
+    let revision = client.put("k", "fast").await.unwrap();
+    disk(folder.path()).set(Disk::Slow(Duration::from_millis(1100)));
+    let read = client.get("k").min_revision(revision.next()).timeout(LONG).into_future();
+    futures::try_join!(client.put("k", "slow").timeout(LONG).into_future(), read).unwrap();
+    let seconds = |line: &str, phase: &str| -> Option<f64> {
+        let time = line.split_once(phase).expect(line).1.split(' ').next()?;
+        time.strip_suffix('s')?.parse().ok()
+    };
+    let write = slow(&["kind=\"put\"", "outcome=\"ok\"", " wait=", " apply="]).pop().unwrap();
+    assert!(seconds(&write, " sync=") > Some(1.0), "{write}");
+    assert!(seconds(&write, " commit=") > Some(1.0), "{write}");
+    let read = slow(&["kind=\"get\"", " quorum=", " read="]).pop().unwrap();
+    assert!(seconds(&read, " apply=") > Some(0.5), "{read}");
 
-        // Cause 100 slow requests (puts with `prev` are not batched). Only five may be logged per minute.
-        let puts = (0..100).map(|_| client.put("k", "slow").prev().timeout(LONG).into_future());
-        try_join_all(puts).await.unwrap();
-        assert_eq!(slow(&[]).len(), 5);
-    });
+    // Cause 100 slow requests (puts with `prev` are not batched). Only five may be logged per minute.
+    let puts = (0..100).map(|_| client.put("k", "slow").prev().timeout(LONG).into_future());
+    try_join_all(puts).await.unwrap();
+    assert_eq!(slow(&[]).len(), 5);
 }

@@ -144,8 +144,7 @@ impl Fake {
     }
 
     pub(crate) fn client_within(&self, timeout: Duration) -> Client {
-        let runtime = RuntimeHandle::new(Handle::current());
-        Client::with_service(self.service(), runtime, timeout, Arc::default(), None)
+        embedded_client(self.service(), timeout)
     }
 
     /// A client that behaves as if the group ran in another process. Unlike `client()`, it keeps retrying if a member
@@ -157,27 +156,15 @@ impl Fake {
 
     fn service(&self) -> Service {
         let fake = self.clone();
-        Service::new(tower::service_fn(move |call| {
-            let fake = fake.clone();
-            async move { fake.call(call).await }
-        }))
+        Service::new(tower::service_fn(move |call| fake.clone().call(call)))
     }
 
     /// A client whose calls go to `members[asked]`, so a test switches members by changing `asked`. Each member is a
     /// separate fake with its own state.
     pub(crate) fn client_of(members: Vec<Self>, asked: Arc<AtomicUsize>) -> Client {
-        let service = tower::service_fn(move |call| {
-            let fake = members[asked.load(atomic::Ordering::Relaxed)].clone();
-            async move { fake.call(call).await }
-        });
-        let runtime = RuntimeHandle::new(Handle::current());
-        Client::with_service(
-            Service::new(service),
-            runtime,
-            Duration::from_secs(10),
-            Arc::default(),
-            None,
-        )
+        let member = move || members[asked.load(atomic::Ordering::Relaxed)].clone();
+        let service = tower::service_fn(move |call| member().call(call));
+        embedded_client(Service::new(service), Duration::from_secs(10))
     }
 
     /// The status that the fake reports at `revision`: it is member 1, and the leader.
@@ -269,7 +256,7 @@ impl Fake {
         }
     }
 
-    async fn call(&self, call: Call) -> Result<Response> {
+    async fn call(self, call: Call) -> Result<Response> {
         let (kind, size) = describe(&call.request);
         let fault = {
             let mut world = self.world();
@@ -438,6 +425,11 @@ impl Fake {
         }
         Ok(answer)
     }
+}
+
+fn embedded_client(service: Service, timeout: Duration) -> Client {
+    let runtime = RuntimeHandle::new(Handle::current());
+    Client::with_service(service, runtime, timeout, Arc::default(), None)
 }
 
 fn describe(request: &Request) -> (Kind, usize) {

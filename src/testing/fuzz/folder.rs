@@ -24,10 +24,10 @@ impl Drop for Folder {
     }
 }
 
-/// Calls `run` with the folder of this thread.
-pub(super) fn in_folder(run: impl FnOnce(&Path)) {
+/// Calls `run` with the folder of this thread and with `input`.
+pub(super) fn in_folder(run: fn(&Path, &[u8]), input: &[u8]) {
     thread_local! {
         static FOLDER: OnceCell<Folder> = const { OnceCell::new() };
     }
-    FOLDER.with(|folder| run(&folder.get_or_init(Folder::create).0));
+    FOLDER.with(|folder| run(&folder.get_or_init(Folder::create).0, input));
 }

@@ -72,32 +72,12 @@ pub const TARGETS: &[Target] = &[
     Target { name: "peer_call", run: raft::fuzz::peer_call, heap: RECORDS },
     Target { name: "founding", run: raft::fuzz::founding, heap: COLD },
     Target { name: "log_record", run: raft::log::fuzz::record, heap: COLD },
-    Target {
-        name: "log",
-        run: |input| in_folder(|it| raft::log::fuzz::log(it, input)),
-        heap: STATE,
-    },
+    Target { name: "log", run: |input| in_folder(raft::log::fuzz::log, input), heap: STATE },
     Target { name: "tables", run: mvcc::fuzz::tables, heap: RECORDS },
-    Target {
-        name: "snapshot",
-        run: |input| in_folder(|it| mvcc::fuzz::snapshot(it, input)),
-        heap: STATE,
-    },
-    Target {
-        name: "backup",
-        run: |input| in_folder(|it| mvcc::fuzz::backup(it, input)),
-        heap: STATE,
-    },
-    Target {
-        name: "apply",
-        run: |input| in_folder(|it| mvcc::fuzz::apply(it, input)),
-        heap: COMMANDS,
-    },
-    Target {
-        name: "lmdb_file",
-        run: |input| in_folder(|it| mvcc::fuzz::lmdb_file(it, input)),
-        heap: FILE,
-    },
+    Target { name: "snapshot", run: |input| in_folder(mvcc::fuzz::snapshot, input), heap: STATE },
+    Target { name: "backup", run: |input| in_folder(mvcc::fuzz::backup, input), heap: STATE },
+    Target { name: "apply", run: |input| in_folder(mvcc::fuzz::apply, input), heap: COMMANDS },
+    Target { name: "lmdb_file", run: |input| in_folder(mvcc::fuzz::lmdb_file, input), heap: FILE },
 ];
 
 /// Looks up a target by its name.

@@ -51,67 +51,43 @@ pub(crate) fn peer_call(input: &[u8]) {
     let Some((number, body)) = input.split_first() else { return };
     let (is_answer, number) = (number & 128 != 0, u16::from(number & 127));
     let body = Bytes::copy_from_slice(body);
-    let vote = match (number, is_answer) {
-        (method::APPEND, false) => {
-            round_trips::<AppendEntriesRequest<Types>>(body).map(|request| request.vote)
-        }
-        (method::APPEND, true) => {
-            round_trips::<AppendEntriesResponse<Types>>(body);
-            None
-        }
+    match (number, is_answer) {
+        (method::APPEND, false) => check_vote::<AppendEntriesRequest<Types>>(body, |it| it.vote),
+        (method::APPEND, true) => drop(round_trips::<AppendEntriesResponse<Types>>(body)),
         (method::VOTE | method::PRE_VOTE, false) => {
-            round_trips::<VoteRequest<Types>>(body).map(|request| request.vote)
+            check_vote::<VoteRequest<Types>>(body, |it| it.vote);
         }
         (method::VOTE | method::PRE_VOTE, true) => {
-            round_trips::<VoteResponse<Types>>(body).map(|answer| answer.vote)
+            check_vote::<VoteResponse<Types>>(body, |it| it.vote);
         }
         (method::TRANSFER, false) => {
-            round_trips::<TransferLeaderRequest<Types>>(body).map(|request| *request.from_leader())
+            check_vote::<TransferLeaderRequest<Types>>(body, |it| *it.from_leader());
         }
-        (method::TRANSFER, true) => {
-            round_trips::<bool>(body);
-            None
-        }
-        (method::SNAPSHOT_BEGIN | method::SNAPSHOT_RESUME, false) => {
-            round_trips::<u64>(body);
-            None
-        }
-        (method::SNAPSHOT_RESUME, true) => {
-            round_trips::<Option<u64>>(body);
-            None
-        }
+        (method::TRANSFER, true) => drop(round_trips::<bool>(body)),
+        (method::SNAPSHOT_BEGIN | method::SNAPSHOT_RESUME, false) => drop(round_trips::<u64>(body)),
+        (method::SNAPSHOT_RESUME, true) => drop(round_trips::<Option<u64>>(body)),
         (method::SNAPSHOT_CHUNK, false) => {
             let mut input = Input::new(body);
             let _ = (u64::read(&mut input), input.rest());
-            None
         }
-        (method::SNAPSHOT_END, _) => round_trips::<Vote>(body),
+        (method::SNAPSHOT_END, _) => check_vote::<Vote>(body, |vote| vote),
         (method::HASH_CHECKPOINTS, true) => {
-            if let Some(report) = round_trips::<HashReport>(body) {
-                let others = [(2, report.clone()), (3, report.clone())].into();
-                let judged = judge(FROM, &[FROM, 2, 3].into(), &report, &others);
-                assert!(matches!(judged, Verdict::Equal | Verdict::Unknown), "{judged:?}");
-            }
-            None
+            let Some(report) = round_trips::<HashReport>(body) else { return };
+            let others = [(2, report.clone()), (3, report.clone())].into();
+            let judged = judge(FROM, &[FROM, 2, 3].into(), &report, &others);
+            assert!(matches!(judged, Verdict::Equal | Verdict::Unknown), "{judged:?}");
         }
-        (method::REPAIR_BEGIN, false) => {
-            round_trips::<u64>(body);
-            None
-        }
-        (method::REPAIR_BEGIN, true) => {
-            round_trips::<LogId>(body);
-            None
-        }
-        (method::REPAIR_NEXT, false) => {
-            round_trips::<(u64, u64)>(body);
-            None
-        }
-        _ => None,
-    };
-    if let Some(vote) = vote {
-        let speaks = speaks_for(FROM, &vote);
-        assert_eq!(speaks.is_ok(), vote.leader_id.node_id == FROM);
+        (method::REPAIR_BEGIN, false) => drop(round_trips::<u64>(body)),
+        (method::REPAIR_BEGIN, true) => drop(round_trips::<LogId>(body)),
+        (method::REPAIR_NEXT, false) => drop(round_trips::<(u64, u64)>(body)),
+        _ => {}
     }
+}
+
+/// Like `round_trips`, for a message with a vote. Also checks that the vote is accepted only if it names the sender.
+fn check_vote<T: Layout + Debug>(body: Bytes, vote_of: impl FnOnce(T) -> Vote) {
+    let Some(vote) = round_trips(body).map(vote_of) else { return };
+    assert_eq!(speaks_for(FROM, &vote).is_ok(), vote.leader_id.node_id == FROM);
 }
 
 /// Decodes a record, and checks that encoding and decoding it again gives an equal record. The encoded bytes may differ

@@ -17,10 +17,12 @@ fn params(names: &[&str]) -> CertificateParams {
     CertificateParams::new(names).unwrap()
 }
 
-/// Sets the validity period of a certificate to dates in the past.
-fn expire(params: &mut CertificateParams) {
+/// Like `params`, with a validity period in the past.
+fn expired_params(names: &[&str]) -> CertificateParams {
+    let mut params = params(names);
     params.not_before = date_time_ymd(2020, 1, 1);
     params.not_after = date_time_ymd(2021, 1, 1);
+    params
 }
 
 /// An authority, and a folder with the certificates that it has signed.
@@ -31,30 +33,26 @@ pub(crate) struct Authority {
 
 impl Authority {
     pub(crate) fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let issuer = Self::issuer(&folder);
-        Self { folder, issuer }
+        Self::with(params(&[]))
     }
 
     /// Replaces the authority by a new authority with the same name, and overwrites `ca.pem`.
     pub(crate) fn renew(&mut self) {
-        self.issuer = Self::issuer(&self.folder);
+        self.issuer = Self::issuer(&self.folder, params(&[]));
     }
 
     /// An authority whose own certificate has expired.
     pub(crate) fn expired() -> Self {
+        Self::with(expired_params(&[]))
+    }
+
+    fn with(params: CertificateParams) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let mut params = CertificateParams::new(Vec::new()).unwrap();
-        expire(&mut params);
-        let issuer = Self::issuer_with(&folder, params);
+        let issuer = Self::issuer(&folder, params);
         Self { folder, issuer }
     }
 
-    fn issuer(folder: &TempDir) -> Issuer<'static, KeyPair> {
-        Self::issuer_with(folder, CertificateParams::new(Vec::new()).unwrap())
-    }
-
-    fn issuer_with(folder: &TempDir, mut params: CertificateParams) -> Issuer<'static, KeyPair> {
+    fn issuer(folder: &TempDir, mut params: CertificateParams) -> Issuer<'static, KeyPair> {
         let key = KeyPair::generate().unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let certificate = params.self_signed(&key).unwrap();
@@ -69,9 +67,7 @@ impl Authority {
 
     /// Like `issue`, but the certificate has already expired.
     pub(crate) fn issue_expired(&self, file: &str, names: &[&str]) {
-        let mut params = params(names);
-        expire(&mut params);
-        self.write(file, &params);
+        self.write(file, &expired_params(names));
     }
 
     /// Like `issue`, but the certificate is valid only for client authentication, not for a server.
@@ -84,9 +80,13 @@ impl Authority {
     /// Issues a certificate through a new intermediate authority, and writes the certificate's key to a file. Returns
     /// the intermediate certificate and the issued certificate, in PEM.
     pub(crate) fn issue_below(&self, file: &str, names: &[&str]) -> (String, String) {
+        self.issue_through(IsCa::Ca(BasicConstraints::Unconstrained), file, names)
+    }
+
+    fn issue_through(&self, is_ca: IsCa, file: &str, names: &[&str]) -> (String, String) {
         let (key, middle_key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
         let mut middle = params(&[]);
-        middle.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        middle.is_ca = is_ca;
         middle.distinguished_name.push(DnType::CommonName, "middle");
         let middle_pem = middle.signed_by(&middle_key, &self.issuer).unwrap().pem();
         let end = params(names).signed_by(&key, &Issuer::new(middle, middle_key)).unwrap();
@@ -96,14 +96,9 @@ impl Authority {
 
     /// Issues a certificate through an issuer that lacks the CA flag, and writes the issuer's certificate to `ca.pem`.
     pub(crate) fn issue_below_unmarked(&self, file: &str, names: &[&str]) {
-        let (key, middle_key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
-        let mut middle = params(&[]);
-        middle.distinguished_name.push(DnType::CommonName, "middle");
-        let trusted = middle.signed_by(&middle_key, &self.issuer).unwrap();
-        let end = params(names).signed_by(&key, &Issuer::new(middle, middle_key)).unwrap();
-        fs::write(self.path("ca.pem"), trusted.pem()).unwrap();
-        fs::write(self.path(&format!("{file}.pem")), end.pem()).unwrap();
-        fs::write(self.path(&format!("{file}.key")), key.serialize_pem()).unwrap();
+        let (trusted, end) = self.issue_through(IsCa::NoCa, file, names);
+        fs::write(self.path("ca.pem"), trusted).unwrap();
+        fs::write(self.path(&format!("{file}.pem")), end).unwrap();
     }
 
     fn write(&self, file: &str, params: &CertificateParams) {

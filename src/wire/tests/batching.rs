@@ -17,8 +17,6 @@ struct Echo {
     answers_bytes: AtomicU64,
 }
 
-struct Echoing(Arc<Echo>);
-
 impl Echo {
     fn get(&self, query: &Query) -> Result<TxnOutcome, Error> {
         let get = query.txn.as_get().expect("only gets are asked for");
@@ -52,7 +50,7 @@ impl Echo {
         Ok(Response::Propose(numbers.into_iter().map(applied).collect()))
     }
 
-    async fn handle(&self, call: Call) -> Result<Response, Error> {
+    async fn handle(self: Arc<Self>, call: Call) -> Result<Response, Error> {
         self.calls.fetch_add(1, Ordering::SeqCst);
         Ok(match call.request {
             Request::Query(query) => Response::Query(self.get(&query)?),
@@ -87,38 +85,12 @@ fn number(proposal: &EncodedProposal) -> u64 {
     }
 }
 
-impl Handler for Echoing {
-    fn welcome(&self, _: &Preamble) -> Welcome {
-        Welcome { status: PreambleStatus::Ok, callee: Endpoint::new(GROUP, SERVER) }
-    }
-
-    fn service(&self, _: u64, _: bool, _: SilentEnd) -> Service {
-        let echo = self.0.clone();
-        Service::new(tower::service_fn(move |call: Call| {
-            let echo = echo.clone();
-            async move { echo.handle(call).await }
-        }))
-    }
-
-    fn hello(&self, _: PeerKind, _: &Hello) -> PreambleStatus {
-        PreambleStatus::Ok
-    }
-
-    fn peer_call(
-        &self,
-        _: PeerKind,
-        _: u64,
-        _: u16,
-        body: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, Error>> {
-        async move { Ok(body) }.boxed()
-    }
-}
-
 async fn kit() -> (Arc<Echo>, Server, RpcClient) {
     let echo = Arc::<Echo>::default();
     let listener = bind("127.0.0.1:0", Security::Loopback).await.unwrap();
-    let server = serve_with(listener, Arc::new(Echoing(echo.clone())), ServerLimits::default());
+    let shared = echo.clone();
+    let service = Service::new(tower::service_fn(move |call| shared.clone().handle(call)));
+    let server = serve(listener, Arc::new(TestHandler { state: HandlerState::new(), service }));
     let client = client_of(&server.local_address().to_string());
     (echo, server, client)
 }
@@ -191,13 +163,11 @@ async fn concurrent_requests_are_batched_and_each_caller_gets_its_own_answer() {
                 assert_eq!(*error.reason(), Reason::Compacted { at: 9.into() });
                 assert!(!error.may_have_applied());
             }
-            2 => {
+            rest => {
                 let key = format!("k{n}");
-                assert_eq!(read(client, &key, Consistency::Serializable).await.unwrap(), key);
-            }
-            _ => {
-                let key = format!("k{n}");
-                assert_eq!(read(client, &key, Consistency::Linearizable).await.unwrap(), key);
+                let consistency =
+                    if rest == 2 { Consistency::Serializable } else { Consistency::Linearizable };
+                assert_eq!(read(client, &key, consistency).await.unwrap(), key);
             }
         }
     });
@@ -235,10 +205,7 @@ async fn a_refused_write_does_not_fail_the_other_writes_in_its_batch() {
     let (_echo, server, client) = kit().await;
     for _ in 0..10 {
         let numbers = (200..240).chain([REFUSED]).chain(240..280);
-        let writes = numbers.map(|n| {
-            let client = client.clone();
-            async move { (n, write(&client, n).await) }
-        });
+        let writes = numbers.map(|n| write(&client, n).map(move |written| (n, written)));
         for (number, written) in join_all(writes).await {
             match written {
                 Ok(revision) => assert_eq!(revision, number),
@@ -290,14 +257,10 @@ async fn a_cancelled_write_has_an_unknown_outcome_only_if_it_was_sent() {
     let queued = join_all((5..50).map(forward));
     let cancel = async { cancel.send(true).unwrap() };
     let (queued, ()) = futures::future::join(queued, cancel).await;
-    for (answer, was_sent) in join_all(sent)
-        .await
-        .into_iter()
-        .map(|it| (it, true))
-        .chain(queued.into_iter().map(|it| (it, false)))
-    {
-        let error = answer.unwrap_err();
-        assert_eq!((error.reason(), error.may_have_applied()), (&Reason::NoLeader, was_sent));
+    for (answers, was_sent) in [(join_all(sent).await, true), (queued, false)] {
+        for error in answers.into_iter().map(Result::unwrap_err) {
+            assert_eq!((error.reason(), error.may_have_applied()), (&Reason::NoLeader, was_sent));
+        }
     }
     echo.is_shut.send_replace(false);
     server.shutdown(TIMEOUT).await;

@@ -270,8 +270,7 @@ async fn calls_that_are_not_polled_do_not_delay_others() {
 
 #[tokio::test]
 async fn a_write_to_a_stopped_server_fails_as_unreachable_and_not_applied() {
-    let kit = Kit::new().await;
-    let Kit { server, address, .. } = kit;
+    let Kit { server, address, .. } = Kit::new().await;
     server.shutdown(TIMEOUT).await;
     let client = client_of(&address);
     for _ in 0..3 {
@@ -297,16 +296,10 @@ async fn a_client_reconnects_to_a_restarted_server() {
     let kit = Kit::new().await;
     let client = kit.client();
     send_text(&client, "x").await.unwrap();
-    let Kit { server, address, .. } = kit;
-    server.shutdown(TIMEOUT).await;
+    kit.server.shutdown(TIMEOUT).await;
     assert!(matches!(reason_of(send_text(&client, "x").await), Reason::Unreachable { .. }));
-    let _kit = Kit::at(&address, ServerLimits::default()).await;
-    let found = async {
-        while send_text(&client, "x").await.is_err() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, found).await.unwrap();
+    let _kit = Kit::at(&kit.address, ServerLimits::default()).await;
+    retry_until_answered(&client).await;
 }
 
 /// The client notices the broken connection before it sends the request, and opens another.
@@ -315,9 +308,8 @@ async fn a_server_restart_between_two_calls_causes_no_error() {
     let kit = Kit::new().await;
     let client = kit.client();
     send_text(&client, "x").await.unwrap();
-    let Kit { server, address, .. } = kit;
-    server.shutdown(TIMEOUT).await;
-    let _kit = Kit::at(&address, ServerLimits::default()).await;
+    kit.server.shutdown(TIMEOUT).await;
+    let _kit = Kit::at(&kit.address, ServerLimits::default()).await;
     send(&client, founding("x"), TIMEOUT).await.unwrap();
 }
 

@@ -56,7 +56,7 @@ impl Files {
     }
 }
 
-fn refusal(tls: &Tls) -> String {
+pub(super) fn refusal(tls: &Tls) -> String {
     let error = tls.check().expect_err("the file is refused");
     let Reason::BadOption { detail } = error.reason() else { panic!("{error:?}") };
     detail.clone()

@@ -4,16 +4,6 @@ use super::*;
 use crate::api::level::{Level, Levels};
 use crate::codec::layout::Layout;
 
-fn small() -> ServerLimits {
-    ServerLimits {
-        handshake: BRIEF,
-        stall: BRIEF,
-        rpc_idle: BRIEF,
-        peer_idle: BRIEF,
-        ..ServerLimits::default()
-    }
-}
-
 /// Pseudo-random bytes, the same in each run.
 fn noise(seed: u64) -> impl Iterator<Item = u8> {
     let next = move |state: &u64| {
@@ -31,16 +21,21 @@ async fn random_bytes_close_the_connection() {
         socket.write_all(&bytes).await.unwrap();
         assert_closed(&mut socket).await;
         // The leading 255 makes the frame length too large. With a valid length the server would wait for more bytes.
-        let mut socket = kit.greeted(ConnectionKind::Rpc).await;
-        socket.write_all(&[&[255], &bytes[..]].concat()).await.unwrap();
-        assert_closed(&mut socket).await;
+        kit.assert_closes_after(ConnectionKind::Rpc, &[&[255], &bytes[..]].concat()).await;
     }
     kit.assert_serves().await;
 }
 
 #[tokio::test]
 async fn a_silent_caller_is_disconnected_before_during_and_after_the_handshake() {
-    let kit = Kit::within(small()).await;
+    let bounds = ServerLimits {
+        handshake: BRIEF,
+        stall: BRIEF,
+        rpc_idle: BRIEF,
+        peer_idle: BRIEF,
+        ..ServerLimits::default()
+    };
+    let kit = Kit::within(bounds).await;
     let mut silent = kit.raw().await;
     assert_closed(&mut silent).await;
     let mut half = kit.raw().await;
@@ -58,9 +53,7 @@ async fn a_connection_that_stops_within_a_frame_is_closed() {
     let kit = Kit::within(ServerLimits { stall: BRIEF, ..ServerLimits::default() }).await;
     let frame = encoded(&rpc_frame(1, 6, 1000, &[]));
     for end in [1, 4, 10, frame.len() - 1] {
-        let mut socket = kit.greeted(ConnectionKind::Rpc).await;
-        socket.write_all(&frame[..end]).await.unwrap();
-        assert_closed(&mut socket).await;
+        kit.assert_closes_after(ConnectionKind::Rpc, &frame[..end]).await;
         let mut truncated = kit.greeted(ConnectionKind::Rpc).await;
         truncated.write_all(&frame[..end]).await.unwrap();
         drop(truncated);
@@ -76,9 +69,7 @@ async fn an_oversized_frame_length_closes_the_connection_at_once() {
         ConnectionKind::Peer(PeerKind::Raft),
         ConnectionKind::Peer(PeerKind::Snapshot),
     ] {
-        let mut socket = kit.greeted(kind).await;
-        socket.write_all(&u32::MAX.to_be_bytes()).await.unwrap();
-        assert_closed(&mut socket).await;
+        kit.assert_closes_after(kind, &u32::MAX.to_be_bytes()).await;
     }
     kit.assert_serves().await;
 }
@@ -89,9 +80,7 @@ async fn a_flipped_bit_closes_the_connection() {
     let mut frame = encoded(&rpc_frame(1, 6, 1000, &[]));
     let last = frame.len() - 1;
     frame[last] ^= 1;
-    let mut socket = kit.greeted(ConnectionKind::Rpc).await;
-    socket.write_all(&frame).await.unwrap();
-    assert_closed(&mut socket).await;
+    kit.assert_closes_after(ConnectionKind::Rpc, &frame).await;
     kit.assert_serves().await;
 }
 
@@ -99,16 +88,12 @@ async fn a_flipped_bit_closes_the_connection() {
 async fn a_frame_of_a_wrong_type_closes_the_connection() {
     let kit = Kit::new().await;
     for frame_type in [FrameType::Response, FrameType::Hello, FrameType::Goodbye] {
-        let mut socket = kit.greeted(ConnectionKind::Rpc).await;
-        socket.write_all(&encoded(&Frame::bare(frame_type))).await.unwrap();
-        assert_closed(&mut socket).await;
+        kit.assert_closes_after(ConnectionKind::Rpc, &encoded(&Frame::bare(frame_type))).await;
     }
-    let mut no_timeout = kit.greeted(ConnectionKind::Rpc).await;
-    no_timeout.write_all(&encoded(&Frame::bare(FrameType::Request))).await.unwrap();
-    assert_closed(&mut no_timeout).await;
-    let mut no_hello = kit.greeted(ConnectionKind::Peer(PeerKind::Raft)).await;
-    no_hello.write_all(&encoded(&Frame::bare(FrameType::Request))).await.unwrap();
-    assert_closed(&mut no_hello).await;
+    // The request lacks its timeout on the Rpc connection, and takes the place of the hello on the Raft connection.
+    for kind in [ConnectionKind::Rpc, ConnectionKind::Peer(PeerKind::Raft)] {
+        kit.assert_closes_after(kind, &encoded(&Frame::bare(FrameType::Request))).await;
+    }
     kit.assert_serves().await;
 }
 
@@ -216,12 +201,7 @@ async fn members_can_still_connect_when_clients_have_reached_their_connection_li
     let member = RpcClient::new(address, MEMBER, Security::Loopback, runtime);
     send_text(&member, "x").await.unwrap();
     drop(first);
-    let admitted = async {
-        while send_text(&second, "x").await.is_err() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, admitted).await.unwrap();
+    retry_until_answered(&second).await;
 }
 
 #[tokio::test]

@@ -77,13 +77,10 @@ async fn a_late_answer_to_a_timed_out_call_is_not_returned_to_the_next_call() {
 
 /// Begins a call that blocks in the test handler, and drops the call once the handler has received it.
 async fn give_up(kit: &Kit, peer: &mut PeerClient) {
-    let (call, began) = (tell(peer, "gate"), kit.handler.seen.lock().unwrap().len());
-    let received = async {
-        while kit.handler.seen.lock().unwrap().len() == began {
-            tokio::task::yield_now().await;
-        }
-    };
-    futures::future::select(std::pin::pin!(call), std::pin::pin!(received)).await;
+    let seen = || kit.handler.seen.lock().unwrap().len();
+    let (call, began) = (tell(peer, "gate"), seen());
+    let received = wait_until("the handler receives the call", async || seen() != began);
+    futures::future::select(pin!(call), pin!(received)).await;
 }
 
 /// If dropping a call closed the connection, every call to a member that answers too late would cause a new handshake.
@@ -221,11 +218,9 @@ async fn a_member_that_does_not_name_its_group_is_refused() {
 #[tokio::test]
 async fn a_caller_whose_two_handshake_messages_have_different_ids_is_disconnected() {
     let kit = Kit::new().await;
-    let mut socket = kit.greeted(ConnectionKind::Peer(PeerKind::Raft)).await;
     let payload = Hello { from: 9, ..hello() }.to_payload();
     let hello = Frame { payload, ..Frame::bare(FrameType::Hello) };
-    socket.write_all(&encoded(&hello)).await.unwrap();
-    assert_closed(&mut socket).await;
+    kit.assert_closes_after(ConnectionKind::Peer(PeerKind::Raft), &encoded(&hello)).await;
     kit.assert_serves().await;
 }
 
@@ -234,11 +229,10 @@ async fn a_call_to_a_stopped_or_silent_server_fails_as_unreachable() {
     let kit = Kit::new().await;
     let mut peer = kit.peer(PeerKind::Raft);
     tell(&mut peer, "x").await.unwrap();
-    let Kit { server, address, .. } = kit;
-    server.shutdown(TIMEOUT).await;
+    kit.server.shutdown(TIMEOUT).await;
     // The client reads the server's shutdown notice before it sends the request, so the error is `Unreachable`.
     assert!(matches!(reason_of(tell(&mut peer, "x").await), Reason::Unreachable { .. }));
-    let _kit = Kit::at(&address, ServerLimits::default()).await;
+    let _kit = Kit::at(&kit.address, ServerLimits::default()).await;
     tell(&mut peer, "x").await.unwrap();
 
     let silent = bind("127.0.0.1:0", Security::Loopback).await.unwrap();

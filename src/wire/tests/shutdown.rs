@@ -2,6 +2,10 @@
 
 use super::*;
 
+async fn wait_for_free_port(address: &str) {
+    wait_until("the port is free", async || bind(address, Security::Loopback).await.is_ok()).await;
+}
+
 #[tokio::test]
 async fn a_shutdown_waits_for_the_calls_in_flight() {
     let kit = Kit::new().await;
@@ -18,9 +22,7 @@ async fn a_shutdown_waits_for_the_calls_in_flight() {
         handler.entered.wait().await;
         let opens = async {
             // The server must release its port while the calls are still running.
-            while bind(&address, Security::Loopback).await.is_err() {
-                tokio::task::yield_now().await;
-            }
+            wait_for_free_port(&address).await;
             handler.gate.raise();
             handler.gate.raise();
         };
@@ -84,14 +86,8 @@ async fn dropping_a_server_ends_all_its_tasks_and_frees_the_port() {
     let (client, mut peer) = (kit.client(), kit.peer(PeerKind::Raft));
     send_text(&client, "x").await.unwrap();
     peer.call(1, Bytes::new(), TIMEOUT).await.unwrap();
-    let Kit { server, address, .. } = kit;
-    drop(server);
-    let free = async {
-        while bind(&address, Security::Loopback).await.is_err() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, free).await.unwrap();
+    drop(kit.server);
+    wait_for_free_port(&kit.address).await;
     drop((client, peer));
     wait_for_tasks(0).await;
 }

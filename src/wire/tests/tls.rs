@@ -1,6 +1,7 @@
 //! Tests which certificates members and clients accept or refuse in a TLS handshake.
 
 use super::authority::{Authority, MEMBER as MEMBER_NAME};
+use super::certificates::refusal as startup_refusal;
 use super::*;
 use std::fs;
 
@@ -94,6 +95,7 @@ async fn a_client_needs_a_certificate_unless_anonymous_clients_are_allowed() {
     kit.server.shutdown(TIMEOUT).await;
 }
 
+/// The error must come at once, and not after a timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn if_only_one_side_uses_tls_the_error_hints_at_the_mismatch() {
     let authority = Authority::new();
@@ -149,20 +151,6 @@ async fn a_certificate_for_any_of_the_configured_member_names_is_accepted_as_a_m
         assert_eq!(call(peer(&kit, other)).await.unwrap(), "append");
         kit.server.shutdown(TIMEOUT).await;
     }
-}
-
-/// The error must come at once, and not after a timeout.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_connection_between_plain_text_and_tls_fails_at_once() {
-    let authority = Authority::new();
-    let kit = server(&authority.as_new("member", &[MEMBER_NAME])).await;
-    let plain = client_of(&kit.address);
-    assert!(matches!(reason_of(send_text(&plain, "hello").await), Reason::Unreachable { .. }));
-    kit.server.shutdown(TIMEOUT).await;
-    let kit = Kit::new().await;
-    let worker = client(&kit, &authority.as_new("worker", CLIENT));
-    assert!(matches!(reason_of(send_text(&worker, "hello").await), Reason::Unreachable { .. }));
-    kit.server.shutdown(TIMEOUT).await;
 }
 
 /// The test replaces the files one after the other while it makes calls. Open connections must stay open. New
@@ -248,8 +236,7 @@ async fn invalid_tls_files_and_settings_fail_the_startup_check_with_the_cause() 
         (member().member_names(["not a name"]), "is not a valid name of members"),
         (member().member_names([] as [&str; 0]), "members need at least one name"),
     ] {
-        let reason = reason_of(tls.check());
-        let Reason::BadOption { detail } = reason else { panic!("{reason:?}") };
+        let detail = startup_refusal(&tls);
         assert!(detail.contains(text), "{detail}");
     }
     authority.issue_for_calling("caller", &[MEMBER_NAME]);
@@ -259,8 +246,7 @@ async fn invalid_tls_files_and_settings_fail_the_startup_check_with_the_cause() 
         (authority.as_new("worker", CLIENT), "none of the names of members"),
     ] {
         tls.check().unwrap();
-        let reason = reason_of(tls.of_member().check());
-        let Reason::BadOption { detail } = reason else { panic!("{text}") };
+        let detail = startup_refusal(&tls.of_member());
         assert!(detail.contains(text), "{detail}");
     }
     member().of_member().check().unwrap();

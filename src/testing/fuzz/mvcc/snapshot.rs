@@ -117,7 +117,7 @@ pub(in crate::mvcc) fn repaired(stream: &[u8]) -> Vec<u8> {
             let content = version_and_content.split_first().map_or(&[][..], |(_, content)| content);
             *row = encode_content(table, key, content);
         }
-        let (added, counted) = worth(table, key, row);
+        let (added, counted) = worth(table, key, row).unwrap_or((0, 0));
         sum = sum.wrapping_add(added);
         keys += counted;
     }
@@ -132,32 +132,21 @@ pub(in crate::mvcc) fn repaired(stream: &[u8]) -> Vec<u8> {
     written(&rows)
 }
 
-/// Returns the amounts that a row adds to the state's hash and to the state's key count.
-fn worth(table: Table, key: &[u8], row: &[u8]) -> (u128, u64) {
-    match table {
-        Table::Latest => match Image::decode(key, row) {
-            Ok(image) => (image.hash(key), 1),
-            Err(_) => (0, 0),
-        },
-        Table::Leases => match (tables::parse_lease_key(key), LeaseRow::decode(key, row)) {
-            (Some(id), Ok(lease)) => (lease.hash(id), 0),
-            _ => (0, 0),
-        },
-        Table::Meta if key == MembershipRow::KEY => match MembershipRow::decode(key, row) {
-            Ok(membership) => (membership.hash(), 0),
-            Err(_) => (0, 0),
-        },
+/// Returns the amounts that a row adds to the state's hash and to the state's key count, or `None` if it adds nothing.
+fn worth(table: Table, key: &[u8], row: &[u8]) -> Option<(u128, u64)> {
+    let hash = match table {
+        Table::Latest => Image::decode(key, row).ok()?.hash(key),
+        Table::Leases => LeaseRow::decode(key, row).ok()?.hash(tables::parse_lease_key(key)?),
+        Table::Meta if key == MembershipRow::KEY => MembershipRow::decode(key, row).ok()?.hash(),
         Table::Meta
         | Table::Tombstones
         | Table::Values
         | Table::Events
         | Table::History
-        | Table::Attachments => (0, 0),
-        Table::Dedup => match (tables::parse_client_key(key), ClientRow::decode(key, row)) {
-            (Some(id), Ok(client)) => (client.hash(id), 0),
-            _ => (0, 0),
-        },
-    }
+        | Table::Attachments => return None,
+        Table::Dedup => ClientRow::decode(key, row).ok()?.hash(tables::parse_client_key(key)?),
+    };
+    Some((hash, u64::from(table == Table::Latest)))
 }
 
 pub(in crate::mvcc) fn written(rows: &[(u8, Vec<u8>, Vec<u8>)]) -> Vec<u8> {

@@ -16,8 +16,8 @@ use rustls::pki_types::{CertificateDer, PrivatePkcs1KeyDer, PrivateSec1KeyDer, S
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{
-    ClientConfig, ClientConnection, ContentType, ProtocolVersion, RootCertStore, ServerConfig,
-    ServerConnection,
+    ClientConfig, ClientConnection, Connection, ContentType, ProtocolVersion, RootCertStore,
+    ServerConfig, ServerConnection,
 };
 use std::io::{Read, Write};
 use std::path::Path;
@@ -121,6 +121,21 @@ fn issue(key: &KeyPair) -> (Arc<RootCertStore>, Vec<CertificateDer<'static>>) {
     (Arc::new(roots), vec![certificate.der().clone()])
 }
 
+/// Passes the pending records of `from` to `to`, and appends their content to `received`. Returns the size sent.
+fn transfer(from: &mut Connection, to: &mut Connection, received: &mut Vec<u8>) -> usize {
+    let mut wire = Vec::new();
+    while from.wants_write() {
+        from.write_tls(&mut wire).unwrap();
+    }
+    let mut rest = &wire[..];
+    while !rest.is_empty() {
+        to.read_tls(&mut rest).unwrap();
+        to.process_new_packets().unwrap();
+        let _ = to.reader().read_to_end(received);
+    }
+    wire.len()
+}
+
 /// Makes a handshake in which both sides show a certificate with `key`. Returns the names of the negotiated cipher
 /// suite and key exchange group.
 fn handshake(
@@ -145,36 +160,17 @@ fn handshake(
         .with_single_cert(chain, key.clone_key())
         .unwrap();
     let name = ServerName::try_from("peer.example.com").unwrap();
-    let mut client = ClientConnection::new(Arc::new(client), name).unwrap();
-    let mut server = ServerConnection::new(Arc::new(server)).unwrap();
+    let mut client = Connection::from(ClientConnection::new(Arc::new(client), name).unwrap());
+    let mut server = Connection::from(ServerConnection::new(Arc::new(server)).unwrap());
     // Send enough data to fill more than two TLS records in each direction.
     let content = vec![9; 3 * CONTENT_BYTES_MAX - 100];
     client.writer().write_all(&content).unwrap();
     server.writer().write_all(&content).unwrap();
     let (mut at_client, mut at_server) = (Vec::new(), Vec::new());
     while at_client.len() < content.len() || at_server.len() < content.len() {
-        let mut wire = Vec::new();
-        while client.wants_write() {
-            client.write_tls(&mut wire).unwrap();
-        }
-        let sent = wire.len();
-        let mut rest = &wire[..];
-        while !rest.is_empty() {
-            server.read_tls(&mut rest).unwrap();
-            server.process_new_packets().unwrap();
-            let _ = server.reader().read_to_end(&mut at_server);
-        }
-        let mut wire = Vec::new();
-        while server.wants_write() {
-            server.write_tls(&mut wire).unwrap();
-        }
-        assert!(sent + wire.len() > 0, "the handshake stands still");
-        let mut rest = &wire[..];
-        while !rest.is_empty() {
-            client.read_tls(&mut rest).unwrap();
-            client.process_new_packets().unwrap();
-            let _ = client.reader().read_to_end(&mut at_client);
-        }
+        let to_server = transfer(&mut client, &mut server, &mut at_server);
+        let to_client = transfer(&mut server, &mut client, &mut at_client);
+        assert!(to_server + to_client > 0, "the handshake stands still");
     }
     assert!(at_client == content && at_server == content);
     let suite = client.negotiated_cipher_suite().unwrap().suite();

@@ -42,9 +42,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long a call may still take after its leader was replaced. After an orderly change of the leader it usually
 /// succeeds in this time, and needs no second attempt.
 const GRACE: Duration = Duration::from_millis(100);
-/// A call is direct only if its timeout is longer than this. The first attempt of a write gets a third of the write's
-/// timeout, but at least `ATTEMPT_MIN`. So a longer call leaves time for another attempt. The limit is lower in a
-/// simulation, whose clients have short timeouts.
+/// A call is direct only if its timeout is longer than this. An attempt of a write gets more than `ATTEMPT_MIN` only
+/// if that is a third of the write's timeout. So if a direct first attempt times out, time remains for a retry through
+/// the endpoint. The limit is lower in a simulation, whose clients have short timeouts.
 const TIMEOUT_FLOOR: Duration = if cfg!(feature = "sim") { STATUS_TIMEOUT } else { ATTEMPT_MIN };
 /// The longest pause between two attempts to connect to the same leader, which a firewall may block permanently.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -80,7 +80,7 @@ struct RouteState {
     calls_in_period: u32,
     busy_until: Option<Instant>,
     /// The latest deadline of the calls that the client has made while it was busy. The background task keeps checking
-    /// the route until then, because such a call may still be in flight. So the route outlasts a pause between bursts.
+    /// the route until then, because such a call may still be in flight.
     checks_until: Option<Instant>,
 }
 

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 /// The number of puts that are sent at once.
 const PUTS: u64 = 8;
 
-/// Puts the key `k`. Returns whether the member `endpoint` has received none of the puts.
+/// Sends [`PUTS`] puts of the key `k` at once. Returns whether the member `endpoint` has received none of them.
 async fn puts_avoid(client: &Client, endpoint: &Node) -> bool {
     // A member counts the requests of clients, and not those that another member has forwarded.
     let before = endpoint.shared().observation.vitals.requests();

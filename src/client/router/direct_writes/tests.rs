@@ -175,7 +175,7 @@ async fn a_client_at_the_leader_opens_no_route() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_first_attempt_of_a_small_write_is_direct() {
+async fn a_write_is_direct_only_if_it_is_small_can_be_retried_and_is_no_repetition() {
     let rig = Rig::with_route().await;
     let small = || proposal_of(Op::put("k", "v"));
     let is_direct = |proposal, timeout| rig.writes.choose(&call_of(proposal, timeout)).is_some();

@@ -1,12 +1,12 @@
-//! The context of a running member: its [`Replica`], and the state of each subsystem. The context is passed only to
+//! The context of a running member: its [`LocalMember`], and the state of each subsystem. The context is passed only to
 //! code that needs all subsystems: the request and message handlers, and the status and health reports.
 
 use super::backup::client_backups::ClientBackups;
 use super::exits::connections::ClientExits;
 use super::exits::processes::ProcessExits;
 use super::integrity::compare::Comparison;
+use super::local_member::LocalMember;
 use super::observation::Observation;
-use super::replica::Replica;
 use super::replication::network::Refusals;
 use super::replication::rate_limit::RateLimiter;
 use super::requests::forwarding::Admission;
@@ -17,10 +17,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// The parts of a running member. It dereferences to the replica, which nearly every handler uses.
+/// The parts of a running member. It dereferences to the `LocalMember`, which nearly every handler uses.
 #[derive(Debug)]
 pub(crate) struct MemberContext {
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) local: Arc<LocalMember>,
     pub(crate) admission: Admission,
     pub(crate) group_commit: GroupCommit,
     /// Limits how many long reads (of ranges or of many keys) run at a time for remote clients.
@@ -37,10 +37,10 @@ pub(crate) struct MemberContext {
 }
 
 impl Deref for MemberContext {
-    type Target = Replica;
+    type Target = LocalMember;
 
-    fn deref(&self) -> &Replica {
-        &self.replica
+    fn deref(&self) -> &LocalMember {
+        &self.local
     }
 }
 

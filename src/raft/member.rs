@@ -26,6 +26,7 @@ use super::leadership::tracker::{LeaderTracker, follow_leadership};
 use super::leases::expiry;
 use super::levels::group_level::{GroupLevel, LevelOption};
 use super::levels::raise_level;
+use super::local_member::LocalMember;
 use super::log::LogStore;
 use super::membership::tasks::{leave, reconcile};
 use super::observation::connection_log::ConnectionLog;
@@ -35,7 +36,6 @@ use super::observation::profiles::Profiles;
 use super::observation::slow_requests::SlowRequests;
 use super::observation::vitals::Vitals;
 use super::observation::{Observation, introductions};
-use super::replica::Replica;
 use super::replication::network::{Network, Refusals, SnapshotSource};
 use super::replication::rate_limit::RateLimiter;
 use super::requests::forwarding::Admission;
@@ -149,7 +149,7 @@ impl RaftMember {
         let (failed, failures) = watch::channel(None);
         let profiles =
             Arc::new(Profiles::new(MemberProfile { id: identity.node.into(), ..profile }));
-        let replica = Arc::new(Replica {
+        let local = Arc::new(LocalMember {
             identity,
             bootstrap,
             timing,
@@ -164,7 +164,7 @@ impl RaftMember {
             panic,
         });
         let context = Arc::new(MemberContext {
-            replica: Arc::clone(&replica),
+            local: Arc::clone(&local),
             admission: Admission::new(),
             group_commit,
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
@@ -172,8 +172,8 @@ impl RaftMember {
             rate_limiter,
             exits: exits.clone(),
             client_exits: ClientExits::new(random_u64()),
-            space: Arc::new(Space::new(Arc::clone(&replica), quota, log_dir.clone())),
-            comparison: Arc::new(Comparison::new(Arc::clone(&replica), quota)),
+            space: Arc::new(Space::new(Arc::clone(&local), quota, log_dir.clone())),
+            comparison: Arc::new(Comparison::new(Arc::clone(&local), quota)),
             client_backups: ClientBackups::default(),
             observation: Observation {
                 vitals: Vitals::new(),
@@ -184,42 +184,42 @@ impl RaftMember {
             },
         });
         let mut tasks = JoinSet::new();
-        let (leader, raft) = (Arc::clone(&replica.leader), replica.raft.clone());
-        let stopped = Box::new(move || replica.stopped());
+        let (leader, raft) = (Arc::clone(&local.leader), local.raft.clone());
+        let stopped = Box::new(move || local.stopped());
         let read_index_context =
             ReadIndexContext { timing, leader: Arc::clone(&leader), raft: raft.clone(), stopped };
-        let replica = || Arc::clone(&context.replica);
+        let local = || Arc::clone(&context.local);
         let (state, space) = (|| Arc::clone(&context.state), || Arc::clone(&context.space));
         tasks.spawn(answer_read_index(read_index_context, waiting));
         tasks.spawn(context.group_commit.clone().run(raft.clone()));
         tasks.spawn(follow_leadership(leader, raft));
         if detects_exits {
-            tasks.spawn(member_sessions::watch_exits(replica(), exits.clone()));
-            tasks.spawn(member_sessions::end_sessions(replica(), exits.clone()));
+            tasks.spawn(member_sessions::watch_exits(local(), exits.clone()));
+            tasks.spawn(member_sessions::end_sessions(local(), exits.clone()));
         } else {
             context.client_exits.turn_off();
         }
         if !profiles.own.is_empty() {
-            tasks.spawn(introductions::introduce(replica(), profiles));
+            tasks.spawn(introductions::introduce(local(), profiles));
         }
-        tasks.spawn(early_elections::elect_early(replica(), exits));
-        tasks.spawn(expiry::manage_leases(replica()));
-        tasks.spawn(expiry::expire(replica()));
+        tasks.spawn(early_elections::elect_early(local(), exits));
+        tasks.spawn(expiry::manage_leases(local()));
+        tasks.spawn(expiry::expire(local()));
         tasks.spawn(flushes::flush_in_time(space()));
         let starting = state();
         tasks.spawn(async move { starting.started(last).await });
         tasks.spawn(compact_in_steps(state()));
         tasks.spawn(defragment_when_needed(state()));
-        tasks.spawn(compact_history(replica(), history));
-        tasks.spawn(forget_clients(replica()));
+        tasks.spawn(compact_history(local(), history));
+        tasks.spawn(forget_clients(local()));
         tasks.spawn(watch_space(space()));
         tasks.spawn(compact_for_space(space(), history));
         tasks.spawn(compare(Arc::clone(&context.comparison), refusals.clone(), connection_log));
         tasks.spawn(scan_periodically(state(), identity.node));
-        tasks.spawn(raise_level::raise_level(replica()));
-        tasks.spawn(reconcile(replica(), refusals.clone()));
-        tasks.spawn(leave(replica(), refusals));
-        tasks.spawn(watch_health(replica(), failed));
+        tasks.spawn(raise_level::raise_level(local()));
+        tasks.spawn(reconcile(local(), refusals.clone()));
+        tasks.spawn(leave(local(), refusals));
+        tasks.spawn(watch_health(local(), failed));
         tasks.spawn(lost_files::watch_files(state(), log.clone(), log_dir));
         tasks.spawn(bound_log(space(), log.clone(), retention));
         tasks.spawn(stop_clock_while_core_waits(context.raft.clone(), timing));
@@ -295,32 +295,32 @@ async fn stop_clock_while_core_waits(raft: Raft, timing: Timing) {
 }
 
 /// Stops this member after its first fault, and publishes the fault.
-async fn watch_health(replica: Arc<Replica>, failed: watch::Sender<Option<Error>>) {
-    let mut metrics = replica.raft.metrics();
-    let mut faults = replica.state.fault();
+async fn watch_health(local: Arc<LocalMember>, failed: watch::Sender<Option<Error>>) {
+    let mut metrics = local.raft.metrics();
+    let mut faults = local.state.fault();
     let mut ended = false;
     loop {
         faults.mark_unchanged();
-        if let Some(error) = replica.fault() {
-            tracing::error!(node = replica.identity.node, %error, "the node has failed");
-            let is_replaced = mark_damaged(&replica).await;
+        if let Some(error) = local.fault() {
+            tracing::error!(node = local.identity.node, %error, "the node has failed");
+            let is_replaced = mark_damaged(&local).await;
             let error = if is_replaced { repair::with_repair_advice(&error) } else { error };
-            replica.state.watches.end(error.clone());
+            local.state.watches.end(error.clone());
             failed.send_replace(Some(error));
             // A member whose storage has failed must neither lead nor vote.
-            let _ = quietly(Library::Openraft, replica.raft.shutdown()).await;
+            let _ = quietly(Library::Openraft, local.raft.shutdown()).await;
             return;
         }
         if ended {
-            if replica.raft.metrics().borrow_watched().running_state.is_err() {
+            if local.raft.metrics().borrow_watched().running_state.is_err() {
                 // openraft was shut down normally.
                 return;
             }
             // openraft has ended without an error in its metrics, so it panicked. A no-op request returns the cause.
-            let asked = quietly(Library::Openraft, replica.raft.with_raft_state(|_| ()));
+            let asked = quietly(Library::Openraft, local.raft.with_raft_state(|_| ()));
             let Err(end) = asked.await else { return };
-            let Some(cause) = super::ended(&end, &replica.panic) else { return };
-            replica.state.fail(cause);
+            let Some(cause) = super::ended(&end, &local.panic) else { return };
+            local.state.fail(cause);
             continue;
         }
         // If a channel has closed, run the loop once more to find the cause. Unless openraft panics, it records why it
@@ -328,9 +328,9 @@ async fn watch_health(replica: Arc<Replica>, failed: watch::Sender<Option<Error>
         ended = select_biased! {
             changed = metrics.changed().fuse() => changed.is_err(),
             changed = faults.changed().fuse() => changed.is_err(),
-            () = replica.panic.happened().fuse() => {
-                if let Some(cause) = super::ended(&Fatal::Panicked, &replica.panic) {
-                    replica.state.fail(cause);
+            () = local.panic.happened().fuse() => {
+                if let Some(cause) = super::ended(&Fatal::Panicked, &local.panic) {
+                    local.state.fail(cause);
                 }
                 false
             }

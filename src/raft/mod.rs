@@ -30,7 +30,7 @@
 //! | [`observation`] | status, health, events, metrics and traces |
 //!
 //! [`member`] builds all components from the [`mod@config`], and starts and stops their tasks. A task gets the shared
-//! [`replica`] (Raft and the state) and the components it needs. Request handlers get all of them as [`context`].
+//! [`local_member`] (Raft and the state) and the components it needs. Request handlers get all of them as [`context`].
 //!
 //! openraft is hidden inside this module. Its types are converted to our own versioned ones ([`mod@format`]) before
 //! they reach a disk or a socket, and never appear in the public API. So a new version of openraft is not a breaking
@@ -61,6 +61,7 @@ pub(crate) mod integrity;
 pub(crate) mod leadership;
 mod leases;
 pub(crate) mod levels;
+pub(crate) mod local_member;
 pub(crate) mod log;
 pub(crate) mod member;
 mod membership;
@@ -68,7 +69,6 @@ pub(crate) mod observation;
 #[cfg(feature = "sim")]
 #[path = "../testing/peek.rs"]
 pub(crate) mod peek;
-pub(crate) mod replica;
 pub(crate) mod replication;
 pub(crate) mod requests;
 mod runtime;

@@ -19,7 +19,7 @@ use crate::lmdb::FolderLock;
 use crate::mvcc::{
     BackupOrigin, BackupReader, BackupVerifier, Generations, RestoreFolder, Restorer,
 };
-use crate::raft::replica::Replica;
+use crate::raft::local_member::LocalMember;
 use crate::types::{BackupInfo, Restored};
 use bytes::Bytes;
 use std::fs::File;
@@ -35,7 +35,7 @@ const READ_BYTES: usize = 4 << 20;
 const CLOSE_LIMIT: Duration = Duration::from_secs(10);
 const PADDING_MARK: [u8; 8] = *b"QRTEPADS";
 
-impl Replica {
+impl LocalMember {
     /// Begins a backup of the state, which includes every log entry that has been applied so far.
     ///
     /// # Cancel safety

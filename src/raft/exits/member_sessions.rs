@@ -22,7 +22,7 @@ use crate::api::member_leases::MemberLeases;
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::leadership::tracker::LeadershipTerm;
 use crate::raft::leases::lessor::log_early_end;
-use crate::raft::replica::Replica;
+use crate::raft::local_member::LocalMember;
 use crate::wire::refuses_connections;
 use futures::future::select;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -38,7 +38,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 const GRACE_HEARTBEATS: u32 = 2;
 
 /// Checks whether the process of a member has ended, whenever its last connection closes or a call to it fails.
-pub(crate) async fn watch_exits(replica: Arc<Replica>, exits: ProcessExits) {
+pub(crate) async fn watch_exits(local: Arc<LocalMember>, exits: ProcessExits) {
     let mut checks = FuturesUnordered::new();
     // The members whose ports are being probed. The value is true if the member needs another probe after this one.
     let mut checked = BTreeMap::<u64, bool>::new();
@@ -56,13 +56,13 @@ pub(crate) async fn watch_exits(replica: Arc<Replica>, exits: ProcessExits) {
                         Entry::Occupied(mut again) => drop(again.insert(true)),
                         Entry::Vacant(first) => {
                             first.insert(false);
-                            checks.push(check(&replica, &exits, member));
+                            checks.push(check(&local, &exits, member));
                         }
                     }
                 }
             }
             member = one_ended.fuse() => match checked.insert(member, false) {
-                Some(true) => checks.push(check(&replica, &exits, member)),
+                Some(true) => checks.push(check(&local, &exits, member)),
                 _ => drop(checked.remove(&member)),
             },
         }
@@ -73,33 +73,33 @@ pub(crate) async fn watch_exits(replica: Arc<Replica>, exits: ProcessExits) {
 ///
 /// One probe can miss an exit, because a process may close its port some time after its connections. But the leader
 /// keeps calling the member, and each failed call causes another probe.
-async fn check(replica: &Replica, exits: &ProcessExits, member: u64) -> u64 {
+async fn check(local: &LocalMember, exits: &ProcessExits, member: u64) -> u64 {
     let began = Instant::now();
-    if replica.membership().get_node(&member).is_some() && refuses(replica, member).await {
+    if local.membership().get_node(&member).is_some() && refuses(local, member).await {
         exits.note_ended(member);
     } else {
         // Start at most four probes per heartbeat. Count the pause from the start of the probe, so that a slow probe is
         // not followed by a pause, which would delay the detection of an exit.
-        sleep_until(began + replica.timing.heartbeat / 4).await;
+        sleep_until(began + local.timing.heartbeat / 4).await;
     }
     member
 }
 
 /// Whether the port of a member refuses connections.
-async fn refuses(replica: &Replica, member: u64) -> bool {
+async fn refuses(local: &LocalMember, member: u64) -> bool {
     if bug(Bug::ExitWithoutProof) {
         return true;
     }
-    let address = replica.membership().get_node(&member).map(|peer| peer.address.clone());
+    let address = local.membership().get_node(&member).map(|peer| peer.address.clone());
     let Some(address) = address else { return false };
-    let refuses = refuses_connections(&address, &replica.security);
-    timeout(replica.timing.patience(), refuses).await == Ok(true)
+    let refuses = refuses_connections(&address, &local.security);
+    timeout(local.timing.patience(), refuses).await == Ok(true)
 }
 
 /// Ends the sessions of processes that have ended, while this member leads.
-pub(crate) async fn end_sessions(replica: Arc<Replica>, exits: ProcessExits) {
-    let (mut ended, mut leadership) = (exits.ended(), replica.leader.changes());
-    let heartbeat = replica.timing.heartbeat;
+pub(crate) async fn end_sessions(local: Arc<LocalMember>, exits: ProcessExits) {
+    let (mut ended, mut leadership) = (exits.ended(), local.leader.changes());
+    let heartbeat = local.timing.heartbeat;
     let grace = if bug(Bug::ExitWithoutGrace) { 0 } else { GRACE_HEARTBEATS } * heartbeat;
     let mut led = LedSince::default();
     // The members whose sessions were ended in this term, each with the time at which its exit was detected.
@@ -119,7 +119,7 @@ pub(crate) async fn end_sessions(replica: Arc<Replica>, exits: ProcessExits) {
                 continue;
             }
             if due <= Instant::now()
-                && end_sessions_of(&replica, &exits, leader.term, member, since).await
+                && end_sessions_of(&local, &exits, leader.term, member, since).await
             {
                 done.insert(member, since);
                 continue;
@@ -140,32 +140,31 @@ pub(crate) async fn end_sessions(replica: Arc<Replica>, exits: ProcessExits) {
 /// Ends the sessions of a member. Returns `false` if that member gives a sign of life, if no majority answers, or if
 /// this leader has not loaded the leases for `term` yet.
 async fn end_sessions_of(
-    replica: &Replica,
+    local: &LocalMember,
     exits: &ProcessExits,
     term: u64,
     member: u64,
     since: Instant,
 ) -> bool {
     // Confirm leadership, then probe again: the port may have refused earlier only because of a past network fault.
-    let confirmed =
-        timeout(replica.timing.heartbeat * GRACE_HEARTBEATS, replica.read_index.confirm());
+    let confirmed = timeout(local.timing.heartbeat * GRACE_HEARTBEATS, local.read_index.confirm());
     if !matches!(confirmed.await, Ok(Ok(_))) {
         exits.forget_ended();
         return false;
     }
-    if !refuses(replica, member).await {
+    if !refuses(local, member).await {
         exits.lives(member);
     }
     if !exits.has_ended(member, since) {
         return false;
     }
     point(Point::SessionsEnd);
-    let leases = MemberLeases::new(replica.identity.group, member);
-    let Some(ended) = replica.state.lessor.end_early(term, |lease| leases.is_watched(lease)) else {
+    let leases = MemberLeases::new(local.identity.group, member);
+    let Some(ended) = local.state.lessor.end_early(term, |lease| leases.is_watched(lease)) else {
         return false;
     };
     let why = format!("the port of member {member} refuses connections, and the member is silent");
-    log_early_end(replica.identity.node, &ended, &why);
+    log_early_end(local.identity.node, &ended, &why);
     true
 }
 

@@ -29,9 +29,9 @@ use super::repair::DistrustReason;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
 use crate::raft::config::Quota;
+use crate::raft::local_member::LocalMember;
 use crate::raft::observation::connection_log::ConnectionLog;
 use crate::raft::observation::meters::names::Labelled;
-use crate::raft::replica::Replica;
 use crate::raft::replication::network::{Refusals, method, read_answer};
 use crate::raft::{Membership, Peer, random_part_of};
 use crate::wire::PeerClient;
@@ -49,7 +49,7 @@ const EVERY_HEARTBEATS: u32 = 20;
 /// The latest results of comparing this member's state and storage quota with those of the other members.
 #[derive(Debug)]
 pub(crate) struct Comparison {
-    replica: Arc<Replica>,
+    local: Arc<LocalMember>,
     quota: Quota,
     pub(crate) verdict: watch::Sender<Verdict>,
     /// Whether another member has reported a different quota.
@@ -57,18 +57,18 @@ pub(crate) struct Comparison {
 }
 
 impl Comparison {
-    pub(crate) fn new(replica: Arc<Replica>, quota: Quota) -> Self {
+    pub(crate) fn new(local: Arc<LocalMember>, quota: Quota) -> Self {
         let verdict = watch::Sender::new(Verdict::Unknown);
-        Self { replica, quota, verdict, quotas_differ: AtomicBool::new(false) }
+        Self { local, quota, verdict, quotas_differ: AtomicBool::new(false) }
     }
 
     /// The hash checkpoints of this member, and the storage quota that it is configured with.
     pub(crate) fn report(&self) -> HashReport {
-        let mut report = self.replica.state.report();
+        let mut report = self.local.state.report();
         report.quota = Some(self.quota.0);
         if bug(Bug::ReportsAnotherHash) {
             // The injected bug reports a hash that no other member has.
-            let other = u128::from(self.replica.identity.incarnation);
+            let other = u128::from(self.local.identity.incarnation);
             report.checkpoints.iter_mut().for_each(|mark| mark.hash ^= other);
         }
         report
@@ -88,19 +88,19 @@ impl Comparison {
 
 /// The background task that compares this member's state with the others.
 pub(crate) async fn compare(comparison: Arc<Comparison>, refusals: Refusals, log: ConnectionLog) {
-    let replica = &comparison.replica;
+    let local = &comparison.local;
     let mut peers = Peers { clients: BTreeMap::new(), refusals, log };
     let mut quotas = BTreeMap::new();
     loop {
         // Sleep for a random time, so that the members do not all ask for hashes at once.
-        let time = replica.timing.heartbeat * EVERY_HEARTBEATS;
+        let time = local.timing.heartbeat * EVERY_HEARTBEATS;
         tokio::time::sleep(time / 2 + random_part_of(time)).await;
-        replica.state.repair_sources.drop_idle();
-        replica.state.backups.drop_too_large();
-        let membership = replica.membership();
-        let reports = peers.ask(replica, &membership).await;
+        local.state.repair_sources.drop_idle();
+        local.state.backups.drop_too_large();
+        let membership = local.membership();
+        let reports = peers.ask(local, &membership).await;
         if note_quotas(comparison.quota.0, &reports, &mut quotas) {
-            let (node, quota) = (replica.identity.node, comparison.quota.0);
+            let (node, quota) = (local.identity.node, comparison.quota.0);
             tracing::warn!(
                 node,
                 quota,
@@ -114,9 +114,9 @@ pub(crate) async fn compare(comparison: Arc<Comparison>, refusals: Refusals, log
         // meanwhile, and so has more checkpoint indexes in common with them.
         let own = comparison.report();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let verdict = judge(replica.identity.node, &voters, &own, &reports);
+        let verdict = judge(local.identity.node, &voters, &own, &reports);
         if let Verdict::OwnFault { index, own, others } = verdict {
-            isolate(replica, &membership, Reason::StateDiffers { index, own, others }).await;
+            isolate(local, &membership, Reason::StateDiffers { index, own, others }).await;
             return;
         }
         tell(&comparison, verdict);
@@ -142,37 +142,37 @@ fn note_quotas(
 }
 
 /// Marks the folder as untrusted and stops this member.
-async fn isolate(replica: &Replica, membership: &Membership, reason: Reason) {
-    tracing::error!(node = replica.identity.node, %reason, "the state of this member differs from the group's");
+async fn isolate(local: &LocalMember, membership: &Membership, reason: Reason) {
+    tracing::error!(node = local.identity.node, %reason, "the state of this member differs from the group's");
     // If the disk stalls or fails, the member stops without the mark. The next start will then find the difference
     // again.
-    mark(replica, DistrustReason::Differs, membership).await;
-    replica.state.fail(Fault::from_reason(reason));
+    mark(local, DistrustReason::Differs, membership).await;
+    local.state.fail(Fault::from_reason(reason));
 }
 
 /// Marks the folder as untrusted if this member has failed because of damaged tables and the group has another voter.
 /// Returns whether the next start will repair the state.
-pub(crate) async fn mark_damaged(replica: &Replica) -> bool {
-    if !replica.state.check().is_err_and(|fault| fault.is_of_tables()) {
+pub(crate) async fn mark_damaged(local: &LocalMember) -> bool {
+    if !local.state.check().is_err_and(|fault| fault.is_of_tables()) {
         return false;
     }
-    let membership = replica.membership();
+    let membership = local.membership();
     // A repair needs another member that has the state. Count only voters, because a learner may not have it yet.
-    let is_alone = membership.voter_ids().all(|node| node == replica.identity.node);
-    !is_alone && mark(replica, DistrustReason::IsDamaged, &membership).await
+    let is_alone = membership.voter_ids().all(|node| node == local.identity.node);
+    !is_alone && mark(local, DistrustReason::IsDamaged, &membership).await
 }
 
 /// Marks the state as untrusted, and returns whether the mark is on the disk.
-async fn mark(replica: &Replica, why: DistrustReason, membership: &Membership) -> bool {
+async fn mark(local: &LocalMember, why: DistrustReason, membership: &Membership) -> bool {
     // `Differs` overwrites an existing mark, and `IsDamaged` does not. A state marked as damaged can be opened again if
     // a later check finds all rows correct. A state that differs must never be opened again.
     let replaces = why == DistrustReason::Differs;
-    let marked = replica.state.distrust(why.encode(Some(membership)), replaces);
-    match timeout(replica.timing.patience(), marked).await {
+    let marked = local.state.distrust(why.encode(Some(membership)), replaces);
+    match timeout(local.timing.patience(), marked).await {
         Ok(Ok(())) => true,
         Ok(Err(fault)) => {
             let error = Error::from(fault);
-            tracing::error!(node = replica.identity.node, %error, "the state could not be marked as untrusted");
+            tracing::error!(node = local.identity.node, %error, "the state could not be marked as untrusted");
             false
         }
         Err(_) => false,
@@ -185,7 +185,7 @@ fn tell(comparison: &Comparison, verdict: Verdict) {
     if verdict == Verdict::Unknown {
         return;
     }
-    let node = comparison.replica.identity.node;
+    let node = comparison.local.identity.node;
     let was = comparison.verdict.send_replace(verdict.clone());
     match (was, verdict) {
         (Verdict::Undecided { .. }, Verdict::Undecided { .. }) => {}
@@ -212,11 +212,11 @@ impl Peers {
     /// Asks all members at once, and returns the answers that arrive in time.
     async fn ask(
         &mut self,
-        replica: &Replica,
+        local: &LocalMember,
         membership: &Membership,
     ) -> BTreeMap<u64, HashReport> {
-        self.follow(replica, membership);
-        let patience = replica.timing.election_max();
+        self.follow(local, membership);
+        let patience = local.timing.election_max();
         let (refusals, log) = (&self.refusals, &self.log);
         let asked = self.clients.iter_mut().map(|(node, (peer, client))| async move {
             let sent = Instant::now();
@@ -225,7 +225,7 @@ impl Peers {
             // because the answer to this call does not wait for a disk.
             if answer.is_ok() {
                 let took = sent.elapsed();
-                replica.state.meters.labelled(Labelled::RoundTrip { peer: *node, took });
+                local.state.meters.labelled(Labelled::RoundTrip { peer: *node, took });
             }
             // Record whether the call was refused: the refusal may say that the group has removed this member. A
             // learner finds that out through this call, because it sends no vote requests that could be refused.
@@ -237,14 +237,14 @@ impl Peers {
     }
 
     /// Keeps one connection for each other member in `membership`, and drops all other connections.
-    fn follow(&mut self, replica: &Replica, membership: &Membership) {
-        let others = membership.nodes().filter(|(node, _)| **node != replica.identity.node);
+    fn follow(&mut self, local: &LocalMember, membership: &Membership) {
+        let others = membership.nodes().filter(|(node, _)| **node != local.identity.node);
         let others: BTreeMap<u64, &Peer> = others.map(|(node, peer)| (*node, peer)).collect();
         self.clients.retain(|node, (peer, _)| others.get(node).is_some_and(|now| *now == peer));
         for (node, peer) in others {
             self.clients
                 .entry(node)
-                .or_insert_with(|| (peer.clone(), replica.peer_client(node, peer)));
+                .or_insert_with(|| (peer.clone(), local.peer_client(node, peer)));
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::fault::{Point, point};
 use crate::logging::{Library, quietly};
 use crate::raft::Vote;
 use crate::raft::exits::processes::ProcessExits;
-use crate::raft::replica::Replica;
+use crate::raft::local_member::LocalMember;
 use crate::wire::{identify, is_own_shortage};
 use futures::future::select;
 use futures::{FutureExt, select_biased};
@@ -54,20 +54,20 @@ struct LostLeader {
 }
 
 /// The background task that asks for votes after this member's start, and again whenever the leader is unreachable.
-pub(crate) async fn elect_early(replica: Arc<Replica>, exits: ProcessExits) {
+pub(crate) async fn elect_early(local: Arc<LocalMember>, exits: ProcessExits) {
     let mut last: Option<LostLeader> = None;
     loop {
-        let campaign = campaign(&replica, last.map(|lost| lost.vote));
+        let campaign = campaign(&local, last.map(|lost| lost.vote));
         let (next, campaign) =
-            (pin!(next_loss(&replica, &exits, last)), pin!(campaign.then(|_| pending())));
+            (pin!(next_loss(&local, &exits, last)), pin!(campaign.then(|_| pending())));
         let (lost, _) = select(next, campaign).await.factor_first();
-        let (node, member) = (replica.identity.node, lost.vote.leader_id.node_id);
-        replica.leader.note_unreachable(lost.vote.leader_id.term);
+        let (node, member) = (local.identity.node, lost.vote.leader_id.node_id);
+        local.leader.note_unreachable(lost.vote.leader_id.term);
         // Disable the old leader's Raft lease, so that this member can grant votes. openraft does that when it is told
         // of a leadership transfer, so report a transfer from the old leader to itself, which has no other effect.
         let nowhere = TransferLeaderRequest::new(lost.vote, member, None);
-        let disabled = quietly(Library::Openraft, replica.raft.handle_transfer_leader(nowhere));
-        let _ = timeout(replica.timing.patience(), disabled).await;
+        let disabled = quietly(Library::Openraft, local.raft.handle_transfer_leader(nowhere));
+        let _ = timeout(local.timing.patience(), disabled).await;
         point(Point::LeaderEnded);
         if last.replace(lost).is_none_or(|last| last.vote != lost.vote) {
             tracing::info!(node, member, "the leader is unreachable: this node starts an election");
@@ -78,24 +78,24 @@ pub(crate) async fn elect_early(replica: Arc<Replica>, exits: ProcessExits) {
 /// Waits until the leader is unreachable and this member is a voter. The leader in `last`, the previous result, is not
 /// probed again for two election timeouts. Otherwise this member would keep challenging a leader that others can reach.
 async fn next_loss(
-    replica: &Replica,
+    local: &LocalMember,
     exits: &ProcessExits,
     last: Option<LostLeader>,
 ) -> LostLeader {
-    let (mut left, mut leadership) = (exits.left(), replica.leader.changes());
-    let (heartbeat, patience) = (replica.timing.heartbeat, replica.timing.patience());
+    let (mut left, mut leadership) = (exits.left(), local.leader.changes());
+    let (heartbeat, patience) = (local.timing.heartbeat, local.timing.patience());
     let is_new =
         |vote: &Vote| last.is_none_or(|it| it.vote != *vote || it.noticed.elapsed() > patience);
     let mut is_requested = false;
     loop {
         left.mark_unchanged();
         let (now, began) = (leadership.borrow_and_update().clone(), Instant::now());
-        let followed = vote_for(replica, &now);
+        let followed = vote_for(local, &now);
         let is_disconnected =
             followed.is_some_and(|vote| !exits.is_connected(vote.leader_id.node_id));
         if let Some(vote) = followed.filter(is_new).filter(|_| is_requested || is_disconnected) {
             let is_lost = select_biased! {
-                is_lost = is_unreachable(replica, &now).fuse() => is_lost,
+                is_lost = is_unreachable(local, &now).fuse() => is_lost,
                 _ = leadership.changed().fuse() => continue,
             };
             if is_lost {
@@ -110,9 +110,9 @@ async fn next_loss(
             if is_requested {
                 sleep_until(began + heartbeat).await;
             }
-            replica.leader.probe_requested().await;
+            local.leader.probe_requested().await;
         };
-        // Neither watch channel can close, because `exits` and `replica` own their senders.
+        // Neither watch channel can close, because `exits` and `local` own their senders.
         is_requested = select_biased! {
             () = again.fuse() => true,
             _ = left.changed().fuse() => false,
@@ -122,17 +122,17 @@ async fn next_loss(
 }
 
 /// This member's vote for the leader in `leadership`. `None` unless this member is a voter and follows that leader.
-fn vote_for(replica: &Replica, leadership: &LeadershipTerm) -> Option<Vote> {
-    let vote = replica.raft.server_metrics().borrow_watched().vote;
+fn vote_for(local: &LocalMember, leadership: &LeadershipTerm) -> Option<Vote> {
+    let vote = local.raft.server_metrics().borrow_watched().vote;
     let follows = !leadership.is_me && leadership.leader == Some(vote.leader_id.node_id);
-    (follows && vote.committed && turn(replica, None).is_some()).then_some(vote)
+    (follows && vote.committed && turn(local, None).is_some()).then_some(vote)
 }
 
 /// Whether a handshake with the leader fails. The time limit is long, so that a lost packet causes no election.
-async fn is_unreachable(replica: &Replica, leadership: &LeadershipTerm) -> bool {
+async fn is_unreachable(local: &LocalMember, leadership: &LeadershipTerm) -> bool {
     let Some(address) = &leadership.address else { return false };
-    let handshake = identify(address, &replica.security, Levels::ALL);
-    match timeout(replica.timing.patience(), handshake).await {
+    let handshake = identify(address, &local.security, Levels::ALL);
+    match timeout(local.timing.patience(), handshake).await {
         // A node that is starting or shutting down answers without its id, and so counts as unreachable.
         Ok(Ok((_, callee))) => Some(callee.node) != leadership.leader,
         Ok(Err(error)) if is_own_shortage(&error) => false,
@@ -143,26 +143,26 @@ async fn is_unreachable(replica: &Replica, leadership: &LeadershipTerm) -> bool 
 
 /// For one election timeout, requests votes whenever the group has no leader. `lost` is this member's vote for the
 /// unreachable leader, if any. While that vote is still current, the group counts as having no leader.
-async fn campaign(replica: &Replica, lost: Option<Vote>) -> Option<()> {
-    let heartbeat = replica.timing.heartbeat;
-    let until = Instant::now() + replica.timing.election_max();
-    let turn = turn(replica, lost.map(|vote| vote.leader_id.node_id))?;
-    let mut vote = current_vote(replica).await?;
+async fn campaign(local: &LocalMember, lost: Option<Vote>) -> Option<()> {
+    let heartbeat = local.timing.heartbeat;
+    let until = Instant::now() + local.timing.election_max();
+    let turn = turn(local, lost.map(|vote| vote.leader_id.node_id))?;
+    let mut vote = current_vote(local).await?;
     let mut pause = heartbeat / FIRST_PAUSE_PART;
     sleep(turn).await;
     // Keep checking after a leader is elected, because a second election may be needed. A voter whose pre-vote was
     // granted just before the first election may still raise the term. That deposes the new leader, even if the voter's
     // log is too short to win.
     while Instant::now() < until {
-        let before = std::mem::replace(&mut vote, current_vote(replica).await?);
+        let before = std::mem::replace(&mut vote, current_vote(local).await?);
         if vote != before && !vote.committed {
             // This member or another one has become a candidate. Wait, so that the voters can write their votes to
             // disk: another pre-vote could restart the election.
             sleep(heartbeat + turn).await;
             continue;
         }
-        if lost == Some(vote) || replica.leader.current().leader.is_none() {
-            quietly(Library::Openraft, replica.raft.trigger().elect(true)).await.ok()?;
+        if lost == Some(vote) || local.leader.current().leader.is_none() {
+            quietly(Library::Openraft, local.raft.trigger().elect(true)).await.ok()?;
         }
         sleep(pause).await;
         pause = (pause * 2).min(heartbeat / LAST_PAUSE_PART);
@@ -172,17 +172,17 @@ async fn campaign(replica: &Replica, lost: Option<Vote>) -> Option<()> {
 
 /// How long this member waits before it requests votes, so that voters with lower ids can go first. The unreachable
 /// leader `lost` is skipped. `None` if this member is not a voter, or is the only voter (openraft elects it at once).
-fn turn(replica: &Replica, lost: Option<u64>) -> Option<Duration> {
-    let own = replica.identity.node;
-    let voters: BTreeSet<u64> = replica.membership().voter_ids().collect();
+fn turn(local: &LocalMember, lost: Option<u64>) -> Option<Duration> {
+    let own = local.identity.node;
+    let voters: BTreeSet<u64> = local.membership().voter_ids().collect();
     let before = voters.range(..own).filter(|id| Some(**id) != lost);
-    let turn = before.map(|_| replica.timing.heartbeat / TURN_PART).sum();
+    let turn = before.map(|_| local.timing.heartbeat / TURN_PART).sum();
     (voters.contains(&own) && voters.len() > 1).then_some(turn)
 }
 
 /// Returns this member's vote after openraft has finished its earlier work, such as writing a vote to the disk. `None`
 /// if openraft has ended.
-async fn current_vote(replica: &Replica) -> Option<Vote> {
-    let vote = replica.raft.with_raft_state(|state| *state.vote_ref());
+async fn current_vote(local: &LocalMember) -> Option<Vote> {
+    let vote = local.raft.with_raft_state(|state| *state.vote_ref());
     quietly(Library::Openraft, vote).await.ok()
 }

@@ -13,7 +13,7 @@ use crate::error::{Error, Reason};
 use crate::fault::{Point, point};
 use crate::logging::{Library, quietly};
 use crate::raft::Types;
-use crate::raft::replica::Replica;
+use crate::raft::local_member::LocalMember;
 use crate::raft::requests::forwarding::Admission;
 use crate::types::NodeId;
 use openraft::async_runtime::WatchReceiver;
@@ -29,14 +29,14 @@ const LOOKS_PER_HEARTBEAT: u32 = 50;
 /// it, the leadership could circulate among members whose disks all stall now and then.
 const STALL_PAUSE_HEARTBEATS: u32 = 100;
 
-fn metrics(replica: &Replica) -> RaftMetrics<Types> {
-    replica.raft.metrics().borrow_watched().clone()
+fn metrics(local: &LocalMember) -> RaftMetrics<Types> {
+    local.raft.metrics().borrow_watched().clone()
 }
 
 /// Returns the id of each other voter that has answered this leader in the last `within`, together with the last log
 /// index on that voter's disk.
 fn answering(
-    replica: &Replica,
+    local: &LocalMember,
     metrics: &RaftMetrics<Types>,
     within: Duration,
 ) -> Vec<(u64, Option<u64>)> {
@@ -46,16 +46,16 @@ fn answering(
         let matched = metrics.replication.as_ref()?.get(&voter)?.map(|id| id.index);
         (heard.elapsed() <= within).then_some((voter, matched))
     };
-    voters.filter(|voter| *voter != replica.identity.node).filter_map(progress).collect()
+    voters.filter(|voter| *voter != local.identity.node).filter_map(progress).collect()
 }
 
 /// Tells openraft to hand the leadership over. Returns `false` if openraft has ended.
-async fn begin(replica: &Replica, successor: u64) -> bool {
-    let term = replica.leader.current().term;
+async fn begin(local: &LocalMember, successor: u64) -> bool {
+    let term = local.leader.current().term;
     point(Point::HandOverBegins);
-    let trigger = replica.raft.trigger();
+    let trigger = local.raft.trigger();
     let has_begun = quietly(Library::Openraft, trigger.transfer_leader(successor)).await.is_ok();
-    replica.leader.note_hand_over(term);
+    local.leader.note_hand_over(term);
     has_begun
 }
 
@@ -64,37 +64,37 @@ async fn begin(replica: &Replica, successor: u64) -> bool {
 ///
 /// First refuses new writes, and waits for the running ones. An entry that is not committed before the hand-over would
 /// have an unknown outcome.
-pub(crate) async fn before_shutdown(replica: &Replica, admission: &Admission) {
-    let limit = replica.timing.patience();
+pub(crate) async fn before_shutdown(local: &LocalMember, admission: &Admission) {
+    let limit = local.timing.patience();
     admission.end(limit).await;
-    let mut leadership = replica.leader.changes();
+    let mut leadership = local.leader.changes();
     let until = Instant::now() + limit;
-    while replica.leader.current().is_me && Instant::now() < until {
-        let metrics = metrics(replica);
-        let voters = answering(replica, &metrics, limit);
+    while local.leader.current().is_me && Instant::now() < until {
+        let metrics = metrics(local);
+        let voters = answering(local, &metrics, limit);
         match voters.iter().find(|(_, matched)| *matched >= metrics.last_log_index) {
             Some((successor, _)) => {
-                if begin(replica, *successor).await {
+                if begin(local, *successor).await {
                     let _ = timeout(limit, leadership.wait_for(|now| !now.is_me)).await;
                 }
                 return;
             }
             None if voters.is_empty() => return,
-            None => sleep(replica.timing.heartbeat / LOOKS_PER_HEARTBEAT).await,
+            None => sleep(local.timing.heartbeat / LOOKS_PER_HEARTBEAT).await,
         }
     }
 }
 
 /// Hands the leadership to the member `to`, and waits until that member leads. Call this only on the leader.
-pub(crate) async fn move_leader(replica: &Replica, to: NodeId) -> Result<Response, Error> {
-    let (own, asked, successor) = (replica.identity.node, Instant::now(), to.get());
-    if replica.read_index.confirm().await?.node != own {
+pub(crate) async fn move_leader(local: &LocalMember, to: NodeId) -> Result<Response, Error> {
+    let (own, asked, successor) = (local.identity.node, Instant::now(), to.get());
+    if local.read_index.confirm().await?.node != own {
         return Err(Reason::LeaderChanged.into());
     }
     if successor == own {
         return Ok(Response::MoveLeader);
     }
-    let members = replica.membership();
+    let members = local.membership();
     if members.get_node(&successor).is_none() {
         return Err(Reason::MemberNotFound { node: to }.into());
     }
@@ -105,14 +105,14 @@ pub(crate) async fn move_leader(replica: &Replica, to: NodeId) -> Result<Respons
         let detail = format!("member {to} is a learner, and cannot lead: choose a voter");
         return Err(Reason::BadMembers { detail }.into());
     }
-    wait_for_successor(replica, successor, asked).await?;
-    let mut leadership = replica.leader.changes();
+    wait_for_successor(local, successor, asked).await?;
+    let mut leadership = local.leader.changes();
     tracing::info!(node = own, successor, "handing the leadership over on request");
-    if !begin(replica, successor).await {
-        return Err(replica.stopped());
+    if !begin(local, successor).await {
+        return Err(local.stopped());
     }
     let replaced = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != own));
-    match timeout(replica.timing.patience(), replaced).await {
+    match timeout(local.timing.patience(), replaced).await {
         Ok(Ok(now)) if now.leader == Some(successor) => Ok(Response::MoveLeader),
         // This error is retryable, so the request is sent again to the next leader.
         _ => Err(Reason::LeaderChanged.into()),
@@ -122,21 +122,21 @@ pub(crate) async fn move_leader(replica: &Replica, to: NodeId) -> Result<Respons
 /// Waits until `successor` has all entries that the leader's log has now, and has answered a message that was sent
 /// after `asked`, the start of the request. An older answer does not count, because `successor` may have crashed since.
 async fn wait_for_successor(
-    replica: &Replica,
+    local: &LocalMember,
     successor: u64,
     asked: Instant,
 ) -> Result<(), Error> {
-    let last = metrics(replica).last_log_index;
+    let last = metrics(local).last_log_index;
     loop {
-        let voters = answering(replica, &metrics(replica), asked.elapsed());
+        let voters = answering(local, &metrics(local), asked.elapsed());
         let matched = voters.into_iter().find(|(voter, _)| *voter == successor).map(|it| it.1);
         if matched.is_some_and(|matched| matched >= last) {
             return Ok(());
         }
-        if !replica.leader.current().is_me {
+        if !local.leader.current().is_me {
             return Err(Reason::LeaderChanged.into());
         }
-        if asked.elapsed() > replica.timing.election_max() {
+        if asked.elapsed() > local.timing.election_max() {
             let Some(matched) = matched else {
                 let detail = format!(
                     "member {successor} does not answer the leader: start it, or choose another voter"
@@ -146,7 +146,7 @@ async fn wait_for_successor(
             let behind = Some(last.unwrap_or(0).saturating_sub(matched.unwrap_or(0)));
             return Err(Reason::NotCaughtUp { node: successor.into(), behind }.into());
         }
-        sleep(replica.timing.heartbeat / LOOKS_PER_HEARTBEAT).await;
+        sleep(local.timing.heartbeat / LOOKS_PER_HEARTBEAT).await;
     }
 }
 
@@ -161,18 +161,18 @@ pub(crate) struct StallGuard {
 
 impl StallGuard {
     /// Begins a hand-over if this leader's disk has stalled and a successor is ready. Call this once per heartbeat.
-    pub(crate) async fn check(&mut self, replica: &Replica) {
-        let heartbeat = replica.timing.heartbeat;
+    pub(crate) async fn check(&mut self, local: &LocalMember) {
+        let heartbeat = local.timing.heartbeat;
         let pause = heartbeat * STALL_PAUSE_HEARTBEATS;
-        let may_hand_over = replica.leader.current().is_me
-            && self.handed_over.is_none_or(|at| at.elapsed() >= pause);
-        let Some(lasted) = replica.disk_stall().filter(|_| may_hand_over) else {
+        let may_hand_over =
+            local.leader.current().is_me && self.handed_over.is_none_or(|at| at.elapsed() >= pause);
+        let Some(lasted) = local.disk_stall().filter(|_| may_hand_over) else {
             self.last_index = None;
             return;
         };
-        let metrics = metrics(replica);
+        let metrics = metrics(local);
         self.last_index = self.last_index.or(metrics.last_log_index);
-        let mut voters = answering(replica, &metrics, heartbeat * 2);
+        let mut voters = answering(local, &metrics, heartbeat * 2);
         voters.retain(|(_, matched)| *matched >= self.last_index);
         // This member cannot vote for the successor, because it would have to write the vote to its stalled disk. So
         // the other working voters must be a majority without it.
@@ -186,7 +186,7 @@ impl StallGuard {
         else {
             return;
         };
-        let node = replica.identity.node;
+        let node = local.identity.node;
         tracing::warn!(
             node,
             successor,
@@ -195,6 +195,6 @@ impl StallGuard {
         );
         self.handed_over = Some(Instant::now());
         // Limit the wait, so that a full queue in openraft does not block the monitor task, which calls this method.
-        let _ = timeout(heartbeat, begin(replica, successor)).await;
+        let _ = timeout(heartbeat, begin(local, successor)).await;
     }
 }

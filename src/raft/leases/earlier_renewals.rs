@@ -19,7 +19,7 @@
 use crate::api::level::Level;
 use crate::codec::layout::Layout;
 use crate::fault::{Bug, bug};
-use crate::raft::replica::Replica;
+use crate::raft::local_member::LocalMember;
 use crate::raft::replication::network::{method, read_answer};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::time::Duration;
@@ -31,33 +31,33 @@ const ELECTION_HEARTBEATS: u32 = 15;
 
 /// Moves the deadlines of sessions earlier, to one time to live after the last moment at which an earlier leader could
 /// have renewed them. Call this only after a quorum has confirmed this member as the leader of `term`.
-pub(super) async fn shorten_sessions(replica: &Replica, term: u64) {
-    let unrenewed_for = match unrenewed_for(replica, term).await {
+pub(super) async fn shorten_sessions(local: &LocalMember, term: u64) {
+    let unrenewed_for = match unrenewed_for(local, term).await {
         _ if bug(Bug::EarlierRenewalsIgnored) => Duration::MAX,
-        outage if outage > replica.timing.heartbeat * ELECTION_HEARTBEATS => return,
+        outage if outage > local.timing.heartbeat * ELECTION_HEARTBEATS => return,
         election => election,
     };
-    replica.state.lessor.shorten_sessions(term, unrenewed_for, replica.sessions());
+    local.state.lessor.shorten_sessions(term, unrenewed_for, local.sessions());
 }
 
 /// Returns for how long no leader of a term before `term` can have renewed a lease. Asks the other voters, and waits
 /// until those that have answered form a quorum with this member. Returns zero if the answers take longer than an
 /// election timeout.
-async fn unrenewed_for(replica: &Replica, term: u64) -> Duration {
-    let members = replica.membership();
+async fn unrenewed_for(local: &LocalMember, term: u64) -> Duration {
+    let members = local.membership();
     // During joint consensus a quorum needs majorities of two sets of voters. Return zero, which is always safe.
     let [voters] = &members.get_joint_config()[..] else { return Duration::ZERO };
-    if replica.level.current() == Level::FIRST {
+    if local.level.current() == Level::FIRST {
         return Duration::ZERO;
     }
-    let (own, timing) = (replica.identity, replica.timing);
-    let mut shortest = replica.leader.earlier_silent_for(term);
+    let (own, timing) = (local.identity, local.timing);
+    let mut shortest = local.leader.earlier_silent_for(term);
     let mut missing = voters.len() / 2 + usize::from(!voters.contains(&own.node));
     let until = Instant::now() + timing.election_max();
     let others = members.nodes().filter(|(node, _)| **node != own.node && voters.contains(node));
     let mut asked: FuturesUnordered<_> = others
         .map(|(node, peer)| {
-            let mut peer = replica.peer_client(*node, peer);
+            let mut peer = local.peer_client(*node, peer);
             async move {
                 let answer = peer.call(method::LAST_LEADER, term.to_bytes(), timing.election_max());
                 answer.await.and_then(read_answer::<Duration>)

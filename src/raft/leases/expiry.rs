@@ -16,7 +16,7 @@ use super::earlier_renewals::shorten_sessions;
 use crate::api::{Call, Command, Proposal, Request};
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::{Library, quietly};
-use crate::raft::replica::Replica;
+use crate::raft::local_member::LocalMember;
 use crate::types::LeaseId;
 use futures::future::{join, select};
 use openraft::async_runtime::WatchReceiver;
@@ -27,19 +27,18 @@ use tokio::time::{sleep, timeout};
 
 /// Starts tracking the deadlines of leases when a quorum has confirmed this member as the leader. Drops the deadlines
 /// when this member stops leading.
-pub(crate) async fn manage_leases(replica: Arc<Replica>) {
-    let mut leadership = replica.leader.changes();
+pub(crate) async fn manage_leases(local: Arc<LocalMember>) {
+    let mut leadership = local.leader.changes();
     loop {
         let now = leadership.borrow_and_update().clone();
-        if now.is_me && begin_lease_term(&replica, now.term).await {
+        if now.is_me && begin_lease_term(&local, now.term).await {
             let ended = async { drop(leadership.wait_for(|it| !it.has_lasted_since(&now)).await) };
-            let leads =
-                join(run_lease_clock(&replica, now.term), shorten_sessions(&replica, now.term));
+            let leads = join(run_lease_clock(&local, now.term), shorten_sessions(&local, now.term));
             select(pin!(ended), pin!(leads)).await;
-            replica.state.lessor.end();
+            local.state.lessor.end();
             continue;
         }
-        let pause = if now.is_me { replica.timing.heartbeat } else { Duration::from_secs(3600) };
+        let pause = if now.is_me { local.timing.heartbeat } else { Duration::from_secs(3600) };
         if let Ok(Err(_)) = timeout(pause, leadership.changed()).await {
             return;
         }
@@ -48,16 +47,16 @@ pub(crate) async fn manage_leases(replica: Arc<Replica>) {
 
 /// Confirms the leadership, waits until all earlier entries are applied, and passes all leases to `state.lessor`, which
 /// tracks their deadlines. Returns whether all steps succeeded.
-async fn begin_lease_term(replica: &Replica, term: u64) -> bool {
+async fn begin_lease_term(local: &LocalMember, term: u64) -> bool {
     point(Point::LeadingBegins);
-    let Ok(confirmed) = replica.read_index.confirm().await else { return false };
-    let is_own = confirmed.term == term && confirmed.node == replica.identity.node;
-    if !is_own || replica.applied(confirmed.index).await.is_err() {
+    let Ok(confirmed) = local.read_index.confirm().await else { return false };
+    let is_own = confirmed.term == term && confirmed.node == local.identity.node;
+    if !is_own || local.applied(confirmed.index).await.is_err() {
         return false;
     }
     // Run this on the apply thread. Otherwise a lease could be granted or revoked between reading the leases and
     // tracking them.
-    let begun = replica.state.in_order(move |state| {
+    let begun = local.state.in_order(move |state| {
         let leases = state.view()?.leases()?;
         state.lessor.begin(term, leases);
         Ok(())
@@ -66,60 +65,60 @@ async fn begin_lease_term(replica: &Replica, term: u64) -> bool {
     match begun.await {
         Ok(()) => true,
         Err(fault) => {
-            replica.state.fail(fault);
+            local.state.fail(fault);
             false
         }
     }
 }
 
 /// Keeps the clock that measures lease deadlines running while a majority answers this leader. Never returns.
-async fn run_lease_clock(replica: &Replica, term: u64) {
-    let (heartbeat, metrics) = (replica.timing.heartbeat, replica.raft.metrics());
+async fn run_lease_clock(local: &LocalMember, term: u64) {
+    let (heartbeat, metrics) = (local.timing.heartbeat, local.raft.metrics());
     let mut last = None;
     loop {
         let (answered, is_alone) = {
             let metrics = metrics.borrow_watched();
             let mut voters = metrics.membership_config.membership().voter_ids();
-            (metrics.last_quorum_acked, voters.all(|voter| voter == replica.identity.node))
+            (metrics.last_quorum_acked, voters.all(|voter| voter == local.identity.node))
         };
         // Look for any new answer of a quorum, and ignore its age: with a slow disk or network, every answer is old.
         let has_majority = last.replace(answered) != Some(answered) || is_alone;
         // Tests can inject a bug that runs the clock without a majority, so that a partitioned leader expires leases.
         if has_majority || bug(Bug::ExpireOutlivesTerm) {
-            replica.state.lessor.run_clock(term, heartbeat * 2);
+            local.state.lessor.run_clock(term, heartbeat * 2);
         }
         sleep(heartbeat / 2).await;
     }
 }
 
 /// The background task that proposes an `Expire` command for the leases whose deadlines have passed.
-pub(crate) async fn expire(replica: Arc<Replica>) {
+pub(crate) async fn expire(local: Arc<LocalMember>) {
     loop {
-        let (deciding_term, leases) = replica.state.lessor.due().await;
+        let (deciding_term, leases) = local.state.lessor.due().await;
         point(Point::LeaseDue);
         let command = Command::Expire { deciding_term, leases: leases.clone() };
-        let proposed = replica.raft.client_write(Proposal::from(command).into());
-        let limit = replica.timing.patience();
+        let proposed = local.raft.client_write(Proposal::from(command).into());
+        let limit = local.timing.patience();
         let answer = timeout(limit, quietly(Library::Openraft, proposed)).await;
         point(Point::LeaseExpired);
         let is_done = matches!(&answer, Ok(Ok(written)) if matches!(written.data, Some(Ok(_))));
         if !is_done && bug(Bug::ExpireOutlivesTerm) {
-            expire_on_next_leader(&replica, deciding_term, &leases).await;
+            expire_on_next_leader(&local, deciding_term, &leases).await;
         }
         // Retry even after success: a lease with many keys needs several commands.
-        let pause = if is_done { Duration::ZERO } else { replica.timing.heartbeat };
-        replica.state.lessor.retry(deciding_term, &leases, pause);
+        let pause = if is_done { Duration::ZERO } else { local.timing.heartbeat };
+        local.state.lessor.retry(deciding_term, &leases, pause);
     }
 }
 
 /// Only for the injected bug [`Bug::ExpireOutlivesTerm`]: sends this leader's `Expire` command to the next leader.
-async fn expire_on_next_leader(replica: &Replica, deciding_term: u64, leases: &[LeaseId]) {
+async fn expire_on_next_leader(local: &LocalMember, deciding_term: u64, leases: &[LeaseId]) {
     for _ in 0..100 {
-        sleep(replica.timing.heartbeat).await;
-        let Some(leader) = replica.leader.client(&replica.leader.current()) else { continue };
+        sleep(local.timing.heartbeat).await;
+        let Some(leader) = local.leader.client(&local.leader.current()) else { continue };
         let command = Command::Expire { deciding_term, leases: leases.to_vec() };
         let request = Request::Propose { proposals: vec![command.into()], forwarded: true };
-        if leader.call(Call { request, timeout: replica.timing.patience() }).await.is_ok() {
+        if leader.call(Call { request, timeout: local.timing.patience() }).await.is_ok() {
             return;
         }
     }

@@ -7,7 +7,7 @@
 use crate::api::Command;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
-use crate::raft::replica::Replica;
+use crate::raft::local_member::LocalMember;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -15,27 +15,27 @@ use tokio::time::{Instant, timeout_at};
 /// How often the leader compares the levels of the members.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-pub(crate) async fn raise_level(replica: Arc<Replica>) {
-    let (own, fresh) = (replica.identity.node, replica.timing.election_min());
+pub(crate) async fn raise_level(local: Arc<LocalMember>) {
+    let (own, fresh) = (local.identity.node, local.timing.election_min());
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
         let can_rise =
-            replica.leader.current().is_me && replica.level.current() < replica.level.highest();
+            local.leader.current().is_me && local.level.current() < local.level.highest();
         // Apply all committed entries first, because an entry of an earlier leader may have raised the level already.
-        if !can_rise || replica.catch_up().await.is_err() {
+        if !can_rise || local.catch_up().await.is_err() {
             continue;
         }
         // Do not await between here and the proposal, or the levels that the members have reported could be outdated.
-        let members = replica.membership();
+        let members = local.membership();
         let others = members.nodes().map(|(id, _)| *id).filter(|id| *id != own);
         let next = match bug(Bug::LevelRaisedTooEarly) {
-            true => replica.level.next(std::iter::empty(), fresh),
-            false => replica.level.next(others, fresh),
+            true => local.level.next(std::iter::empty(), fresh),
+            false => local.level.next(others, fresh),
         };
         let Some(level) = next else { continue };
         point(Point::LevelRaised);
         tracing::debug!(node = own, %level, "all members support a higher level of formats, which the group uses now");
-        replica.propose(Command::RaiseLevel { level }).await;
+        local.propose(Command::RaiseLevel { level }).await;
     }
 }
 
@@ -43,18 +43,18 @@ pub(crate) async fn raise_level(replica: Arc<Replica>) {
 /// that level could not apply it. In a new group, or on a member that has just joined, the level may be about to rise.
 /// So this function waits up to three times `CHECK_EVERY` for a higher level before it fails.
 pub(crate) async fn wait_for_large_values(
-    replica: &Replica,
+    local: &LocalMember,
     bytes: usize,
     deadline: Instant,
 ) -> Result<(), Error> {
-    let limit = || replica.level.current().value_bytes_max();
+    let limit = || local.level.current().value_bytes_max();
     if bytes <= limit() {
         return Ok(());
     }
     // Catch up with the leader first. Otherwise a member that is cut off would judge the value by an outdated level.
-    timeout_at(deadline, replica.catch_up()).await.map_err(|_| Reason::NoLeader)??;
+    timeout_at(deadline, local.catch_up()).await.map_err(|_| Reason::NoLeader)??;
     let until = deadline.min(Instant::now() + CHECK_EVERY * 3);
-    let mut progress = replica.state.progress_changes();
+    let mut progress = local.state.progress_changes();
     while bytes > limit() {
         if !matches!(timeout_at(until, progress.changed()).await, Ok(Ok(()))) {
             let (actual, limit) = (bytes as u64, limit() as u64);

@@ -30,7 +30,7 @@ use crate::logging::{Library, quietly};
 use crate::raft::Types;
 use crate::raft::bootstrap::identity::{BootstrapRecord, id_after};
 use crate::raft::config::Timing;
-use crate::raft::replica::Replica;
+use crate::raft::local_member::LocalMember;
 use crate::raft::state::state_machine::Raft;
 use crate::raft::{Membership, Peer, StoredMembership};
 use crate::types::{Member, NodeId};
@@ -71,9 +71,9 @@ pub(super) fn metrics(raft: &Raft) -> RaftMetrics<Types> {
 
 /// Confirms with a quorum that this member is the leader, and returns the read index. A follower can get a read index
 /// too, from its leader, so this function also checks the id of the confirmed leader.
-async fn confirm(replica: &Replica) -> Result<u64, Error> {
-    let confirmed = replica.read_index.confirm().await?;
-    match confirmed.node == replica.identity.node {
+async fn confirm(local: &LocalMember) -> Result<u64, Error> {
+    let confirmed = local.read_index.confirm().await?;
+    match confirmed.node == local.identity.node {
         true => Ok(confirmed.index),
         false => Err(Reason::LeaderChanged.into()),
     }
@@ -91,28 +91,24 @@ fn settled(metrics: &RaftMetrics<Types>) -> Result<Arc<StoredMembership>, Error>
 // ------------------------------------------------------------------------------------------------------------- joining
 
 /// Adds a joining node as a learner, or returns its id if it was added before. Call this only on the leader.
-pub(crate) async fn admit(replica: &Replica, join: &Join) -> Result<Response, Error> {
-    let founding = replica.bootstrap.founding().ok_or_else(|| Error::from(Reason::Starting))?;
+pub(crate) async fn admit(local: &LocalMember, join: &Join) -> Result<Response, Error> {
+    let founding = local.bootstrap.founding().ok_or_else(|| Error::from(Reason::Starting))?;
     // A node of an older version sends the address as the application passed it, possibly with `http://`.
     let join = &Join { address: address::parse_one(&join.address)?, ..join.clone() };
-    check(&founding, replica.timing, join)?;
+    check(&founding, local.timing, join)?;
     // Apply all committed entries first. One of them may raise the group's format level (the version of its log and
     // message formats), which the joining node has to support.
-    replica.applied(confirm(replica).await?).await?;
-    let settled = settled(&metrics(&replica.raft))?;
+    local.applied(confirm(local).await?).await?;
+    let settled = settled(&metrics(&local.raft))?;
     let node = match known(settled.membership(), join)? {
         Some(node) => node,
         None => {
-            let is_free = check_address(replica, settled.membership(), join);
-            let is_reached = reachable::check(
-                replica.identity,
-                &replica.security,
-                replica.level.accepted(),
-                join,
-            );
+            let is_free = check_address(local, settled.membership(), join);
+            let is_reached =
+                reachable::check(local.identity, &local.security, local.level.accepted(), join);
             let (is_free, is_reached) = futures::join!(is_free, is_reached);
             is_free.and(is_reached)?;
-            add_learner(replica, &settled, join).await?
+            add_learner(local, &settled, join).await?
         }
     };
     Ok(Response::Join { node: node.into(), bootstrap: codec::encode(&founding).into() })
@@ -158,18 +154,22 @@ fn known(members: &Membership, join: &Join) -> Result<Option<u64>, Error> {
 /// If that member is silent, the node may join, because it may be that member's replacement. As in [`check_quorum`],
 /// only answers after the start of this check count, so that a node can take over the address of a member that has just
 /// stopped.
-async fn check_address(replica: &Replica, members: &Membership, join: &Join) -> Result<(), Error> {
+async fn check_address(
+    local: &LocalMember,
+    members: &Membership,
+    join: &Join,
+) -> Result<(), Error> {
     let there = members.nodes().filter(|(_, it)| address::is_same(&it.address, &join.address));
     let there: Vec<u64> = there.map(|(node, _)| *node).collect();
     let asked = Instant::now();
     // A running member answers a new leader within two heartbeats. So a member that has not answered at all after three
     // heartbeats counts as stopped.
-    let first_answer_limit = (replica.timing.heartbeat * 3).min(FIRST_ANSWER_LIMIT);
+    let first_answer_limit = (local.timing.heartbeat * 3).min(FIRST_ANSWER_LIMIT);
     loop {
-        let (metrics, so_far) = (metrics(&replica.raft), asked.elapsed());
-        let silent_for = |node: &u64| lag(replica.identity.node, &metrics, *node).1;
+        let (metrics, so_far) = (metrics(&local.raft), asked.elapsed());
+        let silent_for = |node: &u64| lag(local.identity.node, &metrics, *node).1;
         let answers = |node: &&u64| {
-            **node == replica.identity.node || silent_for(node).is_some_and(|it| it < so_far)
+            **node == local.identity.node || silent_for(node).is_some_and(|it| it < so_far)
         };
         if let Some(node) = there.iter().find(answers) {
             let address = &join.address;
@@ -180,18 +180,18 @@ async fn check_address(replica: &Replica, members: &Membership, join: &Join) -> 
             return Err(Reason::BadMembers { detail }.into());
         }
         let is_gone = |node: &u64| match silent_for(node) {
-            Some(silent_for) => !is_alive(replica, Some(silent_for)),
+            Some(silent_for) => !is_alive(local, Some(silent_for)),
             None => so_far > first_answer_limit,
         };
         if there.iter().all(is_gone) {
             return Ok(());
         }
-        sleep(replica.timing.heartbeat / 4).await;
+        sleep(local.timing.heartbeat / 4).await;
     }
 }
 
 async fn add_learner(
-    replica: &Replica,
+    local: &LocalMember,
     settled: &StoredMembership,
     join: &Join,
 ) -> Result<u64, Error> {
@@ -199,7 +199,7 @@ async fn add_learner(
     let node = id_after(at.index);
     let peer = Peer { address: join.address.clone(), incarnation: join.incarnation };
     let change = ChangeMembers::AddNodes(BTreeMap::from([(node, peer)]));
-    propose(replica, change, settled).await?;
+    propose(local, change, settled).await?;
     tracing::info!(node, address = join.address, "a member has joined, as a learner");
     Ok(node)
 }
@@ -207,11 +207,13 @@ async fn add_learner(
 // ------------------------------------------------------------------------------------------------- changing the voters
 
 /// Promotes, removes or replaces a member. Call this only on the leader.
-pub(crate) async fn change(replica: &Replica, change: MembershipChange) -> Result<Response, Error> {
-    confirm(replica).await?;
-    let settled = settled(&metrics(&replica.raft))?;
-    let founders =
-        replica.bootstrap.founding().map_or(0, |founding| founding.founders.len() as u64);
+pub(crate) async fn change(
+    local: &LocalMember,
+    change: MembershipChange,
+) -> Result<Response, Error> {
+    confirm(local).await?;
+    let settled = settled(&metrics(&local.raft))?;
+    let founders = local.bootstrap.founding().map_or(0, |founding| founding.founders.len() as u64);
     let next = settled.log_id().map_or(0, |at| id_after(at.index));
     // True for any id that a member has ever had. If such an id is not in the membership, the member was removed.
     let was_assigned =
@@ -221,9 +223,9 @@ pub(crate) async fn change(replica: &Replica, change: MembershipChange) -> Resul
         Plan::Forget(node) => ChangeMembers::RemoveNodes([node].into()),
         Plan::Vote { voters, new } => {
             if let Some(new) = new {
-                check_caught_up(replica, new)?;
+                check_caught_up(local, new)?;
             }
-            check_quorum(replica, &voters).await?;
+            check_quorum(local, &voters).await?;
             if voters.len() % 2 == 0 {
                 tracing::warn!(
                     voters = voters.len(),
@@ -234,7 +236,7 @@ pub(crate) async fn change(replica: &Replica, change: MembershipChange) -> Resul
         }
     };
     tracing::info!(?change, "changing the members");
-    propose(replica, change, &settled).await?;
+    propose(local, change, &settled).await?;
     Ok(Response::ChangeMembers)
 }
 
@@ -310,8 +312,8 @@ fn lag(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> (Option<u64>, Optio
     (has.filter(|_| silent_for.is_some()).map(|has| next.saturating_sub(has)), silent_for)
 }
 
-fn is_alive(replica: &Replica, silent_for: Option<Duration>) -> bool {
-    silent_for.is_some_and(|silent| silent < replica.timing.patience())
+fn is_alive(local: &LocalMember, silent_for: Option<Duration>) -> bool {
+    silent_for.is_some_and(|silent| silent < local.timing.patience())
 }
 
 /// Whether a member is receiving log entries, and lags behind by at most [`LAG_MAX`]. False, however small the lag, if
@@ -327,10 +329,10 @@ fn follows(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> bool {
 }
 
 /// Refuses to promote a member that has not caught up.
-fn check_caught_up(replica: &Replica, node: u64) -> Result<(), Error> {
-    let (own, metrics) = (replica.identity.node, metrics(&replica.raft));
+fn check_caught_up(local: &LocalMember, node: u64) -> Result<(), Error> {
+    let (own, metrics) = (local.identity.node, metrics(&local.raft));
     let (behind, silent_for) = lag(own, &metrics, node);
-    let behind = behind.filter(|_| is_alive(replica, silent_for));
+    let behind = behind.filter(|_| is_alive(local, silent_for));
     if behind.is_some() && follows(own, &metrics, node) {
         return Ok(());
     }
@@ -340,10 +342,10 @@ fn check_caught_up(replica: &Replica, node: u64) -> Result<(), Error> {
 /// Refuses the new `voters` unless a majority of them has caught up with the log and answers within
 /// [`Timing::patience`]. Answers from before this check do not count, because the member may have stopped since. If the
 /// new majority depended on that member, the group would wait for it for ever.
-async fn check_quorum(replica: &Replica, voters: &BTreeSet<u64>) -> Result<(), Error> {
-    let (own, started) = (replica.identity.node, Instant::now());
+async fn check_quorum(local: &LocalMember, voters: &BTreeSet<u64>) -> Result<(), Error> {
+    let (own, started) = (local.identity.node, Instant::now());
     loop {
-        let (metrics, so_far) = (metrics(&replica.raft), started.elapsed());
+        let (metrics, so_far) = (metrics(&local.raft), started.elapsed());
         let has_answered = |node: &&u64| {
             let silent_for = lag(own, &metrics, **node).1;
             let has = silent_for.is_some_and(|silent| silent < so_far);
@@ -353,7 +355,7 @@ async fn check_quorum(replica: &Replica, voters: &BTreeSet<u64>) -> Result<(), E
         if alive * 2 > voters.len() {
             return Ok(());
         }
-        if voters.is_empty() || so_far > replica.timing.patience() {
+        if voters.is_empty() || so_far > local.timing.patience() {
             let detail = match voters.len() {
                 0 => "the last voter of a group cannot be removed".to_owned(),
                 all => format!(
@@ -364,35 +366,35 @@ async fn check_quorum(replica: &Replica, voters: &BTreeSet<u64>) -> Result<(), E
             return Err(Reason::QuorumAtRisk { detail }.into());
         }
         // Send a heartbeat now, or the client could time out first. Ignore an error: the proposal would fail too.
-        if replica.timing.heartbeat > HEARTBEAT_WAIT_MAX {
-            let _ = replica.raft.trigger().heartbeat().await;
+        if local.timing.heartbeat > HEARTBEAT_WAIT_MAX {
+            let _ = local.raft.trigger().heartbeat().await;
         }
-        sleep(replica.timing.heartbeat.min(HEARTBEAT_WAIT_MAX) / 4).await;
+        sleep(local.timing.heartbeat.min(HEARTBEAT_WAIT_MAX) / 4).await;
     }
 }
 
 /// Proposes a change of `members`, and waits until it is committed. A removed voter does not remain as a learner.
 pub(super) async fn propose(
-    replica: &Replica,
+    local: &LocalMember,
     change: ChangeMembers<u64, Peer>,
     members: &StoredMembership,
 ) -> Result<(), Error> {
     let decided_by =
         Precondition::LastMembershipLogId { last_membership_log_id: *members.log_id() };
-    let changed = replica.raft.change_membership_if(change, false, [decided_by]);
+    let changed = local.raft.change_membership_if(change, false, [decided_by]);
     match quietly(Library::Openraft, changed).await {
         Ok(_) => Ok(()),
-        Err(RaftError::APIError(error)) => Err(refused(replica, &error)),
-        Err(RaftError::Fatal(_)) => Err(replica.stopped().unknown_outcome()),
+        Err(RaftError::APIError(error)) => Err(refused(local, &error)),
+        Err(RaftError::Fatal(_)) => Err(local.stopped().unknown_outcome()),
     }
 }
 
 /// Turns openraft's error for a membership change into the client's error. The outcome is unknown, because the first of
 /// the change's two steps, the joint membership, may have been committed.
-fn refused(replica: &Replica, error: &ClientWriteError<Types>) -> Error {
+fn refused(local: &LocalMember, error: &ClientWriteError<Types>) -> Error {
     let reason = match error {
         ClientWriteError::ForwardToLeader(forward) => {
-            return replica.leader.not_leader(forward).unknown_outcome();
+            return local.leader.not_leader(forward).unknown_outcome();
         }
         ClientWriteError::LogEntryDiscarded(_) => Reason::LeaderChanged,
         ClientWriteError::PreconditionFailed(_) => Reason::MembersAreChanging,
@@ -411,18 +413,18 @@ fn refused(replica: &Replica, error: &ClientWriteError<Types>) -> Error {
 // ------------------------------------------------------------------------------------------------- listing the members
 
 /// Lists the members, each with its role, its lag and the time since its last answer. Call this only on the leader.
-pub(crate) async fn list(replica: &Replica) -> Result<Response, Error> {
-    confirm(replica).await?;
-    let metrics = metrics(&replica.raft);
+pub(crate) async fn list(local: &LocalMember) -> Result<Response, Error> {
+    confirm(local).await?;
+    let metrics = metrics(&local.raft);
     let members = metrics.membership_config.membership();
     let voters: BTreeSet<u64> = members.voter_ids().collect();
     let member = |(node, peer): (&u64, &Peer)| {
-        let (behind, silent_for) = lag(replica.identity.node, &metrics, *node);
+        let (behind, silent_for) = lag(local.identity.node, &metrics, *node);
         Member {
             id: NodeId::from(*node),
             address: peer.address.clone(),
             is_voter: voters.contains(node),
-            is_leader: *node == replica.identity.node,
+            is_leader: *node == local.identity.node,
             behind,
             silent_for,
         }
@@ -438,7 +440,7 @@ mod tests {
     use openraft::metrics::SerdeInstant;
     use tokio::time::timeout;
 
-    impl Replica {
+    impl LocalMember {
         fn is_joint(members: &StoredMembership) -> bool {
             members.membership().get_joint_config().len() > 1
         }

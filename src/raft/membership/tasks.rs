@@ -4,7 +4,7 @@ use super::changes::{metrics, propose};
 use crate::api::{Call, Request};
 use crate::error::{Fault, Reason};
 use crate::raft::Peer;
-use crate::raft::replica::Replica;
+use crate::raft::local_member::LocalMember;
 use crate::raft::replication::network::Refusals;
 use crate::raft::space::log_limits::cut_log;
 use futures::future::join_all;
@@ -17,17 +17,17 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Finishes membership changes that an earlier leader has left incomplete.
-pub(crate) async fn reconcile(replica: Arc<Replica>, refusals: Refusals) {
+pub(crate) async fn reconcile(local: Arc<LocalMember>, refusals: Refusals) {
     let mut unfinished = None;
     loop {
-        sleep(replica.timing.patience()).await;
-        purge_restored_log(&replica).await;
-        if !replica.leader.current().is_me {
-            check_removal(&replica, &refusals).await;
+        sleep(local.timing.patience()).await;
+        purge_restored_log(&local).await;
+        if !local.leader.current().is_me {
+            check_removal(&local, &refusals).await;
             unfinished = None;
             continue;
         }
-        let metrics = metrics(&replica.raft);
+        let metrics = metrics(&local.raft);
         let members = &metrics.membership_config;
         let is_joint = members.membership().get_joint_config().len() > 1;
         let seen = members.log_id().filter(|_| is_joint);
@@ -36,9 +36,9 @@ pub(crate) async fn reconcile(replica: Arc<Replica>, refusals: Refusals) {
         if seen.is_some() && seen == unfinished {
             tracing::info!("finishing a membership change that an earlier leader has begun");
             let no_new_voters = ChangeMembers::AddVoterIds(BTreeSet::new());
-            let finished = propose(&replica, no_new_voters, members);
+            let finished = propose(&local, no_new_voters, members);
             // Ignore a failure: the next iteration of the loop retries.
-            let _ = timeout(replica.timing.patience(), finished).await;
+            let _ = timeout(local.timing.patience(), finished).await;
         }
         unfinished = seen;
     }
@@ -46,27 +46,27 @@ pub(crate) async fn reconcile(replica: Arc<Replica>, refusals: Refusals) {
 
 /// If the group was created from a backup, purges the log once, so that a joining member has to begin with a snapshot.
 /// No log entry contains the backup's data, so a member that only replayed the log would lack that data.
-async fn purge_restored_log(replica: &Replica) {
-    if replica.bootstrap.began_restored() && metrics(&replica.raft).purged.is_none() {
-        cut_log(replica).await;
+async fn purge_restored_log(local: &LocalMember) {
+    if local.bootstrap.began_restored() && metrics(&local.raft).purged.is_none() {
+        cut_log(local).await;
     }
 }
 
 /// If no leader has sent a message for a long time, asks the other members whether this member was removed. A voter
 /// learns of its removal when it asks for votes, but a learner never asks for votes.
-async fn check_removal(replica: &Replica, refusals: &Refusals) {
-    if replica.leader.silent_for() < 2 * replica.timing.patience() {
+async fn check_removal(local: &LocalMember, refusals: &Refusals) {
+    if local.leader.silent_for() < 2 * local.timing.patience() {
         return;
     }
-    let known: Vec<(u64, Peer)> = match replica.membership() {
-        none if none.nodes().next().is_none() => replica.bootstrap.members().collect(),
+    let known: Vec<(u64, Peer)> = match local.membership() {
+        none if none.nodes().next().is_none() => local.bootstrap.members().collect(),
         members => members.nodes().map(|(id, peer)| (*id, peer.clone())).collect(),
     };
-    let others = known.into_iter().filter(|(id, _)| *id != replica.identity.node);
+    let others = known.into_iter().filter(|(id, _)| *id != local.identity.node);
     join_all(others.map(|(id, peer)| async move {
         // Use a new connection, because a removal is reported in the handshake.
-        let other = replica.leader.new_client(peer.address);
-        let call = Call { request: Request::Status, timeout: replica.timing.patience() };
+        let other = local.leader.new_client(peer.address);
+        let call = Call { request: Request::Status, timeout: local.timing.patience() };
         let answer = other.call(call).await;
         // Record only errors. Recording a success would clear the record that this peer has refused a connection, but a
         // peer that answers a status request may still refuse this member's Raft messages.
@@ -79,18 +79,17 @@ async fn check_removal(replica: &Replica, refusals: &Refusals) {
 
 /// Stops this member when the group has removed it. Otherwise it would call the others for ever, and answer clients
 /// with old data.
-pub(crate) async fn leave(replica: Arc<Replica>, refusals: Refusals) {
-    let node = replica.identity.node;
-    let mut changes = replica.raft.server_metrics();
+pub(crate) async fn leave(local: Arc<LocalMember>, refusals: Refusals) {
+    let node = local.identity.node;
+    let mut changes = local.raft.server_metrics();
     loop {
         // A leader that has removed itself keeps running until it has stepped down, so that its removal is replicated.
-        if replica.is_removed(node) && !replica.leader.current().is_me {
+        if local.is_removed(node) && !local.leader.current().is_me {
             break;
         }
         // If the newest membership entry removes this member, poll every heartbeat until that entry is committed.
-        let may_be_removed = replica.membership().get_node(&node).is_none();
-        let pause =
-            if may_be_removed { replica.timing.heartbeat } else { Duration::from_secs(3600) };
+        let may_be_removed = local.membership().get_node(&node).is_none();
+        let pause = if may_be_removed { local.timing.heartbeat } else { Duration::from_secs(3600) };
         select_biased! {
             () = refusals.removed().fuse() => break,
             changed = timeout(pause, changes.changed()).fuse() => {
@@ -100,5 +99,5 @@ pub(crate) async fn leave(replica: Arc<Replica>, refusals: Refusals) {
             }
         }
     }
-    replica.state.end_with(Fault::from_reason(Reason::MemberRemoved { node: node.into() }));
+    local.state.end_with(Fault::from_reason(Reason::MemberRemoved { node: node.into() }));
 }

@@ -5,7 +5,7 @@
 
 use super::profiles::Profiles;
 use crate::api::{Call, Request, Response};
-use crate::raft::replica::Replica;
+use crate::raft::local_member::LocalMember;
 use crate::types::MemberProfile;
 use crate::wire::RpcClient;
 use futures::future::{join_all, pending};
@@ -22,33 +22,37 @@ struct Recipient {
     due: Instant,
 }
 
-pub(crate) async fn introduce(replica: Arc<Replica>, profiles: Arc<Profiles>) {
+pub(crate) async fn introduce(local: Arc<LocalMember>, profiles: Arc<Profiles>) {
     let mut recipients = BTreeMap::new();
     loop {
-        let (members, now) = (replica.membership(), Instant::now());
+        let (members, now) = (local.membership(), Instant::now());
         recipients.retain(|id, _| members.get_node(id).is_some());
-        for (id, peer) in members.nodes().filter(|(id, _)| **id != replica.identity.node) {
+        for (id, peer) in members.nodes().filter(|(id, _)| **id != local.identity.node) {
             recipients.entry(*id).or_insert_with(|| {
-                let client = replica.leader.new_client(peer.address.clone());
+                let client = local.leader.new_client(peer.address.clone());
                 Recipient { client, due: now }
             });
         }
         let due = recipients.iter_mut().filter(|(_, recipient)| recipient.due <= now);
-        join_all(due.map(|(id, recipient)| introduce_to(&replica, &profiles, *id, recipient)))
-            .await;
-        sleep(replica.timing.heartbeat).await;
+        join_all(due.map(|(id, recipient)| introduce_to(&local, &profiles, *id, recipient))).await;
+        sleep(local.timing.heartbeat).await;
     }
 }
 
-async fn introduce_to(replica: &Replica, profiles: &Profiles, id: u64, recipient: &mut Recipient) {
+async fn introduce_to(
+    local: &LocalMember,
+    profiles: &Profiles,
+    id: u64,
+    recipient: &mut Recipient,
+) {
     let profile = &profiles.own;
     let request = Request::Introduce(Box::new(profile.clone()));
-    let call = Call { request, timeout: replica.timing.election_max() };
+    let call = Call { request, timeout: local.timing.election_max() };
     match recipient.client.call_until(call, pending()).await {
         Ok(Response::Profiles(known)) => {
             // The recipient ignores this member's profile until it knows of this member. In that case, retry soon.
             let has_learned = known.contains(profile);
-            let members = replica.membership();
+            let members = local.membership();
             let learn = |known: MemberProfile| profiles.learn(id.into(), known, &members);
             known.into_iter().filter(|known| known.check().is_ok()).for_each(learn);
             if !has_learned {
@@ -59,5 +63,5 @@ async fn introduce_to(replica: &Replica, profiles: &Profiles, id: u64, recipient
         // The recipient runs a version that does not know the request, or it refuses this member.
         Ok(_) | Err(_) => {}
     }
-    recipient.due = Instant::now() + replica.timing.heartbeat * REPEAT_HEARTBEATS;
+    recipient.due = Instant::now() + local.timing.heartbeat * REPEAT_HEARTBEATS;
 }

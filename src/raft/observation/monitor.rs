@@ -17,8 +17,8 @@ use crate::logging::LoggedCondition;
 use crate::raft::context::MemberContext;
 use crate::raft::integrity::hash_checkpoints::Verdict;
 use crate::raft::leadership::hand_over::StallGuard;
+use crate::raft::local_member::LocalMember;
 use crate::raft::log::LogStore;
-use crate::raft::replica::Replica;
 use crate::raft::space::log_limits::DiskSpeed;
 use crate::types::{Alarm, GroupEvent, LeaderLoss, Role};
 use crate::wire::Traffic;
@@ -298,16 +298,16 @@ impl Drop for Monitor {
 }
 
 /// Why `leader`, which has led in `term`, does not lead any more.
-fn cause_of_loss(replica: &Replica, leader: u64, term: u64) -> LeaderLoss {
-    let is_own = leader == replica.identity.node;
-    let own_term = replica.raft.server_metrics().borrow_watched().vote.leader_id.term;
-    if replica.leader.was_handed_over(term) {
+fn cause_of_loss(local: &LocalMember, leader: u64, term: u64) -> LeaderLoss {
+    let is_own = leader == local.identity.node;
+    let own_term = local.raft.server_metrics().borrow_watched().vote.leader_id.term;
+    if local.leader.was_handed_over(term) {
         LeaderLoss::HandedOver
-    } else if replica.membership().get_node(&leader).is_none() {
+    } else if local.membership().get_node(&leader).is_none() {
         LeaderLoss::Removed
-    } else if replica.leader.was_unreachable(term) {
+    } else if local.leader.was_unreachable(term) {
         LeaderLoss::ProcessEnded
-    } else if !is_own && replica.leader.is_silent(leader) {
+    } else if !is_own && local.leader.is_silent(leader) {
         LeaderLoss::Silent
     } else if own_term == term {
         LeaderLoss::NoMajority

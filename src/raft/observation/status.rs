@@ -1,7 +1,7 @@
 //! The status and the health of a member, computed from the member's components each time a caller asks.
 
 use crate::raft::context::MemberContext;
-use crate::raft::replica::LONG_HEARTBEATS;
+use crate::raft::local_member::LONG_HEARTBEATS;
 use crate::types::{Alarm, Health, NodeId, Problem, Revision, Role, Status};
 use openraft::async_runtime::WatchReceiver;
 

@@ -12,7 +12,7 @@ use crate::api::{CLIENT_TICKS, Command, HISTORY_TICKS, Proposal};
 use crate::logging::{Library, quietly};
 use crate::mvcc::StateVersion;
 use crate::raft::config::History;
-use crate::raft::replica::Replica;
+use crate::raft::local_member::LocalMember;
 use crate::types::{Revision, limits};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,23 +28,23 @@ const CLIENT_IDLE: Duration =
     if cfg!(feature = "sim") { Duration::from_secs(30) } else { limits::CLIENT_IDLE };
 
 /// Compacts history according to the configuration, while this member leads.
-pub(crate) async fn compact_history(replica: Arc<Replica>, history: History) {
+pub(crate) async fn compact_history(local: Arc<LocalMember>, history: History) {
     match history {
         History::All => {}
-        History::For(time) => compact_by_age(&replica, time).await,
-        History::Revisions(kept) => compact_by_count(&replica, kept).await,
+        History::For(time) => compact_by_age(&local, time).await,
+        History::Revisions(kept) => compact_by_count(&local, kept).await,
     }
 }
 
 /// Keeps history for the period `time`. Proposes a `HistoryTick` ten times per period, and each tick compacts the
 /// revisions that have become older than the period.
-async fn compact_by_age(replica: &Replica, time: Duration) {
+async fn compact_by_age(local: &LocalMember, time: Duration) {
     while let Some(deciding_term) =
-        wait_interval(replica, time / HISTORY_TICKS as u32, StateVersion::history_ticks).await
+        wait_interval(local, time / HISTORY_TICKS as u32, StateVersion::history_ticks).await
     {
-        if replica.state.version().is_ok_and(|version| version.has_aging_history()) {
+        if local.state.version().is_ok_and(|version| version.has_aging_history()) {
             let tick = Proposal::from(Command::HistoryTick { deciding_term });
-            let _ = quietly(Library::Openraft, replica.raft.client_write(tick.into())).await;
+            let _ = quietly(Library::Openraft, local.raft.client_write(tick.into())).await;
         }
     }
 }
@@ -58,23 +58,22 @@ async fn compact_by_age(replica: &Replica, time: Duration) {
 /// A piece counts only if this member has led throughout it, and had applied all earlier entries when it began.
 /// Otherwise this member could overlook a tick among those entries.
 async fn wait_interval<M: PartialEq>(
-    replica: &Replica,
+    local: &LocalMember,
     time: Duration,
     mark: impl Fn(&StateVersion) -> M,
 ) -> Option<u64> {
     let pieces = pieces(time);
     let (mut led, mut last) = (0, None);
     loop {
-        let before = replica.leader.current();
-        let has_begun = before.is_me && replica.catch_up().await.is_ok();
-        let begin = mark(&*replica.state.version().ok()?);
+        let before = local.leader.current();
+        let has_begun = before.is_me && local.catch_up().await.is_ok();
+        let begin = mark(&*local.state.version().ok()?);
         sleep(time / pieces).await;
-        let end = mark(&*replica.state.version().ok()?);
+        let end = mark(&*local.state.version().ok()?);
         if last.as_ref() != Some(&begin) || begin != end {
             led = 0;
         }
-        let counts =
-            has_begun && begin == end && replica.leader.current().has_lasted_since(&before);
+        let counts = has_begun && begin == end && local.leader.current().has_lasted_since(&before);
         last = Some(end);
         if counts {
             led += 1;
@@ -92,25 +91,24 @@ fn pieces(time: Duration) -> u32 {
 }
 
 /// Compacts the history to the newest `kept` revisions.
-async fn compact_by_count(replica: &Replica, kept: u64) {
+async fn compact_by_count(local: &LocalMember, kept: u64) {
     loop {
         sleep(CHECK_HISTORY_EVERY).await;
-        let Ok(version) = replica.state.version() else { return };
+        let Ok(version) = local.state.version() else { return };
         let first = version.revision().get().saturating_sub(kept);
         let old = first.saturating_sub(version.compact_revision().get());
-        if replica.leader.current().is_me && old > kept / HISTORY_TICKS as u64 {
-            replica.propose(Command::Compact(Revision::from(first))).await;
+        if local.leader.current().is_me && old > kept / HISTORY_TICKS as u64 {
+            local.propose(Command::Compact(Revision::from(first))).await;
         }
     }
 }
 
 /// Proposes the ticks after which inactive clients are forgotten, while this member leads.
-pub(crate) async fn forget_clients(replica: Arc<Replica>) {
+pub(crate) async fn forget_clients(local: Arc<LocalMember>) {
     let time = CLIENT_IDLE / u32::try_from(CLIENT_TICKS).unwrap_or(1);
-    while let Some(deciding_term) = wait_interval(&replica, time, StateVersion::client_ticks).await
-    {
-        if replica.state.version().is_ok_and(|version| version.has_clients()) {
-            replica.propose(Command::ClientTick { deciding_term }).await;
+    while let Some(deciding_term) = wait_interval(&local, time, StateVersion::client_ticks).await {
+        if local.state.version().is_ok_and(|version| version.has_clients()) {
+            local.propose(Command::ClientTick { deciding_term }).await;
         }
     }
 }

@@ -8,8 +8,8 @@ use super::quota::Space;
 use crate::logging::{Due, Library, LoggedCondition, quietly};
 use crate::raft::Types;
 use crate::raft::config::Retention;
+use crate::raft::local_member::LocalMember;
 use crate::raft::log::LogStore;
-use crate::raft::replica::Replica;
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(if cfg!(test) { 1 } else {
 /// ever. This task therefore stores the index of the purge in `log_cut`. If a follower is behind that index, the
 /// [`network`](crate::raft::replication::network) reports it to openraft as unreachable, and it gets a snapshot.
 pub(crate) async fn bound_log(space: Arc<Space>, log: LogStore, retention: Retention) {
-    let (replica, state) = (&space.replica, &space.replica.state);
+    let (local, state) = (&space.local, &space.local.state);
     // The log can free only whole files, so a small or full disk does not lower the limit below two files.
     let least = 2 * retention.segment_bytes();
     loop {
@@ -47,10 +47,10 @@ pub(crate) async fn bound_log(space: Arc<Space>, log: LogStore, retention: Reten
         state.log_bytes_max.store(most, Ordering::Relaxed);
         if log.bytes() <= most {
             state.log_cut.store(0, Ordering::Relaxed);
-        } else if let Some(upto) = cut_log(replica).await {
+        } else if let Some(upto) = cut_log(local).await {
             state.log_cut.store(upto, Ordering::Relaxed);
             // Wait until the purge is done. Otherwise the next `cut_log` could ask for a lower index than `upto`.
-            let mut metrics = replica.raft.metrics();
+            let mut metrics = local.raft.metrics();
             let is_purged = async {
                 let is_behind =
                     |it: &RaftMetrics<Types>| it.purged.as_ref().is_none_or(|id| id.index < upto);
@@ -61,7 +61,7 @@ pub(crate) async fn bound_log(space: Arc<Space>, log: LogStore, retention: Reten
             };
             // openraft may delay the purge until a running call to a follower has ended. So wait at least
             // `timing.patience()`, which is twice the usual timeout of such a call.
-            let patience = PURGE_LIMIT.max(replica.timing.patience());
+            let patience = PURGE_LIMIT.max(local.timing.patience());
             let _ = timeout(patience, is_purged).await;
             // Force the log to write the purge and remove the purged files. It would otherwise defer both until a later
             // write, which may never come: on a full disk client writes are refused.
@@ -73,10 +73,10 @@ pub(crate) async fn bound_log(space: Arc<Space>, log: LogStore, retention: Reten
 
 /// Creates a snapshot of the applied entries, and purges the older three quarters of the log. Returns the index up to
 /// which the log is being purged.
-pub(crate) async fn cut_log(replica: &Replica) -> Option<u64> {
-    let applied = replica.progress().applied?;
-    quietly(Library::Openraft, replica.raft.trigger().snapshot()).await.ok()?;
-    let mut metrics = replica.raft.metrics();
+pub(crate) async fn cut_log(local: &LocalMember) -> Option<u64> {
+    let applied = local.progress().applied?;
+    quietly(Library::Openraft, local.raft.trigger().snapshot()).await.ok()?;
+    let mut metrics = local.raft.metrics();
     let created = async {
         loop {
             let (snapshot, purged) = {
@@ -94,10 +94,10 @@ pub(crate) async fn cut_log(replica: &Replica) -> Option<u64> {
     let (snapshot, purged) = timeout(SNAPSHOT_LIMIT, created).await.ok()??;
     // Purge at least as far as openraft does by itself after a snapshot, which leaves only the last `kept` entries.
     // openraft would ignore a request for a lower index.
-    let kept = replica.raft.config().max_in_snapshot_log_to_keep;
+    let kept = local.raft.config().max_in_snapshot_log_to_keep;
     let upto = (applied - applied.saturating_sub(purged) / 4).max(snapshot.saturating_sub(kept));
     // The request for the purge fails only if openraft has stopped.
-    quietly(Library::Openraft, replica.raft.trigger().purge_log(upto)).await.ok()?;
+    quietly(Library::Openraft, local.raft.trigger().purge_log(upto)).await.ok()?;
     Some(upto)
 }
 
@@ -115,10 +115,10 @@ impl DiskSpeed {
     }
 
     /// Returns whether the disk counts as slow. Call this with every heartbeat.
-    pub(crate) fn check(&mut self, replica: &Replica, log: &LogStore) -> bool {
-        let (node, folder) = (replica.identity.node, log.folder().display());
+    pub(crate) fn check(&mut self, local: &LocalMember, log: &LogStore) -> bool {
+        let (node, folder) = (local.identity.node, log.folder().display());
         let took = log.slowest_flush();
-        if took < replica.timing.election_max() / 2 {
+        if took < local.timing.election_max() / 2 {
             let was_slow = self.last.is_some_and(|last| last.elapsed() < RECOVERED_AFTER);
             if !was_slow && self.slow.ends().is_some() {
                 tracing::warn!(node, %folder, "the disk is fast enough again");
@@ -126,7 +126,7 @@ impl DiskSpeed {
             return was_slow;
         }
         self.last = Some(Instant::now());
-        let effect = if replica.leader.current().is_me {
+        let effect = if local.leader.current().is_me {
             "writes wait for it, and another member may take the lead"
         } else {
             "this member answers its leader late, and writes may wait for it"

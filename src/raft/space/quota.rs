@@ -24,7 +24,7 @@
 use crate::api::Command;
 use crate::lmdb;
 use crate::raft::config::{History, Quota};
-use crate::raft::replica::Replica;
+use crate::raft::local_member::LocalMember;
 use crate::types::Revision;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(crate) const RESERVE_MIN: u64 = 96 << 20;
 /// This member's storage quota, and whether its disk is nearly full.
 #[derive(Debug)]
 pub(crate) struct Space {
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) local: Arc<LocalMember>,
     pub(crate) quota: Quota,
     /// The folder of the log, if it is not in the data folder.
     log_dir: Option<PathBuf>,
@@ -51,20 +51,20 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    pub(crate) fn new(replica: Arc<Replica>, quota: Quota, log_dir: Option<PathBuf>) -> Self {
-        Self { replica, quota, log_dir, is_disk_short: AtomicBool::new(false) }
+    pub(crate) fn new(local: Arc<LocalMember>, quota: Quota, log_dir: Option<PathBuf>) -> Self {
+        Self { local, quota, log_dir, is_disk_short: AtomicBool::new(false) }
     }
 
     /// Whether this member refuses writes that need space. Every member does so while the *space alarm*, a flag in the
     /// replicated state, is raised. A leader whose quota or disk is exhausted refuses them even before it has raised
     /// the alarm.
     pub(crate) fn is_short_of_room(&self) -> bool {
-        let Ok(version) = self.replica.state.version() else { return false };
+        let Ok(version) = self.local.state.version() else { return false };
         // Only the space of the leader counts. Otherwise a follower without space could go on refusing writes that the
         // leader would accept.
-        let used = self.replica.state.used() + version.bytes_ahead();
+        let used = self.local.state.used() + version.bytes_ahead();
         let is_full = || self.quota.is_short(used, false) || self.is_disk_short();
-        version.is_short_of_room() || (self.replica.leader.current().is_me && is_full())
+        version.is_short_of_room() || (self.local.leader.current().is_me && is_full())
     }
 
     /// Whether this member's disk was nearly full at the latest check.
@@ -88,7 +88,7 @@ impl Shortage {
     /// Measures the space of this member. If there was a shortage before (`was_short`), requires an extra margin of
     /// free space to end it, so that the alarm does not flap.
     fn of(space: &Space, was_short: bool) -> Self {
-        let state = &space.replica.state;
+        let state = &space.local.state;
         let rows = space.quota.is_short(state.used(), was_short);
         // Entries that are applied in memory, but not yet written to the tables, will need disk space too.
         let ahead = state.version().map_or(0, |version| version.bytes_ahead());
@@ -120,15 +120,15 @@ fn disk_shortage(disk: lmdb::DiskSpace, free: u64, was_short: bool) -> (bool, bo
 
 /// Periodically measures this member's space. While this member leads, also raises or clears the space alarm.
 pub(crate) async fn watch_space(space: Arc<Space>) {
-    let replica = &space.replica;
+    let local = &space.local;
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        let Ok(version) = replica.state.version() else { return };
+        let Ok(version) = local.state.version() else { return };
         let was_short = version.is_short_of_room();
         let shortage = Shortage::of(&space, was_short);
         space.is_disk_short.store(shortage.tables || shortage.log, Ordering::Relaxed);
-        if shortage.is_any() != was_short && replica.leader.current().is_me {
-            let (used, quota) = (replica.state.used(), space.quota.0);
+        if shortage.is_any() != was_short && local.leader.current().is_me {
+            let (used, quota) = (local.state.used(), space.quota.0);
             match shortage {
                 Shortage { rows: true, .. } => tracing::warn!(used, quota, "the quota is used up"),
                 Shortage { rows: false, .. } if shortage.is_any() => {
@@ -136,7 +136,7 @@ pub(crate) async fn watch_space(space: Arc<Space>) {
                 }
                 Shortage { .. } => tracing::info!(used, quota, "there is free space again"),
             }
-            replica.propose(Command::SpaceAlarm { is_raised: shortage.is_any() }).await;
+            local.propose(Command::SpaceAlarm { is_raised: shortage.is_any() }).await;
         }
     }
 }
@@ -147,30 +147,30 @@ pub(crate) async fn compact_for_space(space: Arc<Space>, history: History) {
     if matches!(history, History::All) {
         return;
     }
-    let replica = &space.replica;
+    let local = &space.local;
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        let Ok(version) = replica.state.version() else { return };
-        let before = replica.leader.current();
-        if !version.is_short_of_room() || !before.is_me || replica.catch_up().await.is_err() {
+        let Ok(version) = local.state.version() else { return };
+        let before = local.leader.current();
+        if !version.is_short_of_room() || !before.is_me || local.catch_up().await.is_err() {
             continue;
         }
         // Flush, because the rows of compacted history are deleted only after the `Compact` command was flushed.
-        if replica.state.flush().await.is_err() {
+        if local.state.flush().await.is_err() {
             return;
         }
         // Check that the rows of earlier compactions are deleted, and only then measure the space. In the other order,
         // rows deleted between the two steps would count as used, and more history would be compacted than needed.
-        let is_removed = !replica.state.has_history_to_remove();
-        let Ok(version) = replica.state.version() else { return };
+        let is_removed = !local.state.has_history_to_remove();
+        let Ok(version) = local.state.version() else { return };
         let Shortage { rows, tables, log } = Shortage::of(&space, true);
         // Compaction frees pages for the tables, but no disk space. So it cannot end a shortage of the log.
         let would_help = version.is_short_of_room() && (rows || (tables && !log));
         let (newest, first) = (version.revision().get(), version.compact_revision().get());
         let half = (newest - first).div_ceil(2);
-        let still_leads = replica.leader.current().has_lasted_since(&before);
+        let still_leads = local.leader.current().has_lasted_since(&before);
         if is_removed && would_help && half > 0 && still_leads {
-            replica.propose(Command::Compact(Revision::from(first + half))).await;
+            local.propose(Command::Compact(Revision::from(first + half))).await;
         }
     }
 }

@@ -43,7 +43,7 @@ impl Unflushed {
 }
 
 pub(crate) async fn flush_in_time(space: Arc<Space>) {
-    let state = &space.replica.state;
+    let state = &space.local.state;
     let mut progress = state.progress_changes();
     while progress.changed().await.is_ok() {
         let first = Instant::now();

@@ -1,4 +1,4 @@
-//! The replica: the core of a running member, shared by most of its tasks. It holds openraft, the applied state, the
+//! The core of a running member, shared by most of its tasks. It holds openraft, the applied state, the
 //! connection to the leader, and the fault that has stopped the member, if any.
 //!
 //! Only what several features need belongs here. A part that a single feature uses (leases or backups, for example) is
@@ -35,7 +35,7 @@ pub(super) const LONG_HEARTBEATS: u32 = 50;
 
 /// This member as a participant in Raft.
 #[derive(Debug)]
-pub(crate) struct Replica {
+pub(crate) struct LocalMember {
     pub(crate) identity: Identity,
     pub(crate) bootstrap: BootstrapState,
     pub(crate) timing: Timing,
@@ -52,7 +52,7 @@ pub(crate) struct Replica {
     pub(crate) panic: Panic,
 }
 
-impl Replica {
+impl LocalMember {
     /// The newest membership that this member knows, committed or not.
     pub(crate) fn membership(&self) -> Membership {
         self.raft.server_metrics().borrow_watched().membership_config.membership().clone()
@@ -161,7 +161,7 @@ impl Replica {
 mod tests {
     use super::*;
 
-    impl Replica {
+    impl LocalMember {
         /// The log index up to which the log is purged.
         pub(crate) fn purged(&self) -> Option<u64> {
             self.raft.metrics().borrow_watched().purged.map(|id| id.index)

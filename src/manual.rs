@@ -41,6 +41,7 @@ documents! {
     options: "docs/options.md",
     recipes: "docs/recipes.md",
     recovery: "docs/recovery.md",
+    replicas: "docs/replicas.md",
     speed: "docs/speed.md",
     storage: "docs/storage.md",
     testing: "docs/testing.md",

@@ -20,6 +20,7 @@ mod members;
 mod names;
 mod output;
 mod progress;
+mod replicas;
 mod resilience;
 mod status;
 mod survey;
@@ -89,6 +90,8 @@ enum Command {
     Restore(backup::Restore),
     /// Make a new group from the folder of a stopped member, after a majority is lost for good
     Recover(backup::Recover),
+    /// Found a group of replicas again, after a majority is lost for good; can lose the latest writes
+    Refound(replicas::Refound),
     /// Measure a disk and the network, and judge them against the heartbeat
     Check(check::Args),
     /// Serve a live page about the group on loopback
@@ -117,6 +120,7 @@ impl Command {
             Self::Inspect(args) => backup::inspect(args, out).await,
             Self::Restore(args) => backup::restore(args, out).await,
             Self::Recover(args) => until_interrupted(backup::recover(args, out)).await,
+            Self::Refound(args) => replicas::refound(args, connection, out).await,
             Self::Check(args) => check::run(args, connection, out).await,
             Self::Ui(args) => ui::run(args, connection).await,
         }

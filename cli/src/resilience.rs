@@ -4,8 +4,8 @@
 
 use crate::connection::Connection;
 use crate::output::counted;
-use crate::survey;
 use crate::ui::text;
+use crate::{replicas, survey};
 use futures::future::join_all;
 use quorate::{Client, Member, NodeId};
 use std::collections::BTreeSet;
@@ -14,8 +14,11 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 /// The next step for a group that has no majority.
 pub(crate) const WITHOUT_MAJORITY: &str = "start the stopped members. If a majority is lost for \
-    good, see `quorate recover --help`, or `quorate restore --help` if no data folder is left";
+    good, see `quorate recover --help`, or `quorate restore --help` if no data folder is left. For a \
+    group of replicas, see `quorate refound --help`";
 const HOW_TO_JOIN: &str = "start a new member with an empty folder and `join`";
+const REPLICAS_MANAGE: &str = "The leader of a group of replicas chooses the voters by itself, and \
+    can undo this change: `quorate status` shows what it waits for";
 
 /// How long a member has for an answer to this process.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,8 +29,8 @@ const HEARTBEATS: Duration = Duration::from_secs(1);
 pub(crate) fn how_to_join(members: &[Member]) -> &'static str {
     match members.iter().any(|it| it.address.is_empty()) {
         true => {
-            "no member can join a group that was started with `solo`: move its state to a \
-                 new group with `quorate backup FILE` and `quorate restore FILE DIR`"
+            "the only member has no address: start it again with `listen`, and then start a new \
+             member with an empty folder and `join`"
         }
         false => HOW_TO_JOIN,
     }
@@ -39,6 +42,8 @@ pub(crate) struct Roster {
     voters: BTreeSet<NodeId>,
     learners: BTreeSet<NodeId>,
     silent: BTreeSet<NodeId>,
+    /// Whether the leader is a replica, which promotes and replaces members by itself.
+    is_managed: bool,
 }
 
 impl Roster {
@@ -71,7 +76,8 @@ impl Roster {
         }
         let ids =
             |is_voter| members.iter().filter(move |it| it.is_voter == is_voter).map(|it| it.id);
-        Self { voters: ids(true).collect(), learners: ids(false).collect(), silent }
+        let is_managed = replicas::autopilot(client).await.is_some();
+        Self { voters: ids(true).collect(), learners: ids(false).collect(), silent, is_managed }
     }
 
     pub(crate) fn answers(&self, id: NodeId) -> bool {
@@ -113,6 +119,11 @@ impl Roster {
     /// The next step after the leader has refused a change that would have left no majority.
     pub(crate) fn after_refusal(&self) -> Option<String> {
         let lost = self.silent_voter()?;
+        if self.is_managed {
+            return Some(format!(
+                "member {lost} does not answer: wait until the leader has replaced it"
+            ));
+        }
         // The removal of a silent voter always leaves a majority.
         let command = match self.answering_learner() {
             Some(new) => format!("quorate replace {lost} --with {new}"),
@@ -148,6 +159,7 @@ impl Roster {
             margin => counted(margin as u64, "further failure"),
         };
         let voters = counted(self.voters.len() as u64, "voter");
+        let advice = if self.is_managed { REPLICAS_MANAGE } else { advice };
         format!("the group now has {voters}{silent} and survives {survived}. {advice}")
     }
 
@@ -182,7 +194,7 @@ mod tests {
     fn roster(voters: u64, learners: &[u64], silent: &[u64]) -> Roster {
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId::from).collect();
         let voters = (1..=voters).map(NodeId::from).collect();
-        Roster { voters, learners: ids(learners), silent: ids(silent) }
+        Roster { voters, learners: ids(learners), silent: ids(silent), is_managed: false }
     }
 
     #[track_caller]

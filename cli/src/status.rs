@@ -5,13 +5,17 @@ use crate::failure::{Exit, Failure};
 use crate::names::{self, Names};
 use crate::output::{Output, Table, hex, millis, or_dash, rounded};
 use crate::progress;
+use crate::replicas::{self, MAJORITY_LOST, has_lost_majority};
 use crate::resilience::WITHOUT_MAJORITY;
 use crate::survey::{Answer, Row, Survey, confirm_majority};
 use futures::future::select_ok;
 use indicatif::HumanBytes;
-use quorate::Status;
+use quorate::{AutopilotStatus, GroupEvent, RecentEvent, Status};
 use serde_json::{Value, json};
 use std::time::SystemTime;
+
+/// How many of the leader's latest decisions `status` shows.
+const DECISIONS_SHOWN: usize = 3;
 
 pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), Failure> {
     let survey = take_survey(connection).await?;
@@ -20,6 +24,7 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
         Some(Answer { client, status }) => names::of_group(client, status).await,
         None => None,
     };
+    let autopilot = autopilot(&survey).await;
     if out.is_json() {
         let members = survey.rows.iter().map(|row| {
             let mut member = member_json(row);
@@ -34,6 +39,8 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
             "quorum": survey.newest.quorum,
             "members": members.collect::<Vec<_>>(),
             "stray_endpoints": survey.stray_endpoints,
+            "is_majority_lost": is_majority_lost(&survey),
+            "autopilot": autopilot.as_ref().map(autopilot_json),
         }));
     }
     let mut header = vec![
@@ -60,7 +67,48 @@ pub(crate) async fn status(connection: &Connection, out: Output) -> Result<(), F
     out.line("")?;
     let named = group_name.map(|name| format!("; the group is named \"{name}\""));
     out.line(summary(&survey) + &named.unwrap_or_default())?;
+    if let Some((status, decisions)) = &autopilot {
+        replicas::describe(status)
+            .iter()
+            .try_for_each(|line| out.line(format!("autopilot: {line}")))?;
+        for it in decisions {
+            out.line(format!("decided {} ago: {}", rounded(it.age), it.event))?;
+        }
+    }
     problems(&survey).iter().try_for_each(|problem| out.line(problem))
+}
+
+/// For a group of replicas: what the leader aims for, and its latest decisions, oldest first.
+async fn autopilot(survey: &Survey) -> Option<(AutopilotStatus, Vec<RecentEvent>)> {
+    let leader = survey.leader()?;
+    // If this host does not reach the leader, another member forwards the request.
+    let asked = survey.answers().filter(|it| names::tells_group_name(&it.status));
+    let asked = asked.max_by_key(|it| (it.status.id == leader, it.status.leader.is_some()))?;
+    let status = replicas::autopilot(&asked.client).await?;
+    let mut decisions = asked.client.recent_events().await.unwrap_or_default();
+    decisions.retain(|it| matches!(it.event, GroupEvent::Decided { .. }));
+    decisions.drain(..decisions.len().saturating_sub(DECISIONS_SHOWN));
+    Some((status, decisions))
+}
+
+fn autopilot_json((status, decisions): &(AutopilotStatus, Vec<RecentEvent>)) -> Value {
+    let zones = status.zones.iter().map(|(id, zone)| json!({ "id": id, "zone": zone }));
+    let decisions = decisions
+        .iter()
+        .map(|it| json!({ "age_ms": millis(it.age), "text": it.event.to_string() }));
+    json!({
+        "summary": status.summary,
+        "voters_wanted": status.voters_wanted,
+        "learners_wanted": status.learners_wanted,
+        "clients": status.clients,
+        "zones": zones.collect::<Vec<_>>(),
+        "leaving": status.leaving,
+        "decisions": decisions.collect::<Vec<_>>(),
+    })
+}
+
+fn is_majority_lost(survey: &Survey) -> bool {
+    survey.leader().is_none() && survey.answers().any(|it| has_lost_majority(&it.status))
 }
 
 async fn take_survey(connection: &Connection) -> Result<Survey, Failure> {
@@ -148,8 +196,12 @@ fn problems(survey: &Survey) -> Vec<String> {
 }
 
 pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), Failure> {
+    let mut next_step = WITHOUT_MAJORITY;
     let (has_majority, problems) = match take_survey(connection).await {
         Ok(survey) => {
+            if is_majority_lost(&survey) {
+                next_step = MAJORITY_LOST;
+            }
             let failed_read = read_through_any(&survey).await.err();
             (failed_read.is_none(), failed_read.into_iter().chain(problems(&survey)).collect())
         }
@@ -166,7 +218,7 @@ pub(crate) async fn health(connection: &Connection, out: Output) -> Result<(), F
         problems.iter().try_for_each(|problem| out.line(problem))?;
     }
     if !has_majority {
-        out.note(WITHOUT_MAJORITY);
+        out.note(next_step);
     }
     exit.map_or(Ok(()), |exit| Err(Failure::silent(exit as u8)))
 }
@@ -201,7 +253,7 @@ pub(crate) async fn events(connection: &Connection, out: Output) -> Result<(), F
                 "number": it.number,
                 "time": time(it.age),
                 "age_ms": millis(it.age),
-                "event": it.event,
+                "event": event_json(&it.event),
                 "text": it.event.to_string(),
             })
         });
@@ -212,4 +264,12 @@ pub(crate) async fn events(connection: &Connection, out: Output) -> Result<(), F
         table.row([or_dash(time(it.age)), rounded(it.age), it.event.to_string()]);
     }
     table.print(out)
+}
+
+/// A `Value` cannot hold a number of 128 bits, so the id of a group is a string, as in the other commands.
+fn event_json(event: &GroupEvent) -> Value {
+    match event {
+        GroupEvent::Refounded { group } => json!({ "refounded": { "group": hex(*group) } }),
+        event => json!(event),
+    }
 }

@@ -171,3 +171,24 @@ tests:
         expr: *firing
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateAlarm", severity="warning", group="g", member="1", name="quota_nearly_used"}' }
+
+  - name: replicas alert for a lost majority and for two groups, but not for a learner or a replica that is cut off
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", instance="a"}', values: 1x30 }
+      - { series: 'quorate_has_leader{group="g", member="1"}', values: 1x7 0x9 }
+      - { series: 'quorate_autopilot_voters_wanted{group="g", member="1"}', values: 3x7 0x9 }
+      - { series: 'quorate_is_learner{group="g", member="2"}', values: 1x17 }
+      - { series: 'quorate_is_ready{group="g", member="3"}', values: 0x7 stale }
+      - { series: 'quorate_majority_lost{group="g", member="2"}', values: 1x17 }
+      - { series: 'quorate_alarms{group="h", member="1", name="two_groups"}', values: 0x7 1x9 }
+    promql_expr_test:
+      - eval_time: 7m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 15m
+        expr: *firing
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNoLeader", severity="critical", group="g"}' }
+          - { value: 1, labels: '{alertname="QuorateMajorityLost", severity="critical", group="g"}' }
+          - { value: 1, labels: '{alertname="QuorateTwoGroups", severity="critical", group="h"}' }

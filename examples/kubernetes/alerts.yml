@@ -26,6 +26,21 @@ groups:
         annotations:
           summary: Group {{ $labels.group }} has no leader, so writes fail. Start the members that are down.
 
+      - alert: QuorateMajorityLost
+        expr: max by (group) (quorate_majority_lost) == 1 unless max by (group) (quorate_has_leader) == 1
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            The replicas of group {{ $labels.group }} have lost their majority. Start the voters with their folders. If they
+            are lost for good, run `quorate refound`, which can lose the latest writes.
+
+      - alert: QuorateTwoGroups
+        expr: max by (group) (quorate_alarms{name="two_groups"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Two groups are named {{ $labels.group }}, and each can grant the same lock. Stop all replicas of one.
+
       # A group of one or two voters never has one to spare, and is left out.
       - alert: QuorateNoVoterToSpare
         expr: |
@@ -36,15 +51,19 @@ groups:
         annotations:
           summary: Group {{ $labels.group }} loses its majority with the next voter that fails. Stop no member now.
 
+      # A replica that has become a client keeps the series of its former member, so groups of replicas are left out.
       - alert: QuorateMemberNotReady
-        expr: quorate_is_ready == 0
+        expr: quorate_is_ready == 0 unless on (group) quorate_autopilot_voters_wanted > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: Member {{ $labels.member }} is not ready. `quorate health` shows why.
 
+      # A group of replicas keeps learners as spares, and promotes them by itself.
       - alert: QuorateLearnerWaits
-        expr: quorate_is_learner == 1
+        expr: |
+          quorate_is_learner == 1
+          unless on (group) (quorate_autopilot_voters_wanted > 0 or quorate_majority_lost == 1)
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -87,7 +106,7 @@ groups:
 
       # All other alarms, such as a quota that is used to 80 %, and those that later versions add.
       - alert: QuorateAlarm
-        expr: quorate_alarms{name!~"no_space|states_differ|diverged"} > 0
+        expr: quorate_alarms{name!~"two_groups|no_space|states_differ|diverged"} > 0
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -1,7 +1,7 @@
-# Scrapes the members of compose.yaml.
+# Scrapes the replicas of compose.yaml.
 global: { scrape_interval: 5s, evaluation_interval: 5s }
 rule_files: [alerts.yml]
 scrape_configs:
   - job_name: quorate
-    static_configs:
-      - targets: ["quorate-0:8080", "quorate-1:8080", "quorate-2:8080"]
+    dns_sd_configs:
+      - { names: [replica], type: A, port: 8080, refresh_interval: 5s }

@@ -105,9 +105,9 @@ impl Entry {
         match (event, &self.event) {
             _ if is_about_reporter(event) => false,
             // Ids are not used again, so each of these happens once.
-            (MemberJoined { .. } | MemberPromoted { .. } | MemberRemoved { .. }, own) => {
-                event == own
-            }
+            (MemberJoined { .. } | MemberRemoved { .. }, own) => event == own,
+            // The leader of a group of replicas can demote a voter, and promote it again.
+            (MemberPromoted { .. }, own) => event == own && is_first_report,
             // A member that starts learns of a leader that may have been elected long ago.
             (LeaderFound { .. }, own) => event == own && is_first_report,
             (LeaderLost { leader, .. }, LeaderLost { leader: own, .. }) => {
@@ -124,7 +124,10 @@ pub(super) fn is_about_reporter(event: &GroupEvent) -> bool {
         GroupEvent::AlarmRaised { alarm } | GroupEvent::AlarmCleared { alarm } => {
             matches!(alarm, Alarm::SlowDisk | Alarm::DiskNearlyFull)
         }
-        other => matches!(other, GroupEvent::Failed { .. } | GroupEvent::Missed { .. }),
+        other => matches!(
+            other,
+            GroupEvent::Failed { .. } | GroupEvent::Missed { .. } | GroupEvent::Decided { .. }
+        ),
     }
 }
 

@@ -17,7 +17,9 @@ use super::view;
 use crate::failure::Failure;
 use crate::names;
 use axum::body::Bytes;
-use quorate::{Client, ClientBuilder, Error, Member, Reason, RecentEvent, Result, Status};
+use quorate::{
+    AutopilotStatus, Client, ClientBuilder, Error, Member, Reason, RecentEvent, Result, Status,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -69,6 +71,8 @@ pub(super) struct Monitor {
     history: History,
     queues: Reading<Queues>,
     leases: Reading<Leases>,
+    /// The group and the term whose leader is not a replica, and so is not asked again.
+    unmanaged: Option<(u128, u64)>,
 }
 
 /// A request that is sent in each round.
@@ -76,12 +80,14 @@ pub(super) struct Monitor {
 enum Question {
     Status { address: String },
     Members,
+    Autopilot,
 }
 
 /// The result of a request. Those of reads name the group that was read.
 enum Answer {
     Status { address: String, sent: Instant, report: Result<Box<Report>> },
     Members(u128, Result<Vec<Member>>, Instant),
+    Autopilot((u128, u64), Result<Option<AutopilotStatus>>, Instant),
     Queues(u128, Costed<Queues>),
     Leases(u128, Costed<Leases>),
 }
@@ -110,6 +116,7 @@ impl Monitor {
             history: History::new(),
             queues: Reading::new(),
             leases: Reading::new(),
+            unmanaged: None,
         };
         (monitor, Feed { asked: asked.0, view: view.1 })
     }
@@ -196,6 +203,16 @@ impl Monitor {
                 Answer::Members(group, client.members().await, Instant::now())
             });
         }
+        let leader = (group, source.term);
+        if names::tells_group_name(&source)
+            && self.unmanaged != Some(leader)
+            && self.start(Question::Autopilot)
+        {
+            let client = client.clone();
+            self.requests.spawn(async move {
+                Answer::Autopilot(leader, client.autopilot_status().await, Instant::now())
+            });
+        }
         // The holders of locks are listed first, so the first list of leases waits for the locks.
         let has_queues = self.queues.last.is_some() || self.queues.error.is_some();
         if has_queues && self.leases.start(now) {
@@ -226,6 +243,17 @@ impl Monitor {
                 // After a failure the survey lets the last list expire.
                 if let Some(members) = members.ok().filter(|_| shown == Some(group)) {
                     self.survey.leader_listed(members, at);
+                }
+            }
+            Answer::Autopilot(leader, status, at) => {
+                self.running.remove(&Question::Autopilot);
+                match status {
+                    Ok(Some(status)) if shown == Some(leader.0) => {
+                        self.survey.autopilot = Some((status, at))
+                    }
+                    Ok(Some(_)) => {}
+                    Err(error) if error.is_retryable() => {}
+                    Ok(None) | Err(_) => self.unmanaged = Some(leader),
                 }
             }
             Answer::Queues(group, read) if shown == Some(group) => {

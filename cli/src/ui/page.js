@@ -132,7 +132,7 @@ function requests({ requests: { points, span_ms } }) {
   ];
 }
 
-function members({ members, strays }) {
+function members({ members, strays, autopilot }) {
   const columns = [["Member"], ["Address"], ["Role", "short"], ["Health"], ["Version", "short"],
     ["Entries behind", "number"], ["In use", "number"], ["Requests/s", "number"]];
   const rows = members.map((member) => [
@@ -147,6 +147,7 @@ function members({ members, strays }) {
   ]);
   return [
     rows.length > 0 ? table(columns, rows) : note("neutral", "The members are listed as soon as one answers."),
+    ...autopilot.map((line) => note("neutral", ["Autopilot: ", isolated(line)])),
     ...strays.map((stray) => note("neutral", `Endpoint ${stray.address}: ${stray.why}`)),
   ];
 }

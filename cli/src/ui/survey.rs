@@ -8,7 +8,7 @@
 //!   all addresses of the first group have failed.
 
 use crate::names::Names;
-use quorate::{Member, NodeId, Status};
+use quorate::{AutopilotStatus, Member, NodeId, Status};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -33,6 +33,8 @@ pub(super) struct Survey {
     outcomes: BTreeMap<String, Outcome>,
     /// The members as the leader sees them, and the time of that answer.
     leaders_list: Option<(Vec<Member>, Instant)>,
+    /// What the leader of a group of replicas aims for, and the time of that answer.
+    pub(super) autopilot: Option<(AutopilotStatus, Instant)>,
     counters: BTreeMap<NodeId, Counter>,
     /// Requests a second of all members together, oldest first.
     pub(super) rates: VecDeque<(Instant, f64)>,
@@ -104,7 +106,7 @@ impl Survey {
             }
             Some(_) if !self.is_replaced_at(address) => return false,
             _ => {
-                (self.leaders_list, self.counters, self.rates) = Default::default();
+                (self.leaders_list, self.autopilot, self.counters, self.rates) = Default::default();
                 true
             }
         };
@@ -128,6 +130,10 @@ impl Survey {
 
     pub(super) fn leader_listed(&mut self, members: Vec<Member>, at: Instant) {
         self.leaders_list = Some((members, at));
+    }
+
+    pub(super) fn current_autopilot(&self, now: Instant) -> Option<&AutopilotStatus> {
+        self.autopilot.as_ref().filter(|(_, at)| now - *at <= CURRENT_FOR).map(|(status, _)| status)
     }
 
     /// Forgets all answers, so that they are not shown as current after a pause.

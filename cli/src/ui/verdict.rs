@@ -2,6 +2,7 @@
 
 use super::survey::{Contact, MemberState, Survey};
 use super::text;
+use crate::replicas::{MAJORITY_LOST, has_lost_majority};
 use quorate::{Alarm, NodeId, Status};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +49,7 @@ pub(super) fn alarms(members: &[MemberState<'_>]) -> BTreeMap<Alarm, BTreeSet<No
 
 pub(super) fn level_of(alarm: Alarm) -> Level {
     match alarm {
-        Alarm::NoSpace | Alarm::StatesDiffer => Level::Bad,
+        Alarm::NoSpace | Alarm::StatesDiffer | Alarm::TwoGroups => Level::Bad,
         _ => Level::Warning,
     }
 }
@@ -59,6 +60,8 @@ fn without_leader(members: &[MemberState<'_>]) -> String {
     let needed = all / 2 + 1;
     if members.iter().all(|member| status_of(member).is_none()) {
         "No member answers: the group is not running, or cannot be reached from here.".to_owned()
+    } else if members.iter().filter_map(status_of).any(has_lost_majority) {
+        format!("No majority: {MAJORITY_LOST}.")
     } else if answering < needed {
         let verb = if answering == 1 { "answers" } else { "answer" };
         format!("No majority: {answering} of {all} voters {verb}, and a write needs {needed}.")

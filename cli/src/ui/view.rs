@@ -10,6 +10,7 @@ use super::text;
 use super::verdict::{self, Level};
 use crate::holders;
 use crate::names::Names;
+use crate::replicas;
 use quorate::{GroupEvent, LeaderLoss, LeaseId, NodeId, Role, SessionOwner, Status};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -37,7 +38,9 @@ pub(super) fn view(
     let group_name = survey.group_name.as_ref().filter(|(group, name)| {
         !name.is_empty() && roster.is_some_and(|roster| roster.group == *group)
     });
+    let autopilot = survey.current_autopilot(now).map(replicas::describe).unwrap_or_default();
     json!({
+        "autopilot": list(autopilot.iter().map(|line| json!(text::printable(line.as_bytes())))),
         "verdict": { "level": level, "text": text },
         "group": roster.map(|roster| format!("{:032x}", roster.group)),
         "group_name": group_name.map(|(_, name)| text::printable(name.as_bytes())),
@@ -178,7 +181,7 @@ fn owner(lease: LeaseId, roster: Option<&Status>) -> Option<SessionOwner> {
 fn event(age_ms: i64, entry: &Entry) -> Value {
     let level = match &entry.event {
         GroupEvent::LeaderLost { cause: LeaderLoss::HandedOver, .. } => Level::Neutral,
-        GroupEvent::LeaderLost { .. } => Level::Warning,
+        GroupEvent::LeaderLost { .. } | GroupEvent::Refounded { .. } => Level::Warning,
         GroupEvent::AlarmRaised { alarm } => verdict::level_of(*alarm),
         GroupEvent::Failed { .. } => Level::Bad,
         GroupEvent::LeaderFound { .. } | GroupEvent::AlarmCleared { .. } => Level::Good,

@@ -4,7 +4,7 @@
 //! does not outlive a test that is killed. Each group has a loopback address of its own, so that no other test takes the
 //! port of a member that is down.
 
-use quorate::{Client, Node, Tls};
+use quorate::{Autopilot, Client, Node, Tls};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -251,6 +251,20 @@ impl Group {
         group
     }
 
+    /// Starts replicas with a zone each, and waits until all are ready.
+    pub fn of_replicas(size: usize) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let mut group = Self { members: Vec::new(), has_tls: false, folder };
+        (0..size).for_each(|_| _ = group.add(group.free_address()));
+        for at in 0..size {
+            group.members[at].options["peers"] = json!(group.addresses().join(","));
+            group.members[at].options["zone"] = json!(format!("z{at}"));
+            group.spawn(at);
+        }
+        (0..size).for_each(|at| group.wait_until_ready(at));
+        group
+    }
+
     /// A path in the group's temporary folder.
     pub fn path(&self, name: &str) -> String {
         self.folder.path().join(name).to_str().unwrap().to_owned()
@@ -366,6 +380,12 @@ async fn member_process() {
     let mut builder = Node::builder(text("data_dir")).listen(text("address"));
     if options["tls"] == true {
         builder = builder.tls(identity("member"));
+    }
+    if let Some(peers) = options["peers"].as_str() {
+        let autopilot = Autopilot::dns(peers, 3).zone(text("zone"));
+        let replica = builder.group_name("test").autopilot(autopilot).await.unwrap();
+        println!("ready as {}", replica.member_id().map_or(0, |id| id.get()));
+        return eprintln!("{}", replica.failed().await);
     }
     let node = match list("form") {
         Ok(founders) => builder.form(founders).await.unwrap(),

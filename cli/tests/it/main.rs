@@ -14,6 +14,7 @@ mod members;
 mod names;
 #[path = "../../../src/testing/ports.rs"]
 mod ports;
+mod replicas;
 mod signals;
 mod terminal;
 mod ui;

@@ -18,13 +18,13 @@ use tokio::time::Instant;
 const TTL: Duration = Duration::from_secs(600);
 
 /// A running `quorate ui`.
-struct Ui {
+pub struct Ui {
     process: Running,
     address: String,
 }
 
 impl Ui {
-    fn start(group: &Group) -> Self {
+    pub fn start(group: &Group) -> Self {
         Self::start_with(group, &group.addresses().join(","), "127.0.0.1:0")
     }
 
@@ -54,7 +54,7 @@ impl Ui {
 
     /// Asks for the state as a page does, until it is as expected.
     #[track_caller]
-    fn state_with(&self, what: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
+    pub fn state_with(&self, what: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
         let began = Instant::now();
         wait_for(what, || {
             let response = self.send("GET /state.json", &self.address);
@@ -65,7 +65,7 @@ impl Ui {
     }
 
     #[track_caller]
-    fn verdict(&self, words: &str) -> Value {
+    pub fn verdict(&self, words: &str) -> Value {
         self.state_with(words, |state| has(&state["verdict"]["text"], words))
     }
 }

@@ -1,4 +1,4 @@
-//! The work of the service, which is the same in members and clients. Replace it with your own.
+//! The work of the service, which is the same in replicas, members and clients. Replace it with your own.
 //!
 //! All processes campaign in the election `counter`. Once a second its leader adds a step to the key `counter/value`.
 //! The step is live configuration: `quorate put counter/settings '{"step":10}'` changes it in all processes.

@@ -12,7 +12,7 @@ use axum::http::StatusCode;
 use axum::{Router, routing::get};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 use quorate::recipes::Config;
-use quorate::{Node, Status};
+use quorate::{Node, Replica, Status};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -32,6 +32,7 @@ pub enum Phase {
     Starting(&'static str),
     /// The node, and what to do while it is a learner.
     Member(Arc<Node>, watch::Receiver<String>),
+    Replica(Arc<Replica>),
     Client(Config<Settings>),
     Stopping,
 }
@@ -71,6 +72,9 @@ async fn livez(State(phase): State<watch::Receiver<Phase>>) -> (StatusCode, Stri
         Phase::Member(node, _) => {
             Some(node.health()).filter(|it| !it.is_alive).map(|it| it.to_string())
         }
+        Phase::Replica(replica) => {
+            Some(replica.health()).filter(|it| !it.is_alive).map(|it| it.to_string())
+        }
         Phase::Client(settings) => settings.ended().map(|error| error.to_string()),
         Phase::Starting(_) | Phase::Stopping => None,
     };
@@ -84,6 +88,10 @@ async fn readyz(State(phase): State<watch::Receiver<Phase>>) -> (StatusCode, Str
             health if health.is_ready => missing_vote(&node.status(), &advice.borrow()),
             health => Some(health.to_string()),
         },
+        // A learner or a client is ready too, because a voter that stops hands its vote over.
+        Phase::Replica(replica) => {
+            Some(replica.health()).filter(|it| !it.is_ready).map(|it| it.to_string())
+        }
         Phase::Client(settings) => {
             settings.is_stale().then(|| "not ready: the settings may be out of date".to_owned())
         }

@@ -3,7 +3,8 @@
 //!
 //! | variable | meaning |
 //! |---|---|
-//! | `QUORATE_DATA_DIR`, and the others of `NodeOptions` | The process is a member of the group |
+//! | `QUORATE_PEERS`, and the others of `NodeOptions` | The process is a replica, and the group gives it its role |
+//! | `QUORATE_DATA_DIR`, without `QUORATE_PEERS` | The process is a member of the group |
 //! | `QUORATE_ENDPOINTS`, without `QUORATE_DATA_DIR` | The process is a remote client |
 //! | `HTTP_LISTEN` | The address of `/livez`, `/readyz` and `/metrics`; `127.0.0.1:8080` by default |
 //!
@@ -14,6 +15,7 @@ mod counter;
 mod http;
 mod learner;
 mod member;
+mod replica;
 
 use anyhow::{Context, Result, bail};
 use http::Phase;
@@ -39,8 +41,12 @@ async fn run() -> Result<()> {
     let endpoints = variable("QUORATE_ENDPOINTS");
     // A member may have `QUORATE_ENDPOINTS` too, for the command line in its container.
     let is_member = variable("QUORATE_DATA_DIR").is_some();
-    if !is_member && endpoints.is_none() {
-        bail!("set QUORATE_DATA_DIR to start a member, or QUORATE_ENDPOINTS to start a client");
+    let is_replica = variable("QUORATE_PEERS").is_some();
+    if !is_replica && !is_member && endpoints.is_none() {
+        bail!(
+            "set QUORATE_PEERS to start a replica, or set QUORATE_DATA_DIR to start a member, or \
+             QUORATE_ENDPOINTS to start a client"
+        );
     }
 
     // Serve before the node starts. A start can wait for minutes, and a liveness probe without an answer would end it.
@@ -52,6 +58,7 @@ async fn run() -> Result<()> {
     let _server = http::serve(listener, phase.subscribe())?;
 
     match endpoints {
+        _ if is_replica => replica::run(&phase, stop).await,
         Some(endpoints) if !is_member => client::run(endpoints, &phase, stop).await,
         _ => member::run(&phase, stop).await,
     }

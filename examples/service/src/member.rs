@@ -83,10 +83,12 @@ async fn work(node: &Node) -> quorate::Result<()> {
     counter::run(&client, &format!("member-{}", node.id()), &settings).await
 }
 
-async fn log_events(mut events: GroupEvents) {
+pub async fn log_events(mut events: GroupEvents) {
     while let Some(event) = events.recv().await {
         match event {
-            GroupEvent::AlarmRaised { .. } | GroupEvent::Failed { .. } => tracing::warn!("{event}"),
+            GroupEvent::AlarmRaised { .. }
+            | GroupEvent::Failed { .. }
+            | GroupEvent::Refounded { .. } => tracing::warn!("{event}"),
             _ => tracing::info!("{event}"),
         }
     }

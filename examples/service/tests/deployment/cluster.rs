@@ -30,7 +30,7 @@ pub struct Cluster {
 
 /// Keeps a free port from other tests, also while its pod is down. The socket does not listen, so the port refuses
 /// connections then, and the pod can bind it again.
-fn reserve_port() -> TcpSocket {
+pub fn reserve_port() -> TcpSocket {
     let socket = TcpSocket::new_v4().expect("a socket is made");
     socket.set_reuseaddr(true).expect("the option exists");
     socket.bind((Ipv4Addr::LOCALHOST, 0).into()).expect("a port is free");

@@ -8,6 +8,7 @@ mod monitoring;
 mod operations;
 mod pod;
 mod probes;
+mod replicas;
 
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

@@ -59,6 +59,10 @@ impl Workload {
         Self(object("Deployment"))
     }
 
+    pub fn replicas() -> Self {
+        Self(documents("replicas.yaml").remove(1))
+    }
+
     pub fn pod_names(&self) -> Vec<String> {
         let name = text(&self.0["metadata"]["name"]);
         (0..number(&self.0["spec"]["replicas"]))
@@ -115,6 +119,7 @@ impl Workload {
         for entry in items(&self.container()["env"]) {
             let mut value = match entry["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
                 Some("metadata.name") => pod.to_owned(),
+                Some("metadata.labels['topology.kubernetes.io/zone']") => String::new(),
                 Some(other) => panic!("the tests do not know the field {other}"),
                 None => text(&entry["value"]).to_owned(),
             };

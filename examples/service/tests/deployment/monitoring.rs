@@ -59,23 +59,20 @@ fn each_rule_fires_in_a_test() {
 }
 
 #[test]
-fn the_compose_file_names_its_services_as_founders_and_as_targets() {
-    let compose = manifest::documents("compose.yaml").remove(0);
-    let services = compose["services"].as_hash().unwrap().iter();
-    let members: Vec<_> = services.filter(|(name, _)| text(name) != "prometheus").collect();
-    let with_port = |port: &str| -> Vec<String> {
-        members.iter().map(|(name, _)| format!("{}:{port}", text(name))).collect()
-    };
-    let shared = &compose["x-environment"];
-    let founders = with_port(text(&shared["QUORATE_LISTEN"]).rsplit(':').next().unwrap());
-    assert_eq!(text(&shared["QUORATE_FORM"]), founders.join(","));
-    for ((_, member), address) in members.iter().zip(&founders) {
-        assert_eq!(text(&member["environment"]["QUORATE_ADVERTISE"]), address);
+fn the_compose_file_names_one_service_as_peers_and_as_targets() {
+    let replica = &manifest::documents("compose.yaml")[0]["services"]["replica"];
+    let port = text(&replica["environment"]["QUORATE_LISTEN"]).rsplit(':').next().unwrap();
+    assert_eq!(text(&replica["environment"]["QUORATE_PEERS"]), format!("replica:{port}"));
+    for shared in ["container_name", "hostname", "ports", "volumes"] {
+        assert!(replica[shared].is_badvalue(), "with `--scale`, all replicas would share {shared}");
     }
     let image = manifest::read("Dockerfile");
     let http =
         image.lines().find_map(|line| line.strip_prefix("ENV HTTP_LISTEN=0.0.0.0:")).unwrap();
-    assert_eq!(targets("prometheus.compose.yml"), with_port(http));
+    let job = &manifest::documents("prometheus.compose.yml")[0]["scrape_configs"][0];
+    let lookup = &job["dns_sd_configs"][0];
+    assert_eq!(text(&lookup["names"][0]), "replica");
+    assert_eq!(manifest::number(&lookup["port"]).to_string(), http);
 }
 
 struct Prometheus {

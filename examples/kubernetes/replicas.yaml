@@ -1,0 +1,131 @@
+# Identical replicas without volumes, which run a group among themselves. docs/kubernetes.md explains how to operate them.
+apiVersion: v1
+kind: Service
+metadata:
+  name: counter-peers
+spec:
+  clusterIP: None # the name resolves to the addresses of the pods
+  publishNotReadyAddresses: true # new pods could found a second group beside pods that the name leaves out
+  selector:
+    app.kubernetes.io/name: counter
+  ports:
+    - name: quorate
+      port: 7401
+      targetPort: quorate
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: counter
+spec:
+  replicas: 3 # at least QUORATE_EXPECT at the first start; 0 deletes the data
+  strategy:
+    type: RollingUpdate # Recreate would delete the data
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 0 # a voter that stops finds a successor at once
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: counter
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: counter
+    spec:
+      terminationGracePeriodSeconds: 40 # a voter waits for a successor for up to 20 s
+      automountServiceAccountToken: false
+      enableServiceLinks: false # a service named quorate-something would add variables that begin with QUORATE_
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      topologySpreadConstraints:
+        # Two voters on one host are a majority that fails together.
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: counter
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: counter
+      containers:
+        - name: service
+          image: quorate-example:1
+          ports:
+            - name: quorate
+              containerPort: 7401
+            - name: http
+              containerPort: 8080
+          env:
+            - name: QUORATE_PEERS
+              value: counter-peers:7401
+            - name: QUORATE_EXPECT
+              value: "3"
+            - name: QUORATE_GROUP_NAME
+              value: counter
+            - name: QUORATE_ZONE # empty, and so not set, unless the cluster copies this label from the host to the pod
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
+            - name: QUORATE_DATA_DIR
+              value: /data/replica
+            - name: QUORATE_LISTEN
+              value: 0.0.0.0:7401
+            - name: QUORATE_PLAINTEXT # every pod that reaches the port may read and write: use certificates in production
+              value: "true"
+            - name: HTTP_LISTEN
+              value: 0.0.0.0:8080
+            - name: QUORATE_ENDPOINTS # for `kubectl exec deployment/counter -- quorate status`
+              value: $(QUORATE_PEERS)
+          # The service answers from its first moment, so it needs no startup probe.
+          livenessProbe:
+            httpGet:
+              path: /livez
+              port: http
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 3
+          readinessProbe:
+            httpGet:
+              path: /readyz
+              port: http
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2 # one failure may be an election
+          resources:
+            # There is no limit for the processor: a throttled leader sends its heartbeats late.
+            requests:
+              cpu: 250m
+              memory: 256Mi
+            limits:
+              memory: 1Gi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - name: data
+              mountPath: /data
+      volumes:
+        - name: data
+          emptyDir: {} # outlasts a restart of the container
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: counter
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: counter

@@ -1,0 +1,75 @@
+//! The pods of `replicas.yaml`. A list of loopback addresses stands for the name of the headless service.
+
+use crate::cluster::reserve_port;
+use crate::eventually;
+use crate::manifest::{self, Workload, text};
+use crate::pod::{Pod, http_get};
+use quorate::Client;
+use yaml_rust2::Yaml;
+
+#[test]
+fn the_name_of_the_peers_lists_every_replica() {
+    let (service, replicas) =
+        (manifest::documents("replicas.yaml").remove(0), Workload::replicas());
+    assert_eq!(text(&service["spec"]["clusterIP"]), "None");
+    assert_eq!(service["spec"]["publishNotReadyAddresses"], Yaml::Boolean(true));
+    assert_eq!(service["spec"]["selector"], replicas.template()["metadata"]["labels"]);
+    let name = format!("{}:{}", text(&service["metadata"]["name"]), replicas.port("quorate"));
+    assert!(replicas.variables("pod").contains(&("QUORATE_PEERS".to_owned(), name)));
+}
+
+#[tokio::test]
+async fn the_counter_goes_on_after_a_rolling_update_with_new_addresses_and_empty_folders() {
+    let (folder, workload) = (tempfile::tempdir().unwrap(), Workload::replicas());
+    let ports: Vec<_> = (0..12).map(|_| reserve_port()).collect();
+    let address = |at: usize| ports[at].local_addr().unwrap();
+    let peers: Vec<_> = (0..6).map(|at| address(at).to_string()).collect();
+    let pod = |at: usize| {
+        let mut pod = Pod::new(format!("counter-{at}"), workload.clone(), folder.path());
+        pod.variables = workload.variables(&pod.name).into_iter().collect();
+        pod.addresses.insert(workload.port("http"), address(6 + at));
+        pod.set("HTTP_LISTEN", address(6 + at));
+        pod.set("QUORATE_LISTEN", address(at));
+        pod.set("QUORATE_PEERS", peers.join(","));
+        pod.set("QUORATE_DATA_DIR", pod.volume.display().to_string());
+        pod.set("QUORATE_HEARTBEAT", "100ms");
+        pod.set("QUORATE_LEAVE_WITHIN", "5s");
+        pod
+    };
+    let (mut old, mut new): (Vec<_>, Vec<_>) =
+        ((0..3).map(pod).collect(), (3..6).map(pod).collect());
+    old[0].start().await;
+    old[0].becomes_unready("waits for its peers").await;
+    for pod in &mut old[1..] {
+        pod.start().await;
+    }
+    for pod in &old {
+        pod.becomes_ready().await;
+    }
+    let client = Client::connect(&peers[..3]).await.unwrap();
+    client.put("kept", "yes").await.unwrap();
+
+    for (old, new) in old.iter_mut().zip(&mut new) {
+        new.start().await;
+        new.becomes_ready().await;
+        old.terminate().await;
+    }
+    let count = async || client.get("counter/value").await.unwrap().map(|it| it.value);
+    let before = count().await;
+    eventually("a new pod counts", async || {
+        (count().await != before).then_some(()).ok_or(String::new())
+    })
+    .await;
+    assert!(client.get("kept").await.unwrap().is_some());
+
+    new[0].kill();
+    new[1].kill();
+    new[2].becomes_unready("quorate refound").await;
+    eventually("the metrics show the lost majority", async || {
+        let metrics = http_get(new[2].address("http"), "/metrics").await?.body;
+        let is_lost = |it: &str| it.starts_with("quorate_majority_lost{") && it.ends_with(" 1");
+        metrics.lines().any(is_lost).then_some(()).ok_or(metrics)
+    })
+    .await;
+    new[2].terminate().await;
+}

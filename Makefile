@@ -8,7 +8,7 @@ RELEASED ?= 5fdf7b6 5570fb80
 TIMED ?=
 
 .PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-clients etcd-clients-install etcd-clients-try \
-	semver sim sim-build sim-long network network-worst takeover power crash fix audit bugs fuzz upgrade upgrade-build upgrade-run
+	semver sim sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz upgrade upgrade-build upgrade-run
 
 # The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
 OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
@@ -26,7 +26,7 @@ verify:
 	$(TIMED) cargo test --locked --no-default-features --lib
 	$(TIMED) cargo test --locked $(OTHER_CRATES)
 	for example in quickstart leader_election distributed_lock config_reload remote_client service_discovery \
-			transactions typed_map; do \
+			transactions typed_map replicas; do \
 		cargo run --locked --quiet --example $$example > target/$$example.log || exit 1; \
 	done
 	cargo run --locked --quiet --example takeover -- 1 > target/takeover.log
@@ -133,6 +133,15 @@ takeover:
 	$(NETWORK) --ttl 5 --rounds $(ROUNDS) --detect-exits c-kill:2
 	cargo run --locked --release -p quorate-bench -- \
 		compare --quick --workloads failover --peers none --heartbeat-ms 200 --rounds $(ROUNDS)
+
+# `tests/replicas/run --help` explains the scenarios. The number after a colon is the number of rounds.
+UPDATES ?= 17
+REPLICAS ?= $(foreach size,3 10,$(foreach surge,0 25 100,roll-$(size)-$(surge):$(UPDATES))) \
+	ready:5 kill:10 stop:10 scale:2 exchange:10 lost:100
+## Update, scale and kill real replicas under writes and an election (needs root, iproute2 and Python)
+replicas:
+	cargo build --locked --quiet --example replicas
+	tests/replicas/run $(or $(CARGO_TARGET_DIR),target)/debug/examples/replicas $(REPLICAS)
 
 # The test records the disk writes of real members. An image is the content of their disks at one moment of a recording.
 IMAGES ?= 5000

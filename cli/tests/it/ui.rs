@@ -148,7 +148,7 @@ fn a_group_that_starts_later_appears_and_so_does_its_successor() {
     group.kill(0);
     let ui = Ui::start(&group);
     let state = ui.verdict("No member answers");
-    assert_eq!(state["strays"][0]["address"], group.members[0].address);
+    ui.state_with("the lost endpoint", |it| it["strays"][0]["address"] == group.members[0].address);
 
     group.restart(0);
     let first = ui.verdict("healthy");
@@ -209,7 +209,7 @@ fn the_only_endpoint_can_be_replaced_and_events_outlast_restarts() {
     runtime.block_on(async { group.client().await.replace_member(old).with(new).await.unwrap() });
     let state = ui.verdict("all 3 members are ready");
     assert!(member(&state, old).is_null() && member(&state, new)["health"] == "ready", "{state}");
-    assert_eq!(state["strays"][0]["address"], group.members[0].address);
+    ui.state_with("the lost endpoint", |it| it["strays"][0]["address"] == group.members[0].address);
 
     let removal = format!("member {old} was removed");
     ui.state_with("several reports of the removal", |state| {

@@ -30,7 +30,8 @@ async fn the_counter_goes_on_after_a_rolling_update_with_new_addresses_and_empty
         pod.addresses.insert(workload.port("http"), address(6 + at));
         pod.set("HTTP_LISTEN", address(6 + at));
         pod.set("QUORATE_LISTEN", address(at));
-        pod.set("QUORATE_PEERS", peers.join(","));
+        // Replicas found a group only if all listed addresses answer, so the founders must not list the later pods.
+        pod.set("QUORATE_PEERS", peers[..if at < 3 { 3 } else { 6 }].join(","));
         pod.set("QUORATE_DATA_DIR", pod.volume.display().to_string());
         pod.set("QUORATE_HEARTBEAT", "100ms");
         pod.set("QUORATE_LEAVE_WITHIN", "5s");

@@ -23,6 +23,7 @@ mod encoded;
 mod key;
 mod layout;
 pub(crate) mod level;
+pub(crate) mod locate;
 pub(crate) mod member_leases;
 mod rules;
 mod status_layout;
@@ -36,11 +37,12 @@ pub(crate) use rules::check;
 
 use crate::error::{Error, Reason};
 use crate::types::{
-    BackupInfo, Changes, Consistency, GetOp, KeyRange, LeaseId, LeaseStatus, Member, MemberProfile,
-    NodeId, Op, OpKind, RecentEvent, Revision, Status, TxnOp, TxnOutcome,
+    AutopilotStatus, BackupInfo, Changes, Consistency, GetOp, KeyRange, LeaseId, LeaseStatus,
+    Member, MemberProfile, NodeId, Op, OpKind, RecentEvent, Revision, Status, TxnOp, TxnOutcome,
 };
 use bytes::Bytes;
 use level::Level;
+use locate::{Locate, Located};
 use std::time::Duration;
 
 /// The maximum number of reads in one [`Request::Queries`].
@@ -108,6 +110,12 @@ pub(crate) enum Request {
     Introduce(Box<MemberProfile>),
     /// Ask for the name of the group. Members before version 0.1.2 refuse this request as unknown.
     GroupName,
+    /// Two nodes tell each other their addresses and their groups.
+    Locate(Box<Locate>),
+    /// Ask how a group of replicas manages itself. The leader answers.
+    Autopilot { forwarded: bool },
+    /// Tell the receiving replica that its group should be founded again.
+    Refound,
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -146,6 +154,10 @@ pub(crate) enum Response {
     /// The member profiles (id, name, client addresses) that the answering member knows, including its own.
     Profiles(Vec<MemberProfile>),
     GroupName(String),
+    Located(Box<Located>),
+    /// `None` if the leader is not a replica.
+    Autopilot(Option<Box<AutopilotStatus>>),
+    Refound,
     EndSessions,
     RenewSessions {
         renewed: Vec<Result<Duration, Reason>>,
@@ -251,6 +263,15 @@ impl Response {
     /// Converts the response to a form that a caller with this format level (protocol version) can decode.
     pub(crate) fn at_level(self, level: Level) -> Self {
         match self {
+            _ if level > Level::new(2) => self,
+            Self::Events(mut events) => {
+                events.retain(status_layout::is_event_of_level_2);
+                Self::Events(events)
+            }
+            Self::Status(mut status) if level > Level::FIRST => {
+                status_layout::status_at_level_2(&mut status);
+                Self::Status(status)
+            }
             _ if level > Level::FIRST => self,
             Self::Status(mut status) => {
                 // The encoding of a status without `health` omits all fields after `format_level`.
@@ -325,6 +346,9 @@ impl Request {
             Self::Backup { .. } => "backup",
             Self::Introduce(_) => "introduce",
             Self::GroupName => "group name",
+            Self::Locate(_) => "locate",
+            Self::Autopilot { .. } => "autopilot",
+            Self::Refound => "refound",
         }
     }
 
@@ -346,6 +370,7 @@ impl Request {
                 | Self::RenewSessions(SessionRenewal { connection: Some(_), .. })
                 | Self::EndSessions { .. }
                 | Self::Introduce(_)
+                | Self::Locate(_)
         )
     }
 }

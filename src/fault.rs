@@ -73,6 +73,8 @@ named! {
         LeaderEnded, SessionsEnd,
         // Leadership transfer.
         HandOverBegins, HandOverArrives,
+        // Replicas found a group, change its members, and found it again.
+        FoundingReserved, FoundingChecked, FoundingStored, AutopilotSteps, RefoundingRetired,
     }
 }
 
@@ -106,6 +108,12 @@ named! {
         // Ending the sessions of a remote client after its connection has closed.
         ClientWithoutGrace, OldConnectionCounts, ClientDoesNotPing, ClientOutlivesConnection, BoundWithoutPromise,
         LateRenewalBinds,
+        // Members that change their addresses.
+        OldAddressIsKept, CopiedFolderIsAccepted,
+        // Replicas that found a group and replace its members.
+        FoundsBesideSilent, FoundsBesideMember, FoundsWithTooFew, FoundsWithoutReservation, FoundsWithoutRecheck,
+        FounderWithWritesWithdraws, RevisionsBeginAtOne, LeavesWithoutRemoval, SilentVotersOutnumber,
+        SecondGroupIsNotSought,
     }
 }
 

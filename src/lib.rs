@@ -1,6 +1,8 @@
 //! quorate is *etcd as a crate*. Your own processes form a Raft group and share a strongly consistent, watchable
 //! key-value state, with leases, locks, leader election and live configuration. There is no server to run.
 //!
+//! - [`Replica`] is one of the identical processes of a service. The replicas find each other, and run a group by
+//!   themselves, with the options in [`Autopilot`].
 //! - [`Node`] is a member of a group, inside this process. Start a node with [`NodeBuilder`], or with [`NodeOptions`]
 //!   loaded from a file or the environment.
 //! - [`Client`] sends requests to a group, in this process or remote. [`client`] has the types of these requests.
@@ -70,17 +72,17 @@ mod wire;
 pub use client::{Client, ClientBuilder, Codec, Map, Session, Watch};
 pub use error::{DefaultsTo, Error, ErrorKind, Reason, Result, Work};
 #[cfg(all(feature = "node", unix))]
-pub use node::{Backup, GroupEvents, Node, NodeBuilder, NodeOptions};
+pub use node::{Autopilot, Backup, GroupEvents, Node, NodeBuilder, NodeOptions, Replica};
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub use raft::peek::Peek;
 #[cfg(all(feature = "node", unix))]
 pub use types::Restored;
 pub use types::{
-    Alarm, BackupInfo, Changes, Comparand, Compare, Consistency, Event, FencingToken, GroupEvent,
-    Health, KeyRange, KeyValue, LeaderLoss, LeaseId, LeaseStatus, Member, MemberProfile, NodeId,
-    Op, OpResult, Page, Problem, RecentEvent, Revision, Role, SessionOwner, SortBy, Status,
-    TxnOutcome, limits,
+    Alarm, AutopilotStatus, BackupInfo, Changes, Comparand, Compare, Consistency, Event,
+    FencingToken, GroupEvent, Health, KeyRange, KeyValue, LeaderLoss, LeaseId, LeaseStatus, Member,
+    MemberProfile, NodeId, Op, OpResult, Page, Problem, RecentEvent, Revision, Role, SessionOwner,
+    SortBy, Status, TxnOutcome, limits,
 };
 #[cfg(feature = "tls")]
 pub use wire::Tls;

@@ -17,6 +17,7 @@
 //! | `health`, `group_events` | the health and the alarms of a member, and changes of the leader and of the members |
 //! | `backup` | the content of a backup, and the result of restoring one |
 
+mod autopilot;
 mod backup;
 mod compare;
 mod events;
@@ -30,6 +31,7 @@ mod range;
 mod reads;
 mod status;
 
+pub use autopilot::AutopilotStatus;
 pub use backup::BackupInfo;
 #[cfg(feature = "node")]
 pub use backup::Restored;

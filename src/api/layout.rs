@@ -196,6 +196,9 @@ impl Request {
             Self::Backup { .. } => 17,
             Self::Introduce(_) => 18,
             Self::GroupName => 19,
+            Self::Locate(_) => 20,
+            Self::Autopilot { .. } => 21,
+            Self::Refound => 22,
         }
     }
 
@@ -238,7 +241,8 @@ impl Request {
                 keys.write(out);
                 forwarded.write(out);
             }
-            Self::ReadIndex | Self::Status | Self::Events | Self::GroupName => {}
+            Self::ReadIndex | Self::Status | Self::Events | Self::GroupName | Self::Refound => {}
+            Self::Locate(locate) => locate.write(out),
             Self::MoveLeader { to, forwarded } => (*to, *forwarded).write(out),
             Self::Backup { transfer, offset } => (*transfer, *offset).write(out),
             Self::Introduce(profile) => profile.write(out),
@@ -247,7 +251,7 @@ impl Request {
                 join.write(out);
                 forwarded.write(out);
             }
-            Self::Members { forwarded } => forwarded.write(out),
+            Self::Members { forwarded } | Self::Autopilot { forwarded } => forwarded.write(out),
             Self::ChangeMembers { change, forwarded } => {
                 change.write(out);
                 forwarded.write(out);
@@ -299,6 +303,9 @@ impl Request {
             17 => Self::Backup { transfer: u64::read(input)?, offset: u64::read(input)? },
             18 => Self::Introduce(Layout::read(input)?),
             19 => Self::GroupName,
+            20 => Self::Locate(Layout::read(input)?),
+            21 => Self::Autopilot { forwarded: bool::read(input)? },
+            22 => Self::Refound,
             _ => return Err(Malformed),
         };
         if input.remaining() == 0 { Ok(request) } else { Err(Malformed) }
@@ -311,7 +318,8 @@ layout!(enum Response {
     9 => Join { node, bootstrap }, 10 => Members(members), 11 => ChangeMembers,
     12 => Queries(outcomes), 13 => EndSessions, 14 => RenewSessions { renewed, term },
     15 => StaleWatch(response), 16 => MoveLeader, 17 => Events(events), 18 => BackupChunk(chunk),
-    19 => BackupEnd(info), 20 => Profiles(profiles), 21 => GroupName(name),
+    19 => BackupEnd(info), 20 => Profiles(profiles), 21 => GroupName(name), 22 => Located(located),
+    23 => Autopilot(status), 24 => Refound,
 });
 
 /// An error is encoded as the flag `may_have_applied`, followed by the reason.

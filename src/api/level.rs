@@ -18,14 +18,14 @@
 //! |---|---|---|
 //! | 1 | 0.1.0 | |
 //! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, the second part of the status, `RenewSessions`, `EndSessions`, `LAST_LEADER`, `MoveLeader`, `Events`, `Backup`, `StaleWatch`, `Introduce`, values above 1 MiB |
-//! | 3 | 0.1.2 | `GroupName` |
+//! | 3 | 0.1.2 | `GroupName`, `Locate`, `Autopilot`, `Refound`, and the alarms, problems and events of replicas |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
 //! - Members and clients receive only formats that they support. A format of a new level appears in the log only after
 //!   the `RaiseLevel` entry for that level. It is sent over a connection only if both sides have agreed on that level
-//!   in the handshake. The exception is an operator's request such as `Events` or `GroupName`, which an older member
-//!   refuses as unknown.
+//!   in the handshake. The exceptions are `Locate` and an operator's requests, such as `Events` or `GroupName`, which an
+//!   older member refuses as unknown.
 
 use crate::codec::layout::{Input, Layout, Malformed};
 use crate::types::limits;

@@ -15,9 +15,9 @@
 //! A remote client runs in no member's process. Its session leases encode the member id 0, which no member has. So a
 //! newly elected leader can tell from the id alone that a lease is the session of a remote client.
 //!
-//! A plain lease is unlikely to be mistaken for a session lease. If the group chooses the id, it counts up from 1, far
-//! below the session ids, which begin at 2^62. If an application chooses a random id, that id falls into the ranges of a
-//! given member with a probability of 1 in 2^32.
+//! A plain lease is unlikely to be mistaken for a session lease. A client chooses ids between 2^52 and 2^53. For an
+//! older client the group counts up from 1. Both are far below the session ids, which begin at 2^62. If an application
+//! chooses a random id, that id falls into the ranges of a given member with a probability of 1 in 2^32.
 //!
 //! No process uses a lease id twice, because a late request of an old session could otherwise affect a new session. A
 //! restarted member reuses an id of its earlier process with a probability of 1 in 2^31 for each session.

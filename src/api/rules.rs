@@ -40,6 +40,7 @@ pub(crate) fn check(request: &Request) -> Result<(), Reason> {
         Request::EndSessions { connections, .. } => check_batch(connections.len()),
         Request::Leases { only, .. } => check_batch(only.as_ref().map_or(0, Vec::len)),
         Request::Join { join, .. } => check_join(join),
+        Request::Locate(locate) => locate.check(),
         Request::Introduce(profile) => {
             profile.check().map_err(|detail| Reason::BadOption { detail })
         }
@@ -47,6 +48,8 @@ pub(crate) fn check(request: &Request) -> Result<(), Reason> {
         | Request::Status
         | Request::Events
         | Request::GroupName
+        | Request::Autopilot { .. }
+        | Request::Refound
         | Request::Backup { .. }
         | Request::MoveLeader { .. }
         | Request::Bootstrap(_)

@@ -5,18 +5,18 @@
 use super::level::{Level, write_last_level};
 use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::types::{
-    Alarm, BackupInfo, GroupEvent, Health, LeaderLoss, MemberProfile, Problem, RecentEvent, Role,
-    Status,
+    Alarm, AutopilotStatus, BackupInfo, GroupEvent, Health, LeaderLoss, MemberProfile, Problem,
+    RecentEvent, Role, Status,
 };
 
 layout!(enum Role { 1 => Leader, 2 => Follower, 3 => Candidate, 4 => Learner });
 layout!(enum Alarm {
     1 => NoSpace, 2 => QuotaNearlyUsed { percent }, 3 => QuotasDiffer, 4 => DiskNearlyFull, 5 => SlowDisk,
-    6 => StatesDiffer, 7 => Diverged { member }, 8 => Unreachable { member },
+    6 => StatesDiffer, 7 => Diverged { member }, 8 => Unreachable { member }, 9 => TwoGroups, 10 => OptionsDiffer,
 });
 layout!(enum Problem {
     1 => Failed { cause }, 2 => Blocked { lasted }, 3 => NoLeader, 4 => DiskStalled { lasted },
-    5 => ReceivingSnapshot, 6 => Behind { entries },
+    5 => ReceivingSnapshot, 6 => Behind { entries }, 7 => MajorityLost { copies },
 });
 layout!(struct Health { is_alive, is_ready, has_leader, behind, problems });
 layout!(enum LeaderLoss {
@@ -25,11 +25,39 @@ layout!(enum LeaderLoss {
 layout!(enum GroupEvent {
     1 => LeaderFound { leader, term }, 2 => LeaderLost { leader, cause }, 3 => MemberJoined { member, address },
     4 => MemberPromoted { member }, 5 => MemberRemoved { member }, 6 => AlarmRaised { alarm },
-    7 => AlarmCleared { alarm }, 8 => Failed { cause }, 9 => Missed { events },
+    7 => AlarmCleared { alarm }, 8 => Failed { cause }, 9 => Missed { events }, 10 => MemberDemoted { member },
+    11 => MemberMoved { member, address }, 12 => Decided { decision }, 13 => Refounded { group },
 });
 layout!(struct MemberProfile { id, name, client_addresses });
+layout!(struct AutopilotStatus { voters_wanted, learners_wanted, clients, zones, leaving, summary });
 layout!(struct RecentEvent { number, age, event });
 layout!(struct BackupInfo { group_name, group, revision, compact_revision, keys, leases, bytes, state_hash });
+
+/// Removes the alarms and problems that level 3 has added. Version 0.1.1 could not decode the status otherwise.
+pub(super) fn status_at_level_2(status: &mut Status) {
+    status.alarms.retain(is_alarm_of_level_2);
+    if let Some(health) = &mut status.health {
+        health.problems.retain(|problem| !matches!(problem, Problem::MajorityLost { .. }));
+    }
+}
+
+/// Whether version 0.1.1 can decode the event.
+pub(super) fn is_event_of_level_2(recent: &RecentEvent) -> bool {
+    match &recent.event {
+        GroupEvent::AlarmRaised { alarm } | GroupEvent::AlarmCleared { alarm } => {
+            is_alarm_of_level_2(alarm)
+        }
+        GroupEvent::MemberDemoted { .. }
+        | GroupEvent::MemberMoved { .. }
+        | GroupEvent::Decided { .. }
+        | GroupEvent::Refounded { .. } => false,
+        _ => true,
+    }
+}
+
+fn is_alarm_of_level_2(alarm: &Alarm) -> bool {
+    !matches!(alarm, Alarm::TwoGroups | Alarm::OptionsDiffer)
+}
 
 /// Version 0.1.0 knows only the fields up to `states_differ_at`. So the encoding ends there if the status has no
 /// `health` and its `format_level` is 1.

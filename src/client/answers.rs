@@ -34,6 +34,9 @@ pub(crate) fn unexpected(response: &Response) -> Error {
         Response::Events(_) => "answer: unexpected list of events",
         Response::BackupChunk(_) | Response::BackupEnd(_) => "answer: unexpected part of a backup",
         Response::GroupName(_) => "answer: unexpected name of the group",
+        Response::Located(_) => "answer: unexpected presence of a node",
+        Response::Autopilot(_) => "answer: unexpected status of the autopilot",
+        Response::Refound => "answer: unexpected confirmation of a refounding",
         Response::Profiles(_) => "answer: unexpected profiles of members",
         Response::EndSessions => "answer: unexpected confirmation of the end of sessions",
     })

@@ -8,9 +8,12 @@ use super::Client;
 use super::answers::{malformed, unexpected};
 use super::sender::request;
 use crate::api::{Applied, Command, Request, Response};
-use crate::error::Result;
+use crate::error::{Reason, Result};
 use crate::types::{LeaseId, LeaseStatus};
 use std::time::Duration;
+
+/// How many ids of its own choice a grant tries, if other leases have them.
+const IDS_TRIED: usize = 8;
 
 impl Client {
     /// Grants a lease with the time to live `ttl`. Each keep-alive restarts the countdown.
@@ -169,14 +172,31 @@ pub struct LeaseGranted {
 }
 
 impl LeaseGrant<'_> {
-    /// Sets the id of the lease. If no id is set, or the id is 0, the group chooses an unused id.
+    /// Sets the id of the lease. If no id is set, or the id is 0, the client chooses an unused id below
+    /// 2^53. The client begins at a random id, so a new group does not repeat the ids of an earlier group.
     pub fn id(mut self, id: LeaseId) -> Self {
         self.id = Some(id);
         self
     }
 
     async fn send(self) -> Result<LeaseGranted> {
-        let command = Command::Grant { id: self.id, ttl: self.ttl };
+        if let Some(id) = self.id.filter(|id| id.get() != 0) {
+            return self.grant(id).await;
+        }
+        // Each group counts its own ids from 1. After the loss of a group, a process could then renew the lease of
+        // another process in the new group.
+        let next = || self.client.sender().runtime().next_plain_lease();
+        for _ in 1..IDS_TRIED {
+            match self.grant(next()).await {
+                Err(error) if matches!(error.reason(), Reason::LeaseExists { .. }) => {}
+                granted => return granted,
+            }
+        }
+        self.grant(next()).await
+    }
+
+    async fn grant(&self, id: LeaseId) -> Result<LeaseGranted> {
+        let command = Command::Grant { id: Some(id), ttl: self.ttl };
         match self.client.sender().propose(command, self.timeout).await? {
             Applied::Granted { id, ttl, .. } => Ok(LeaseGranted { id, ttl }),
             _ => Err(malformed("outcome of a grant").unknown_outcome()),

@@ -80,6 +80,8 @@ pub use session::keys::KeySuffix;
 pub use value::Codec;
 pub use watch::{Watch, WatchBuilder};
 pub use writes::{Compact, Delete, DeleteIf, DeletePrev, Put, PutIf, PutPrev, Txn};
+#[cfg(feature = "node")]
+pub(crate) use {remote::connect_router, router::Lookup};
 
 use crate::error::Result;
 use futures::{FutureExt, select_biased};
@@ -159,6 +161,11 @@ impl Client {
         let writes = SharedWrites::batching(service.clone(), &runtime, true);
         let sender = RequestSender::new(service, runtime, timeout, writes).remote();
         Self::on(sender.explaining(router.as_ref().map(Router::diagnosis)), router)
+    }
+
+    /// Creates the client of a replica. `service` may change between a member in this process and remote members.
+    pub(crate) fn of_replica(service: Service, runtime: RuntimeHandle, timeout: Duration) -> Self {
+        Self::remote(service, None, runtime, timeout)
     }
 
     fn on(sender: RequestSender, router: Option<Router>) -> Self {

@@ -1,4 +1,5 @@
-//! Operator requests: read the group's name, list a member's events, transfer the leadership, and take a backup.
+//! Operator requests: read the group's name, list a member's events, transfer the leadership, take a backup, and
+//! inspect or refound a group of replicas.
 
 use super::Client;
 use super::answers::{malformed, unexpected};
@@ -6,7 +7,7 @@ use super::backoff::random;
 use super::sender::request;
 use crate::api::{Request, Response};
 use crate::error::{Error, Reason, Result};
-use crate::types::{BackupInfo, NodeId, RecentEvent};
+use crate::types::{AutopilotStatus, BackupInfo, NodeId, RecentEvent};
 use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
@@ -29,6 +30,54 @@ impl Client {
     pub async fn group_name(&self) -> Result<String> {
         match self.sender().call_with_retry(Request::GroupName, None).await? {
             Response::GroupName(name) => Ok(name),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Returns how a group of replicas manages itself, as its leader reports it. Returns `None` if the leader is not a
+    /// replica.
+    ///
+    /// # Errors
+    ///
+    /// - A retryable error if the group has no leader.
+    /// - [`Reason::Malformed`] if the member that answers runs a version that does not know this request.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// if let Some(status) = client.autopilot_status().await? {
+    ///     println!("{}", status.summary);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn autopilot_status(&self) -> Result<Option<AutopilotStatus>> {
+        match self.sender().call_with_retry(Request::Autopilot { forwarded: false }, None).await? {
+            Response::Autopilot(status) => Ok(status.map(|status| *status)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Tells a group of replicas that has lost its majority to begin again. Returns once the replica that receives the
+    /// request has accepted it. Within seconds, the replica with the newest log founds a new group with a new id.
+    ///
+    /// **The latest writes can be lost.** If the missing voters are only cut off, the old group runs beside the new
+    /// one. Remote clients, including this one, must connect again.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::BadMembers`] if the member that answers is not a replica, or does not report a lost majority.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the group may still be founded again.
+    ///
+    /// ```no_run
+    /// # async fn f() -> quorate::Result<()> {
+    /// quorate::Client::connect(["127.0.0.1:7401"]).await?.refound().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn refound(&self) -> Result<()> {
+        match self.sender().call_with_retry(Request::Refound, None).await? {
+            Response::Refound => Ok(()),
             other => Err(unexpected(&other)),
         }
     }

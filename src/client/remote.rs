@@ -6,7 +6,7 @@
 use super::Client;
 use super::answers::{malformed, unexpected};
 use super::backoff::Backoff;
-use super::router::{Router, describe_failures};
+use super::router::{Lookup, Router, describe_failures};
 use super::runtime::RuntimeHandle;
 use super::sender::{Service, TIMEOUT_DEFAULT};
 use crate::api::{Call, Request, Response, address};
@@ -225,6 +225,18 @@ impl ClientBuilder {
     ///
     /// Dropping the future closes all connections.
     pub async fn connect(self) -> Result<Client> {
+        let timeout = self.timeout;
+        let (router, group, renewals) = self.router(true).await?;
+        let runtime = RuntimeHandle::of_remote_client(Handle::current(), group, renewals);
+        Ok(Client::remote(router.clone().into_service(), Some(router), runtime, timeout))
+    }
+
+    /// Connects, and returns the router with the id of its group. With `keeps_endpoints`, the router never forgets the
+    /// endpoints of this builder.
+    async fn router(
+        self,
+        keeps_endpoints: bool,
+    ) -> Result<(Router, u128, Option<RenewalConnections>)> {
         let Self { endpoints, group, timeout, security, detects_exits, uses_members } = self;
         security.check()?;
         let runtime = Handle::try_current().map_err(|error| {
@@ -259,18 +271,10 @@ impl ClientBuilder {
                     drop(asked);
                     let first = (address, stub);
                     let connections = (security.clone(), renewals.clone());
-                    let router = Router::new(
-                        &runtime,
-                        connections,
-                        (endpoints, uses_members),
-                        first,
-                        &status,
-                    );
-                    let runtime = RuntimeHandle::of_remote_client(runtime, status.group, renewals);
-                    let shared = router.clone();
-                    let service =
-                        Service::new(tower::service_fn(move |call| shared.clone().send(call)));
-                    return Ok(Client::remote(service, Some(router), runtime, timeout));
+                    let configured = if keeps_endpoints { endpoints } else { Vec::new() };
+                    let endpoints = (configured, uses_members);
+                    let router = Router::new(&runtime, connections, endpoints, first, &status);
+                    return Ok((router, status.group, renewals));
                 }
                 Err(error) if error.is_retryable() => tried.push((address, error)),
                 Err(error) => is_final = Some(error),
@@ -287,6 +291,27 @@ impl ClientBuilder {
             }
         })
     }
+}
+
+/// Connects a replica to the members of `group`. The router forgets `endpoints` once they are not members, because the
+/// addresses of replicas pass to other processes. If no member answers, the router asks `lookup` for addresses.
+pub(crate) async fn connect_router(
+    endpoints: Vec<String>,
+    group: u128,
+    security: Security,
+    timeout: Duration,
+    lookup: Lookup,
+) -> Result<Service> {
+    let builder = ClientBuilder {
+        endpoints,
+        group,
+        timeout,
+        security,
+        detects_exits: false,
+        uses_members: true,
+    };
+    let (router, ..) = builder.router(false).await?;
+    Ok(router.with_lookup(lookup).into_service())
 }
 
 /// Parses the endpoints, and removes duplicates. Fails if an endpoint is not a valid address, or has port 0.

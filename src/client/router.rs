@@ -15,6 +15,8 @@
 //! a background task regularly checks whether the current endpoint *has a quorum*: whether it can serve a linearizable
 //! read. If it cannot, and another endpoint can, the client switches. If no endpoint can, switching would not help.
 //!
+//! If the current endpoint is gone, another task at once looks for a member that answers ([`search`]).
+//!
 //! Invariants
 //! - The router sends each request once, to one endpoint. Its caller, the `RequestSender`, decides whether to retry.
 //! - The client leaves an endpoint that hangs or is cut off, even if the application drops each request before it times
@@ -28,12 +30,15 @@
 mod direct_writes;
 mod endpoints;
 mod failures;
+mod search;
 
 pub(super) use self::failures::describe_failures;
+pub(crate) use self::search::Lookup;
 
 use self::direct_writes::{DirectWrites, Route};
 use self::endpoints::{Endpoints, KnownEndpoint, Leaderless};
 use self::failures::{is_endpoint_failure, may_need_more_time};
+use self::search::Search;
 use super::backoff::{jitter, random};
 use super::outage::{Diagnosis, unreached};
 use crate::api::{Call, Query, Request, Response};
@@ -89,7 +94,8 @@ struct Inner {
     watch_endpoint: watch::Sender<String>,
     failed: Arc<Notify>,
     direct_writes: Arc<DirectWrites>,
-    /// The tasks that run [`refresh`], [`find_routes`] and [`notice_proxy`].
+    search: Arc<Search>,
+    /// The tasks that run [`refresh`], [`search::run`], [`find_routes`] and [`notice_proxy`].
     task: Mutex<JoinSet<()>>,
 }
 
@@ -123,6 +129,7 @@ impl Router {
             watch_endpoint,
             failed: Arc::default(),
             direct_writes: Arc::default(),
+            search: Arc::default(),
             task: Mutex::default(),
         }));
         router.0.update_members(status, true);
@@ -132,11 +139,14 @@ impl Router {
         }
         let refresh = refresh(Arc::downgrade(&router.0), Arc::clone(&router.0.failed));
         router.0.task.lock().ignore_poison().spawn_on(refresh, runtime);
+        let search = search::run(Arc::downgrade(&router.0), Arc::clone(&router.0.search));
+        router.0.task.lock().ignore_poison().spawn_on(search, runtime);
         if uses_members {
             let routes = find_routes(Arc::downgrade(&router.0), router.0.direct_writes.clone());
             router.0.task.lock().ignore_poison().spawn_on(routes, runtime);
         }
         if uses_members
+            && !router.0.configured.is_empty()
             && !router.0.configured.iter().any(|address| router.0.is_advertised(address))
         {
             router.0.endpoints().is_behind_proxy = true;
@@ -144,6 +154,16 @@ impl Router {
             router.0.task.lock().ignore_poison().spawn_on(notice, runtime);
         }
         router
+    }
+
+    /// Adds a source of addresses for the search after an endpoint is gone.
+    pub(super) fn with_lookup(self, lookup: Lookup) -> Self {
+        self.0.search.lookup.get_or_init(|| lookup);
+        self
+    }
+
+    pub(super) fn into_service(self) -> Service {
+        Service::new(tower::service_fn(move |call| self.clone().send(call)))
     }
 
     pub(super) fn diagnosis(&self) -> Diagnosis {
@@ -164,8 +184,7 @@ impl Router {
     pub(super) async fn send(self, call: Call) -> Result<Response, Error> {
         // A lease renewal can have a short timeout, but an unanswered renewal still counts as a failure of the
         // endpoint: if the client stayed with an endpoint that hangs, it would lose its sessions.
-        let is_renewal =
-            matches!(call.request, Request::KeepAlive { .. } | Request::RenewSessions(_));
+        let is_renewal = is_renewal(&call.request);
         let is_long = call.timeout >= FAIR_TIMEOUT || is_renewal;
         let is_watch = matches!(call.request, Request::Watch(_));
         let (address, answer) = match self.0.route_for(&call) {
@@ -177,11 +196,15 @@ impl Router {
             }
             None if is_watch => self.watch_changes(call).await.ok_or(Reason::ConnectionLost)?,
             None => {
+                let search = self.0.search.pending();
                 let (address, stub) = self.0.current();
                 let mut dropped = DroppedCall(Some(Arc::clone(&self.0.failed)));
-                let answer = match is_renewal {
-                    true => Box::pin(self.renew(&address, &stub, call)).await,
-                    false => stub.call(call).await,
+                let answer = match search {
+                    Some(found) => {
+                        Box::pin(self.call_during_search(&address, &stub, call, found)).await
+                    }
+                    None if is_renewal => Box::pin(self.renew(&address, &stub, call)).await,
+                    None => stub.call(call).await,
                 };
                 dropped.0 = None;
                 (address, answer)
@@ -224,6 +247,35 @@ impl Router {
         }
     }
 
+    /// Sends a call to an endpoint that may be silent. Cancels the call if the search finds another endpoint.
+    async fn call_during_search(
+        &self,
+        address: &str,
+        stub: &RpcClient,
+        call: Call,
+        mut found: watch::Receiver<String>,
+    ) -> Result<Response, Error> {
+        let has_effect = call.request.is_write()
+            || matches!(call.request, Request::MoveLeader { .. } | Request::Refound);
+        let mut answer = pin!(
+            async {
+                match is_renewal(&call.request) {
+                    true => self.renew(address, stub, call).await,
+                    false => stub.call(call).await,
+                }
+            }
+            .fuse()
+        );
+        select_biased! {
+            answer = answer => return answer,
+            _ = found.changed().fuse() => {}
+        }
+        if *found.borrow() == address {
+            return answer.await;
+        }
+        Err(Error::new(Reason::ConnectionLost).unknown_outcome_if(has_effect))
+    }
+
     /// Sends a lease renewal. If half of its timeout passes without an answer, marks the endpoint as failed, so that
     /// the next renewal goes to another member. Then keeps waiting for the answer.
     async fn renew(&self, address: &str, stub: &RpcClient, call: Call) -> Result<Response, Error> {
@@ -260,6 +312,10 @@ impl Router {
             }
         }
     }
+}
+
+fn is_renewal(request: &Request) -> bool {
+    matches!(request, Request::KeepAlive { .. } | Request::RenewSessions(_))
 }
 
 /// How long the router waits for the answer to a lease renewal with this `timeout` before it switches endpoints.
@@ -314,6 +370,9 @@ impl Inner {
         let Endpoints { all, current, is_behind_proxy, .. } = &mut *endpoints;
         let Some(at) = all.iter().position(|it| it.address == address) else { return };
         all[at].failed = Some((now, error.clone()));
+        if at == *current {
+            self.search.start_if_gone(error.reason());
+        }
         // When an endpoint fails, many requests fail at the same time. Only the first of them finds the endpoint still
         // current, so the router switches once.
         if at == *current && all.len() > 1 {

@@ -43,16 +43,20 @@ use crate::wire::RenewalConnections;
 use std::fmt;
 use std::future::{Future, pending, poll_fn};
 use std::mem::ManuallyDrop;
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, RwLock, RwLockReadGuard};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
+
+/// The range of the first id that a client chooses for a plain lease. It lies above the ids that a group counts from 1,
+/// and below those of sessions. The ids stay below 2^53, so that they are exact as numbers in JSON.
+const FIRST_PLAIN_LEASE: Range<u64> = 1 << 52..(1 << 53) - (1 << 40);
 
 /// A tokio runtime handle that also tracks whether the runtime has ended. Clones share that state.
 #[derive(Clone, Debug)]
@@ -75,8 +79,12 @@ pub(crate) struct RuntimeHandle {
 /// The state that the sessions of all clients with the same `RuntimeHandle` share.
 #[derive(Debug, Default)]
 struct SharedSessions {
-    /// Generates the lease ids by which the group recognizes sessions. `None` only in tests without a group.
+    /// Generates the lease ids by which the group recognizes sessions. `None` in a replica, and in tests without a group.
     leases: Option<ProcessLeases>,
+    /// Replaces `leases` in a replica, whose group can change. Holds the id of the current group too.
+    replica_leases: Mutex<Option<(u128, ProcessLeases)>>,
+    /// The id of the next lease that is granted without an id and is not a session.
+    plain_lease: OnceLock<AtomicU64>,
     /// The connections that carry lease renewals. Set only for a remote client with the option `detect_exits` on.
     renewals: Option<RenewalConnections>,
     /// How many sessions are alive.
@@ -188,6 +196,21 @@ impl RuntimeHandle {
         Self::with_leases(tokio, Some(leases), renewals)
     }
 
+    /// Creates the handle for the client of a replica. Call [`set_group`](Self::set_group) before a session is opened.
+    pub(crate) fn of_replica(tokio: Handle) -> Self {
+        Self::with_leases(tokio, None, None)
+    }
+
+    /// Makes the later sessions of a replica those of a remote client of `group`. The sessions then do not depend on
+    /// the role of the replica.
+    pub(crate) fn set_group(&self, group: u128) {
+        let mut leases = self.sessions.replica_leases.lock().ignore_poison();
+        if leases.as_ref().is_none_or(|(before, _)| *before != group) {
+            let range = MemberLeases::of_remote_clients(group);
+            *leases = Some((group, ProcessLeases::new(range, false, random())));
+        }
+    }
+
     fn with_leases(
         tokio: Handle,
         leases: Option<ProcessLeases>,
@@ -220,7 +243,17 @@ impl RuntimeHandle {
 
     /// The id for the lease of a new session, or `None` if the group chooses the id.
     pub(super) fn next_lease(&self) -> Option<LeaseId> {
-        self.sessions.leases.as_ref().map(ProcessLeases::next)
+        self.sessions.leases.as_ref().map(ProcessLeases::next).or_else(|| {
+            let leases = self.sessions.replica_leases.lock().ignore_poison();
+            leases.as_ref().map(|(_, leases)| leases.next())
+        })
+    }
+
+    /// The id for a new lease that is not a session.
+    pub(super) fn next_plain_lease(&self) -> LeaseId {
+        let Range { start, end } = FIRST_PLAIN_LEASE;
+        let first = || AtomicU64::new(start + random() % (end - start));
+        self.sessions.plain_lease.get_or_init(first).fetch_add(1, Ordering::Relaxed).into()
     }
 
     /// Whether a lease belongs to a session that this member opened before its process was restarted.

@@ -464,3 +464,14 @@ async fn a_retry_budget_limits_the_retries_of_writes_during_an_outage() {
     // Without a budget each write would be sent about a dozen times in five seconds.
     assert!((400..2000).contains(&tries), "{tries}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_group_does_not_repeat_the_lease_ids_of_an_earlier_group() {
+    let mut ids = std::collections::BTreeSet::new();
+    for client in [Fake::new().client(), Fake::new().client()] {
+        let grant = || client.lease_grant(Duration::from_secs(30));
+        for lease in [grant().await.unwrap(), grant().id(0.into()).await.unwrap()] {
+            assert!((1 << 52..1 << 53).contains(&lease.id.get()) && ids.insert(lease.id));
+        }
+    }
+}

@@ -128,6 +128,13 @@ impl Generations {
         Ok(current.filter(|state| state.join("data.mdb").exists()))
     }
 
+    /// The names in a data folder that belong to its member, or to an interrupted restore. Changes nothing.
+    pub(crate) fn files_of_member(folder: &Path) -> Result<Vec<String>, Fault> {
+        let mut names = names(folder)?;
+        names.retain(|name| is_of_member(name) || name == MARK);
+        Ok(names)
+    }
+
     /// Refuses a folder in which the restore of a backup was interrupted.
     pub(crate) fn check_restored(folder: &Path) -> Result<(), Fault> {
         let path = folder.join(MARK);

@@ -53,6 +53,7 @@ mod backup;
 mod compact;
 mod dedup;
 mod events;
+mod first_revision;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../testing/fuzz/mvcc/mod.rs"]
 pub(crate) mod fuzz;
@@ -79,6 +80,7 @@ pub(crate) use apply::{
 };
 pub(crate) use backup::{BackupOrigin, BackupReader, BackupVerifier};
 pub(crate) use events::Events;
+pub(crate) use first_revision::{hash_at_first_revision, set_first_revision};
 pub(crate) use generation::{Generations, RestoreFolder};
 pub(crate) use hash::HASH_FORMAT;
 pub(crate) use memtable::RecentFlushes;

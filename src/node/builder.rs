@@ -7,7 +7,9 @@ use crate::api::address;
 use crate::api::level::Level;
 use crate::error::{Error, Reason, Result};
 use crate::fault::{Bug, bug};
+use crate::raft::autopilot::roster::Roster;
 use crate::raft::bootstrap::Founders;
+use crate::raft::bootstrap::identity::BootstrapRecord;
 use crate::raft::config::{History, Quota, Retention, Timing};
 use crate::raft::levels::group_level::LevelOption;
 use crate::raft::replication::network::SNAPSHOT_RATE;
@@ -15,6 +17,7 @@ use crate::types::MemberProfile;
 use crate::wire::Security;
 use futures::future::BoxFuture;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The default of [`NodeBuilder::patience`].
@@ -23,16 +26,36 @@ const PATIENCE: Duration = Duration::from_secs(300);
 /// The default of [`NodeBuilder::slow_request`].
 const SLOW_REQUEST: Duration = Duration::from_millis(300);
 
-/// The three ways to start a node.
+/// The ways to start a node.
 pub(super) enum Start {
     Solo,
     Form(Founders),
     Join { seeds: Vec<String>, own: String },
+    Replica(ReplicaStart),
+}
+
+/// How a replica starts its member.
+pub(super) struct ReplicaStart {
+    pub(super) roster: Arc<Roster>,
+    /// The listed addresses of all replicas.
+    pub(super) seeds: Vec<String>,
+    pub(super) entrance: Entrance,
+}
+
+/// How the member of a replica gets its identity.
+pub(super) enum Entrance {
+    /// From the data folder, if that holds a member.
+    Resume,
+    /// As one of the founders in this record.
+    Found(BootstrapRecord),
+    /// From the leader at this address.
+    Join(String),
 }
 
 /// The options of a node, made by [`Node::builder`].
 ///
-/// The node starts with [`solo`](Self::solo), [`form`](Self::form) or [`join`](Self::join).
+/// The node starts with [`solo`](Self::solo), [`form`](Self::form) or [`join`](Self::join). Identical replicas start
+/// with [`autopilot`](Self::autopilot).
 ///
 /// ```
 /// # #[tokio::main]
@@ -71,6 +94,7 @@ pub struct NodeBuilder {
     pub(super) patience: Duration,
     pub(super) level: LevelOption,
     pub(super) detects_exits: bool,
+    pub(super) starts_at_clock: bool,
     pub(super) slow_request: Duration,
     pub(super) profile: MemberProfile,
 }
@@ -107,6 +131,7 @@ impl NodeBuilder {
             patience: PATIENCE,
             level: LevelOption::default(),
             detects_exits: bug(Bug::ExitsDetectedByDefault),
+            starts_at_clock: false,
             slow_request: SLOW_REQUEST,
             profile: MemberProfile::empty(),
         }
@@ -330,6 +355,20 @@ impl NodeBuilder {
         self
     }
 
+    /// Lets a new, empty group begin its revisions at the wall clock, in microseconds since 1970, and not at 1. Its
+    /// fencing tokens then exceed those of an earlier group whose data was lost, unless the clock is behind by about the
+    /// age of that group. Set this on all founders. It changes nothing for an existing or restored group.
+    /// [Replicas](Self::autopilot) always begin so.
+    ///
+    /// ```
+    /// let builder = quorate::Node::builder("data").revisions_from_clock();
+    /// # let _ = builder;
+    /// ```
+    pub fn revisions_from_clock(mut self) -> Self {
+        self.starts_at_clock = true;
+        self
+    }
+
     /// Sets a human-readable name for this member: see [`MemberProfile`]. The name may change at each start, and is
     /// limited to 300 bytes.
     pub fn display_name(mut self, name: impl Into<String>) -> Self {
@@ -388,7 +427,7 @@ impl NodeBuilder {
     /// Starts a group with a single member, for tests, development and services on one host.
     ///
     /// Its writes are as durable as those of a larger group, but it is not available while its host is down. It needs
-    /// [`listen`](Self::listen) only for remote clients.
+    /// [`listen`](Self::listen) only for remote clients, and for other nodes that [`join`](Self::join) it.
     ///
     /// # Errors
     ///
@@ -414,8 +453,9 @@ impl NodeBuilder {
 
     /// Founds a group together with other nodes, or starts a member of that group again.
     ///
-    /// Pass the same addresses, including this node's own, on every founder and at every start. The first start waits
-    /// until all founders are running. Later starts do not wait, and the group works as soon as a majority is running.
+    /// Pass the same addresses, including this node's own, on every founder. The first start waits until all founders
+    /// are running. Later starts do not wait, and the group works as soon as a majority is running. At a later start the
+    /// addresses may be new, also all at once: a member is known by its folder, and finds the others through the list.
     ///
     /// The addresses may also be in one string, separated by commas or spaces, as in an environment variable. Different
     /// spellings are recognized: `http://A:7401/` is `a:7401`, and `localhost` is 127.0.0.1.
@@ -428,8 +468,10 @@ impl NodeBuilder {
     /// # Errors
     ///
     /// - [`Reason::BadAddress`] if one of the addresses is not `host:port`, or other nodes cannot connect to it.
-    /// - [`Reason::BadMembers`] if an address is in the list twice, or that of this node is missing.
-    /// - [`Reason::FoundersDiffer`] if another founder has another list, or the group was founded with another one.
+    /// - [`Reason::BadMembers`] if an address is in the list twice, or that of this node is missing. Also if the
+    ///   folder is a copy of the folder of a running member.
+    /// - [`Reason::FoundersDiffer`] if another founder has another list, or the group exists and this node is
+    ///   not a member of it.
     ///   Also if not all founders have [restored](crate::Backup::restore) the same backup.
     /// - [`Reason::IncarnationRefused`] if the group exists, but this member founded it with a different data folder.
     ///   A member that has lost its data has also lost its votes, so it must not come back under the same id.
@@ -487,8 +529,8 @@ impl NodeBuilder {
     /// it with an empty folder in this way, and let it replace the old member.
     ///
     /// `seeds` are the addresses of members, written as for [`form`](Self::form). The address of this node may be among
-    /// them. A node whose folder already belongs to a member, founder or not, normally ignores the seeds. It uses them
-    /// in one case only: it needs a copy of the state for a repair, and all members that it knows have been replaced.
+    /// them. A node whose folder already belongs to a member, founder or not, may have a new address. It uses the seeds
+    /// only to find members that have moved, or that have replaced those that it knows.
     ///
     /// The node needs the same [`heartbeat`](Self::heartbeat) as the group. If the node has a
     /// [`group_name`](Self::group_name), the group must have that name. Before the leader accepts the node, the leader
@@ -501,8 +543,8 @@ impl NodeBuilder {
     /// - [`Reason::BadMembers`] if there is no seed, the folder holds a restored backup, a copy of the folder is in use
     ///   by another member, or another process answers at this node's address. The address of a member that is down may
     ///   be used again by its replacement.
-    /// - [`Reason::FoundersDiffer`] if the group has another name, or was started with [`solo`](Self::solo). Also if
-    ///   the folder belongs to a member with another address.
+    /// - [`Reason::FoundersDiffer`] if the group has another name, or was started with [`solo`](Self::solo) on an
+    ///   address that others cannot connect to.
     /// - [`Reason::TimingDiffers`] if the group has another heartbeat.
     /// - [`Reason::Unreachable`], with the addresses, if no seed accepts the node within [`patience`](Self::patience).
     /// - If the folder is in use, damaged or has another format, or the node cannot listen on its address.
@@ -551,7 +593,7 @@ impl NodeBuilder {
     }
 
     /// The address at which other members reach this node.
-    fn own_address(&self) -> Result<String> {
+    pub(super) fn own_address(&self) -> Result<String> {
         let own = self.advertise.as_ref().or(self.listen.as_ref());
         let own = address::parse_one(own.ok_or_else(|| self.needs_address())?)?;
         address::check_reachable(&own)?;

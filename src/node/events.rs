@@ -2,6 +2,7 @@
 
 use super::Node;
 use crate::poison::IgnorePoison;
+use crate::raft::observation::event_log::EventLog;
 use crate::types::{GroupEvent, Health, Problem};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
@@ -62,15 +63,7 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub fn events(&self) -> GroupEvents {
-        let subscribed =
-            self.check_process().ok().and_then(|()| self.shared().observation.events.subscribe());
-        let events = match subscribed {
-            Some((present, later)) => {
-                stream::iter(present).chain(stream::unfold(later, receive)).fuse().boxed()
-            }
-            None => stream::empty().boxed(),
-        };
-        GroupEvents(Mutex::new(events))
+        GroupEvents::of(self.check_process().ok().map(|()| &self.shared().observation.events))
     }
 }
 
@@ -101,6 +94,16 @@ async fn receive(mut later: Receiver<GroupEvent>) -> Option<(GroupEvent, Receive
 pub struct GroupEvents(Mutex<BoxStream<'static, GroupEvent>>);
 
 impl GroupEvents {
+    /// Subscribes to `log`. The stream is empty if there is none, or if it is closed.
+    pub(super) fn of(log: Option<&EventLog>) -> Self {
+        Self(Mutex::new(match log.and_then(EventLog::subscribe) {
+            Some((present, later)) => {
+                stream::iter(present).chain(stream::unfold(later, receive)).fuse().boxed()
+            }
+            None => stream::empty().boxed(),
+        }))
+    }
+
     /// Waits for the next event. Returns `None` after the node has ended.
     ///
     /// # Cancel safety

@@ -16,6 +16,7 @@
 //!
 //! Several nodes can run in one process, each with its own data folder.
 
+mod autopilot;
 mod backup;
 mod builder;
 mod events;
@@ -26,6 +27,7 @@ mod sessions;
 mod start;
 mod waiting;
 
+pub use autopilot::{Autopilot, Replica};
 pub use backup::Backup;
 pub use builder::NodeBuilder;
 pub use events::GroupEvents;
@@ -382,7 +384,9 @@ impl Drop for Node {
             let _leaked = ManuallyDrop::new((self.running.take(), self.runtime.own.take(), writes));
             return;
         }
-        self.end_sessions_blocking();
+        if self.running.is_some() {
+            sessions::end_sessions_blocking(&self.client_runtime, &self.runtime);
+        }
         self.client_runtime.end();
         drop(self.running.as_ref().map(|it| ReleaseState(Arc::clone(&it.member.context.state))));
     }

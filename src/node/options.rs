@@ -3,7 +3,7 @@
 //! ```text
 //! variables.rs: from_env ─┐                                            ┌─ builder(): a NodeBuilder
 //!                         ├─▶ values.rs ─▶ NodeOptions ─▶ check.rs ─▶ start.rs
-//! file.rs: serde ─────────┘                                            └─ start(): solo, form or join
+//! file.rs: serde ─────────┘                                            └─ start(), start_replica()
 //! ```
 //!
 //! The reader of environment variables and the reader of files set the fields through one table, in `fields.rs`, so a
@@ -25,7 +25,7 @@ mod values;
 mod variables;
 
 #[cfg(doc)]
-use super::{Node, NodeBuilder};
+use super::{Autopilot, Node, NodeBuilder};
 use crate::error::{Error, Reason};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -59,16 +59,34 @@ pub struct NodeOptions {
     pub data_dir: Option<PathBuf>,
     /// A folder of its own for the log: [`NodeBuilder::log_dir`].
     pub log_dir: Option<PathBuf>,
-    /// The address on which the node listens: [`NodeBuilder::listen`]. Required with `form` and `join`.
+    /// The address on which the node listens: [`NodeBuilder::listen`]. Required unless `solo` is set.
     pub listen: Option<String>,
     /// The address at which other members reach the node: [`NodeBuilder::advertise`].
     pub advertise: Option<String>,
-    /// Starts a group of one: [`NodeBuilder::solo`]. Exactly one of `solo`, `form` and `join` is required.
+    /// Starts a group of one: [`NodeBuilder::solo`]. Exactly one of `solo`, `form`, `join` and `peers` is required.
     pub solo: bool,
     /// The addresses of all founders: [`NodeBuilder::form`].
     pub form: Vec<String>,
     /// Addresses of members of an existing group: [`NodeBuilder::join`].
     pub join: Vec<String>,
+    /// The names of all replicas, each with a port: [`Autopilot::dns`]. Needs `expect`, `group_name` and `listen`.
+    pub peers: Vec<String>,
+    /// The number of replicas that it takes to found a group: [`Autopilot::dns`].
+    pub expect: Option<u64>,
+    /// The number of voters among the replicas: [`Autopilot::voters`].
+    pub voters: Option<u64>,
+    /// The maximum number of learners among the replicas: [`Autopilot::learners`].
+    pub learners: Option<u64>,
+    /// The zone of this replica: [`Autopilot::zone`].
+    pub zone: Option<String>,
+    /// Declares that the folder of this replica outlives its process: [`Autopilot::durable_folder`].
+    pub durable_folder: bool,
+    /// How long a replica that shuts down may take to leave: [`Autopilot::leave_within`].
+    pub leave_within: Option<Duration>,
+    /// How long after the loss of the majority the replicas found a new group: [`Autopilot::refound_after`].
+    pub refound_after: Option<Duration>,
+    /// Takes the first revision of a new group from the clock: [`NodeBuilder::revisions_from_clock`].
+    pub revisions_from_clock: bool,
     /// The name of the group: [`NodeBuilder::group_name`].
     pub group_name: Option<String>,
     /// A human-readable name for this member: [`NodeBuilder::display_name`].

@@ -14,7 +14,7 @@
 //! sessions, a running process connects to all members whenever the leader could suspect an exit: when the leader's
 //! last connection to this process closes, when the leader changes, and when the leader sends nothing.
 
-use super::Node;
+use super::{Node, PrivateRuntime};
 use crate::client::Client;
 use crate::client::runtime::RuntimeHandle;
 use crate::error::{Reason, Result};
@@ -48,25 +48,23 @@ impl Node {
         tasks.spawn_on(show_life_in_doubt(Arc::clone(context), runtime), &tokio);
         tasks.spawn_on(revoke_earlier_sessions(Arc::clone(context), client), &tokio);
     }
+}
 
-    /// For the destructor: ends the sessions of this node's clients, and blocks until the group has confirmed that. The
-    /// wait is needed because the process may exit right after the destructor.
-    pub(super) fn end_sessions_blocking(&self) {
-        // In a simulation the node has no threads of its own, so nothing could end the sessions while this call blocks.
-        let has_threads = self.runtime.own.is_some();
-        if !has_threads || self.running.is_none() || !self.client_runtime.has_sessions_or_cleanups()
-        {
-            return;
-        }
-        let (done, is_done) = std::sync::mpsc::channel::<()>();
-        let (runtime, mut task) = (self.client_runtime.clone(), JoinSet::new());
-        let end = async move {
-            runtime.end_sessions(DROP_WAIT_MAX).await;
-            drop(done);
-        };
-        task.spawn_on(end, &self.runtime.handle());
-        let _ = is_done.recv_timeout(DROP_WAIT_MAX);
+/// For a destructor: ends the sessions of `clients`, and blocks until the group has confirmed that. The wait is needed
+/// because the process may exit right after the destructor.
+pub(super) fn end_sessions_blocking(clients: &RuntimeHandle, runtime: &PrivateRuntime) {
+    // In a simulation the node has no threads of its own, so nothing could end the sessions while this call blocks.
+    if runtime.own.is_none() || !clients.has_sessions_or_cleanups() {
+        return;
     }
+    let (done, is_done) = std::sync::mpsc::channel::<()>();
+    let (clients, mut task) = (clients.clone(), JoinSet::new());
+    let end = async move {
+        clients.end_sessions(DROP_WAIT_MAX).await;
+        drop(done);
+    };
+    task.spawn_on(end, &runtime.handle());
+    let _ = is_done.recv_timeout(DROP_WAIT_MAX);
 }
 
 /// While this process has sessions with `detect_exits`, connects to all members whenever the leader could suspect that
@@ -111,7 +109,7 @@ fn connect_to_all(context: &Arc<MemberContext>, connections: &mut JoinSet<()>) {
     let members = context.membership();
     for (_, peer) in members.nodes().filter(|(id, _)| **id != own.node) {
         let caller = Endpoint::new(own.group, own.node);
-        let connection = show_life(peer.address.clone(), context.security.clone(), caller);
+        let connection = show_life(context.addresses.of(peer), context.security.clone(), caller);
         connections.spawn(async move {
             if let Ok(Ok(_connection)) = timeout(time, connection).await {
                 sleep(time).await;

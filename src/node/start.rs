@@ -1,9 +1,9 @@
 //! Starts a node: opens its data folder, reads its identity or else founds or joins a group, and begins to serve.
 
-use super::builder::{NodeBuilder, Start};
+use super::builder::{Entrance, NodeBuilder, ReplicaStart, Start};
 use super::handler::NodeHandler;
 use super::waiting::{StartReporter, report_until_ready};
-use super::{Node, PrivateRuntime, RunningNode, log_folder, map_size};
+use super::{GRACE, Node, PrivateRuntime, RunningNode, log_folder, map_size};
 use crate::api::member_leases::MemberLeases;
 use crate::api::{Join, address};
 use crate::client::SharedWrites;
@@ -14,6 +14,7 @@ use crate::fault::{Point, point};
 use crate::lmdb::{self, FolderLock};
 use crate::logging::Awaited;
 use crate::raft;
+use crate::raft::addresses::table::Addresses;
 use crate::raft::bootstrap::identity::{Base, BootstrapRecord, Identity, Records};
 use crate::raft::bootstrap::join;
 use crate::raft::bootstrap::{BootstrapState, Founders};
@@ -37,8 +38,25 @@ use tokio::time::Instant;
 /// How long a start waits for the lock of the folder. The threads of a node that has just ended may still hold it.
 const LOCK_PATIENCE: Duration = Duration::from_secs(3);
 
+/// The result of a start.
+pub(super) enum Opened<T> {
+    Member(T),
+    /// A replica has found no member in its folder. The folder may have a restored backup.
+    Vacant(Option<Base>),
+}
+
 impl NodeBuilder {
-    pub(super) async fn start_inner(mut self, start: Start) -> Result<Node> {
+    pub(super) async fn start_inner(self, start: Start) -> Result<Node> {
+        match self.open(start).await? {
+            Opened::Member(node) => Ok(node),
+            Opened::Vacant(_) => {
+                Err(Fault::assertion("only a replica starts without a member").into())
+            }
+        }
+    }
+
+    /// Checks the options that all kinds of starts use, and cleans up the address on which the node listens.
+    pub(super) fn check(&mut self) -> Result<()> {
         self.listen = self.listen.as_deref().map(address::parse_one).transpose()?;
         self.security.check()?;
         self.timing.check()?;
@@ -49,7 +67,11 @@ impl NodeBuilder {
             let detail = "a map has at least 16 MiB, and snapshot_every is at least 1";
             return Err(Reason::BadOption { detail: detail.to_owned() }.into());
         }
-        self.checked_snapshot_rate()?;
+        self.checked_snapshot_rate().map(drop)
+    }
+
+    pub(super) async fn open(mut self, start: Start) -> Result<Opened<Node>> {
+        self.check()?;
         let mut runtime = PrivateRuntime::start()?;
         let awaited = Awaited::default();
         awaited.set(self.own_files());
@@ -57,7 +79,11 @@ impl NodeBuilder {
         let started = runtime.run(self.clone().run(start, awaited)).await;
         drop(reporter);
         match started {
-            Ok(running) => {
+            Ok(Opened::Vacant(restored)) => {
+                runtime.end().await;
+                Ok(Opened::Vacant(restored))
+            }
+            Ok(Opened::Member(running)) => {
                 let Identity { group, node, .. } = running.member.context.identity;
                 let leases = MemberLeases::new(group, node);
                 let client_runtime =
@@ -66,7 +92,7 @@ impl NodeBuilder {
                 let writes = SharedWrites::batching(Service::new(batches), &client_runtime, false);
                 let mut node = Node { running: Some(running), client_runtime, writes, runtime };
                 node.start_session_tasks();
-                Ok(node)
+                Ok(Opened::Member(node))
             }
             Err(error) => {
                 // Release the port and the folder before the caller gets the error.
@@ -97,7 +123,7 @@ impl NodeBuilder {
     }
 
     /// Starts the node after its options were checked. Runs on the node's own runtime.
-    async fn run(mut self, start: Start, awaited: Awaited) -> Result<RunningNode> {
+    async fn run(mut self, start: Start, awaited: Awaited) -> Result<Opened<RunningNode>> {
         // The order matters. Lock the folder before anything in it is changed, and read the identity of the member
         // before any connection is answered.
         let folders = MemberFolders::new(&self.folder, self.log_dir.as_deref())?;
@@ -114,11 +140,15 @@ impl NodeBuilder {
         let map_bytes = map_size::to_reserve(self.map_bytes);
         let log = self.open_log(&folders, &lock, map_bytes).await?;
         point(Point::StartLogOpen);
+        if let Start::Replica(replica) = &start {
+            store_entrance(replica, &log).await?;
+        }
+        self.set_first_revision(Records::find(&log)?.as_ref(), &log, map_bytes)?;
         // Do not open a state that is marked as damaged or diverged. The repair below replaces it with the state of
         // another member, once this member knows its id.
         let repair = StateRepair::find(&self.folder, map_bytes)?;
         let open = || self.open_state(map_bytes, &log);
-        let state = match repair {
+        let mut state = match repair {
             Some(_) => None,
             None => match open() {
                 Ok(state) => Some(state),
@@ -135,13 +165,53 @@ impl NodeBuilder {
         let handler = NodeHandler::new(records.incarnation);
         let server = listener.map(|it| wire::serve(it, Arc::new(handler.clone())));
         let solo = matches!(start, Start::Solo);
-        let mut seeds = Vec::new();
+        let (mut seeds, mut roster, addresses) = (Vec::new(), None, Addresses::default());
+        // With port 0 the system has chosen the port.
+        let bound = server.as_ref().map(|server| server.local_address().to_string());
+        addresses.set_own(
+            self.own_address().ok().or(bound.filter(|it| address::check_reachable(it).is_ok())),
+        );
         let founders = match start {
             Start::Solo => Founders::alone(&self.name),
-            Start::Form(founders) => founders,
+            Start::Form(founders) => {
+                seeds.clone_from(&founders.addresses);
+                founders
+            }
+            Start::Replica(replica) => {
+                let own = replica.roster.presence();
+                if let (Entrance::Join(leader), None) = (replica.entrance, &records.founding) {
+                    // The leader has answered under this replica's group name. The group itself may have none.
+                    let unnamed = Self { name: String::new(), ..self.clone() };
+                    let group = own.group.map(|group| group.id);
+                    unnamed
+                        .request_join(
+                            &mut records,
+                            &log,
+                            base,
+                            (&[leader], group),
+                            &own.address,
+                            &awaited,
+                        )
+                        .await?;
+                }
+                let Some(founding) = &records.founding else {
+                    if let Some(state) = &state {
+                        state.close(GRACE);
+                    }
+                    log.close(GRACE);
+                    return Ok(Opened::Vacant(base));
+                };
+                if !founding.name.is_empty() {
+                    founding.check_name(&self.name)?;
+                }
+                addresses.set_own(Some(own.address.clone()).filter(|it| !it.is_empty()));
+                (seeds, roster) = (replica.seeds, Some(replica.roster));
+                Founders::of(founding, own.address)
+            }
             Start::Join { seeds: given, own } => {
                 if records.founding.is_none() {
-                    self.request_join(&mut records, &log, base, &given, &own, &awaited).await?;
+                    self.request_join(&mut records, &log, base, (&given, None), &own, &awaited)
+                        .await?;
                 }
                 let founding = records.founding.as_ref();
                 let unknown = || Fault::assertion("a member that has joined knows the group");
@@ -149,14 +219,30 @@ impl NodeBuilder {
                 self.founders_of(founding.ok_or_else(unknown)?, own)?
             }
         };
-        let bootstrap = BootstrapState::new(founders.on(base), records);
+        let bootstrap = BootstrapState::new(founders.on(base, self.starts_at_clock), records);
         handler.begin_bootstrap(bootstrap.clone());
-        let identity = self.identify(&bootstrap, &log, solo, &awaited).await?;
+        let identity = match bootstrap.identity().filter(|_| roster.is_some()) {
+            Some(identity) => identity,
+            None => self.identify(&bootstrap, &log, solo, &awaited).await?,
+        };
+        let records = bootstrap.records();
+        if let Some(open) = state
+            .take_if(|_| base.is_none() && log.is_pristine() && records.first_revision().is_some())
+        {
+            // The group has just been founded. Only a closed state can be given its first revision.
+            open.close(GRACE);
+            self.set_first_revision(Some(&records), &log, map_bytes)?;
+        }
         point(Point::StartFounded);
         if let Some(repair) = repair {
             let (timing, security) = (self.timing, self.security.clone());
-            let requester =
-                RepairClient { identity, timing, security, seeds, awaited: awaited.clone() };
+            let requester = RepairClient {
+                identity,
+                timing,
+                security,
+                seeds: seeds.clone(),
+                awaited: awaited.clone(),
+            };
             repair.run(&log, &requester, bootstrap.members(), self.patience).await?;
         }
         awaited.set(self.own_files());
@@ -175,6 +261,9 @@ impl NodeBuilder {
             log,
             state,
             bootstrap: bootstrap.clone(),
+            addresses,
+            seeds,
+            roster,
             security: self.security.clone(),
             level: self.level,
             detects_exits: self.detects_exits,
@@ -191,11 +280,32 @@ impl NodeBuilder {
             member.initialize(bootstrap.members()).await?;
         }
         if solo {
-            member.leads().await?;
+            let members = member.context.membership();
+            if members.nodes().nth(1).is_some() && server.is_none() {
+                let detail = "other members have joined this group, and must reach this one: start it with listen()";
+                return Err(Reason::FoundersDiffer { detail: detail.to_owned() }.into());
+            }
+            if members.voter_ids().all(|voter| voter == identity.node) {
+                member.leads().await?;
+            }
         }
         let mut session_tasks = JoinSet::new();
         session_tasks.spawn(report_until_ready(Arc::clone(&member.context)));
-        Ok(RunningNode { member, server, handler, lock, session_tasks })
+        Ok(Opened::Member(RunningNode { member, server, handler, lock, session_tasks }))
+    }
+
+    /// Gives the closed state of a founder its first revision, if the group begins with an empty state at a later one
+    /// than 1. The log is pristine until that is done, because Raft starts afterwards.
+    fn set_first_revision(
+        &self,
+        records: Option<&Records>,
+        log: &LogStore,
+        map_bytes: usize,
+    ) -> Result<(), Fault> {
+        match records.and_then(Records::first_revision).filter(|_| log.is_pristine()) {
+            Some(first) => raft::bootstrap::set_first_revision(&self.folder, map_bytes, first),
+            None => Ok(()),
+        }
     }
 
     /// Opens the log, which is in the data folder or in a separate log folder. The log keeps the locks of both folders
@@ -249,13 +359,14 @@ impl NodeBuilder {
         wire::bind(address, self.security.clone()).await.map(Some)
     }
 
-    /// Asks the members at the addresses `seeds` to add this node to the group, and stores the assigned member id.
+    /// Asks the members at the addresses `seeds` to add this node to the group, and stores the assigned member id. Fails
+    /// if the group does not have the id `group`, if one is given.
     async fn request_join(
         &self,
         records: &mut Records,
         log: &LogStore,
         base: Option<Base>,
-        seeds: &[String],
+        (seeds, group): (&[String], Option<u128>),
         own: &str,
         awaited: &Awaited,
     ) -> Result<()> {
@@ -272,6 +383,9 @@ impl NodeBuilder {
             heartbeat: self.timing.heartbeat,
         };
         let joined = join::ask(seeds, &join, &self.security, self.patience, awaited).await?;
+        if group.is_some_and(|group| group != joined.founding.group) {
+            return Err(Reason::GroupMismatch.into());
+        }
         Ok(records.join(log, joined).await?)
     }
 
@@ -296,8 +410,10 @@ impl NodeBuilder {
         if let Some(identity) = bootstrap.known(log)? {
             return Ok(identity);
         }
+        let log_founded =
+            |_: &Identity| bootstrap.founding().iter().for_each(BootstrapRecord::log_founded);
         if solo {
-            return bootstrap.found_alone(log).await;
+            return bootstrap.found_alone(log).await.inspect(log_founded);
         }
         let unknown = Endpoint::client();
         let client = |address: &String| {
@@ -306,12 +422,29 @@ impl NodeBuilder {
             (address.clone(), client)
         };
         let clients: BTreeMap<String, RpcClient> = bootstrap.others().map(client).collect();
-        bootstrap.found(log, clients, self.patience, awaited).await
+        bootstrap.found(log, clients, self.patience, awaited).await.inspect(log_founded)
     }
 }
 
+/// Stores the incarnation with which a replica founds or joins its group, and the founding record of a founder.
+async fn store_entrance(replica: &ReplicaStart, log: &LogStore) -> Result<(), Fault> {
+    if matches!(replica.entrance, Entrance::Resume) {
+        return Ok(());
+    }
+    let mut records = Records::open(log).await?;
+    // An earlier attempt to join may have failed after it had stored the member's id.
+    if records.founding.is_none() {
+        records.set_incarnation(log, replica.roster.presence().incarnation).await?;
+        if let Entrance::Found(record) = &replica.entrance {
+            records.found(log, record.clone()).await?;
+            point(Point::FoundingStored);
+        }
+    }
+    Ok(())
+}
+
 /// Locks a folder. Retries for `LOCK_PATIENCE`, because the threads of a node that has just ended may hold the lock.
-async fn lock_folder(folder: &Path) -> Result<FolderLock> {
+pub(super) async fn lock_folder(folder: &Path) -> Result<FolderLock> {
     let until = Instant::now() + LOCK_PATIENCE;
     loop {
         let error = match FolderLock::take(folder) {

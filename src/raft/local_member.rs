@@ -4,6 +4,8 @@
 //! Only what several features need belongs here. A part that a single feature uses (leases or backups, for example) is
 //! passed to that feature's tasks as a separate argument.
 
+use super::addresses::table::Addresses;
+use super::autopilot::roster::Roster;
 use super::bootstrap::BootstrapState;
 use super::bootstrap::identity::{FOUNDERS_MAX, Identity, is_removed};
 use super::config::Timing;
@@ -37,7 +39,12 @@ pub(super) const LONG_HEARTBEATS: u32 = 50;
 #[derive(Debug)]
 pub(crate) struct LocalMember {
     pub(crate) identity: Identity,
+    /// A random number that identifies this start of the member.
+    pub(crate) process: u64,
     pub(crate) bootstrap: BootstrapState,
+    pub(crate) addresses: Addresses,
+    /// `None` unless this member belongs to a replica.
+    pub(crate) roster: Option<Arc<Roster>>,
     pub(crate) timing: Timing,
     pub(crate) level: GroupLevel,
     pub(crate) security: Security,
@@ -85,7 +92,8 @@ impl LocalMember {
     pub(crate) fn peer_client(&self, node: u64, peer: &Peer) -> PeerClient {
         let (own, level) = (self.identity, self.level.clone());
         let endpoint = (own, move || level.endpoint(own));
-        client(PeerKind::Raft, endpoint, self.timing, self.security.clone(), (node, peer))
+        let peer = Peer { address: self.addresses.of(peer), ..*peer };
+        client(PeerKind::Raft, endpoint, self.timing, self.security.clone(), (node, &peer))
     }
 
     pub(crate) fn progress(&self) -> StateProgress {

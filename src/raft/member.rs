@@ -9,6 +9,10 @@
 //! The [`RaftMember`] owns all tasks. They run in the node's private runtime, so that the group does not lose its
 //! leader if the application blocks its own executor.
 
+use super::addresses::table::Addresses;
+use super::addresses::tasks::{Announcer, record_addresses};
+use super::autopilot::manager::manage_members;
+use super::autopilot::roster::Roster;
 use super::backup::client_backups::ClientBackups;
 use super::bootstrap::BootstrapState;
 use super::bootstrap::identity::{Identity, random_u64};
@@ -93,6 +97,11 @@ pub(crate) struct MemberParts {
     pub(crate) log: LogStore,
     pub(crate) state: Arc<State>,
     pub(crate) bootstrap: BootstrapState,
+    pub(crate) addresses: Addresses,
+    /// The addresses of other members that the application has passed, or that a replica has looked up.
+    pub(crate) seeds: Vec<String>,
+    /// `None` unless the member belongs to a replica.
+    pub(crate) roster: Option<Arc<Roster>>,
     pub(crate) security: Security,
     pub(crate) level: LevelOption,
     /// Whether to end a client's session (a lease that it keeps renewing) early if its process seems to have exited.
@@ -118,8 +127,11 @@ impl RaftMember {
         let MemberParts { identity, timing, quota, history, retention, snapshot_rate, .. } = parts;
         let MemberParts { log, state, bootstrap, security, level, detects_exits, exits, .. } =
             parts;
-        let MemberParts { traffic, slow_request, log_dir, profile, .. } = parts;
-        let name = Some(bootstrap.name()).filter(|name| !name.is_empty());
+        let MemberParts {
+            traffic, slow_request, log_dir, profile, addresses, seeds, roster, ..
+        } = parts;
+        let name = Some(roster.as_ref().map_or_else(|| bootstrap.name(), |it| it.name.clone()))
+            .filter(|name| !name.is_empty());
         let name = name.unwrap_or_else(|| format!("{:032x}", identity.group));
         state.meters.register(&name, identity.node);
         log.measure_with(state.meters.clone());
@@ -132,7 +144,13 @@ impl RaftMember {
         let connection_log = ConnectionLog::new(identity.node, timing, state.meters.clone());
         let panic = Panic::default();
         let observers = (refusals.clone(), connection_log.clone(), level.clone(), exits.clone());
-        let network = Network::new(identity, timing, security.clone(), observers, source);
+        let network = Network::new(
+            identity,
+            timing,
+            (security.clone(), addresses.clone()),
+            observers,
+            source,
+        );
         let group_commit = network.group_commit();
         let machine = StateMachine::new(Arc::clone(&state), Some(log.clone()));
         let config = Arc::new(config(timing, retention));
@@ -144,14 +162,22 @@ impl RaftMember {
             let refused = super::refused_to_start(&fatal, &panic);
             refused.map_or_else(|| Error::from(Reason::Closed), Error::from)
         })?;
+        // Hold elections back until the check below has shown that this member's folder is not a copy. Wait for one
+        // answer of openraft, after which its metrics have the membership.
+        raft.runtime_config().elect(false);
+        let _ = quietly(Library::Openraft, raft.with_raft_state(|_| ())).await;
         let (read_index, waiting) = ReadIndexQueue::new();
-        let leader = Arc::new(LeaderTracker::new(identity, timing, security.clone()));
+        let leader =
+            Arc::new(LeaderTracker::new(identity, timing, security.clone(), addresses.clone()));
         let (failed, failures) = watch::channel(None);
         let profiles =
             Arc::new(Profiles::new(MemberProfile { id: identity.node.into(), ..profile }));
         let local = Arc::new(LocalMember {
             identity,
+            process: roster.as_ref().map_or_else(random_u64, |roster| roster.process),
             bootstrap,
+            addresses,
+            roster,
             timing,
             level,
             security,
@@ -163,6 +189,12 @@ impl RaftMember {
             failed: failures,
             panic,
         });
+        let mut announcer = Announcer::new(Arc::clone(&local), seeds);
+        if let Err(error) = announcer.check_start().await {
+            let _ = quietly(Library::Openraft, local.raft.shutdown()).await;
+            return Err(error);
+        }
+        local.raft.runtime_config().elect(true);
         let context = Arc::new(MemberContext {
             local: Arc::clone(&local),
             admission: Admission::new(),
@@ -218,6 +250,11 @@ impl RaftMember {
         tasks.spawn(scan_periodically(state(), identity.node));
         tasks.spawn(raise_level::raise_level(local()));
         tasks.spawn(reconcile(local(), refusals.clone()));
+        tasks.spawn(announcer.run());
+        tasks.spawn(record_addresses(local()));
+        if let Some(roster) = &context.roster {
+            tasks.spawn(manage_members(Arc::clone(&context), Arc::clone(roster)));
+        }
         tasks.spawn(leave(local(), refusals));
         tasks.spawn(watch_health(local(), failed));
         tasks.spawn(lost_files::watch_files(state(), log.clone(), log_dir));

@@ -22,6 +22,8 @@
 //! | [`exits`] | ends the leases of client processes that have exited |
 //! | [`bootstrap`] | how a node gets its identity: it founds a group, or joins one |
 //! | [`membership`] | changes of the members |
+//! | [`addresses`] | members that come back at other addresses |
+//! | [`autopilot`] | the leader keeps the wanted voters and learners among identical replicas |
 //! | [`levels`] | the group's format level: which versions of the log and message formats its members may use |
 //! | [`space`] | the quota, and the limits of the history and of the log |
 //! | [`integrity`] | finds a state that differs from the group's or is damaged, and replaces it |
@@ -43,6 +45,8 @@
 //! - An entry's effect on the state is never durable before the log entry itself is ([`state::state_machine`]).
 //! - No function here returns `Err` to openraft unless this node must stop.
 
+pub(crate) mod addresses;
+pub(crate) mod autopilot;
 pub(crate) mod backup;
 pub(crate) mod bootstrap;
 pub(crate) mod config;

@@ -75,6 +75,28 @@ pub enum GroupEvent {
         /// The number of dropped events.
         events: u64,
     },
+    /// A voter has become a learner.
+    MemberDemoted {
+        /// The new learner.
+        member: NodeId,
+    },
+    /// A member has another address.
+    MemberMoved {
+        /// The member.
+        member: NodeId,
+        /// Its new address.
+        address: String,
+    },
+    /// This member leads a group of replicas, and has changed its members or handed the leadership over.
+    Decided {
+        /// A sentence that says what the leader has done, and why.
+        decision: String,
+    },
+    /// This replica's group had lost its majority and was founded again. The latest writes may be missing.
+    Refounded {
+        /// The id of the new group.
+        group: u128,
+    },
 }
 
 /// Why a leader does not lead any more. Each member concludes this from the messages that it has received, so two
@@ -141,6 +163,12 @@ impl fmt::Display for GroupEvent {
             Self::AlarmCleared { alarm } => write!(f, "end of the alarm: {alarm}"),
             Self::Failed { cause } => write!(f, "the member has failed: {cause}"),
             Self::Missed { events } => write!(f, "{events} events were missed"),
+            Self::MemberDemoted { member } => write!(f, "member {member} has become a learner"),
+            Self::MemberMoved { member, address } => {
+                write!(f, "member {member} has moved to {address}")
+            }
+            Self::Decided { decision } => f.write_str(decision),
+            Self::Refounded { group } => write!(f, "the group was founded again, as {group:032x}"),
         }
     }
 }

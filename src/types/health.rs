@@ -76,6 +76,12 @@ pub enum Problem {
         /// How many committed entries it lacks.
         entries: u64,
     },
+    /// For five seconds this replica has found no leader and no majority of the voters. The group stays stopped until
+    /// the voters are back, or until it is [founded again](crate::Client::refound).
+    MajorityLost {
+        /// How many of the replicas that this one reaches have a copy of the group's data.
+        copies: u32,
+    },
 }
 
 /// A lasting condition that needs the attention of an operator. An alarm ends by itself when its cause ends.
@@ -120,6 +126,12 @@ pub enum Alarm {
         /// The member that does not answer.
         member: NodeId,
     },
+    /// Another group of the same name has a leader among the listed replicas. The two groups never merge, so each can
+    /// grant the same lock. New replicas join neither while both have a leader. Stop all replicas of one group.
+    TwoGroups,
+    /// Replicas have different numbers of voters or learners in their options, or different times for a refounding.
+    /// The largest numbers count. Only the leader raises this alarm.
+    OptionsDiffer,
 }
 
 impl Alarm {
@@ -139,6 +151,8 @@ impl Alarm {
             Self::StatesDiffer => "states_differ",
             Self::Diverged { .. } => "diverged",
             Self::Unreachable { .. } => "unreachable",
+            Self::TwoGroups => "two_groups",
+            Self::OptionsDiffer => "options_differ",
         }
     }
 }
@@ -166,6 +180,14 @@ impl fmt::Display for Problem {
             }
             Self::ReceivingSnapshot => f.write_str("a snapshot is being received"),
             Self::Behind { entries } => write!(f, "{entries} log entries are not applied yet"),
+            Self::MajorityLost { copies: 0 } => f.write_str(
+                "no replica with a copy of the data is reached: if all are lost for good, restart the remaining \
+                 replicas, which then found an empty group",
+            ),
+            Self::MajorityLost { .. } => f.write_str(
+                "no majority of the voters is reached: start them with their folders, or if they are lost for good, \
+                 run `quorate refound`, which can lose the latest writes",
+            ),
         }
     }
 }
@@ -185,6 +207,12 @@ impl fmt::Display for Alarm {
                 write!(f, "member {member} has another state than a majority")
             }
             Self::Unreachable { member } => write!(f, "member {member} is not reached"),
+            Self::TwoGroups => f.write_str(
+                "another group of the same name runs: stop all replicas of one of the two",
+            ),
+            Self::OptionsDiffer => {
+                f.write_str("replicas differ in the options voters, learners or refound_after")
+            }
         }
     }
 }

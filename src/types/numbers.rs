@@ -52,7 +52,7 @@ number! {
     NodeId
 }
 number! {
-    /// The id of a lease. The group chooses the id, unless the client passes an id when it requests the lease.
+    /// The id of a lease. The client chooses the id, unless the application passes an id when it requests the lease.
     ///
     /// ```
     /// # use quorate::LeaseId;

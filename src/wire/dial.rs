@@ -13,6 +13,7 @@ use super::tcp;
 use crate::api::level::Levels;
 use crate::error::{Error, Reason};
 use std::io;
+use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Opens connections to one address.
@@ -34,10 +35,8 @@ impl Dialer {
         caller: Endpoint,
         expected: u64,
     ) -> Result<(Socket, Endpoint), Error> {
-        let mut socket = tcp::connect(&self.address, &self.security).await?;
-        let reply = exchange_preambles(&mut socket, &Preamble::new(kind, caller)).await;
-        let reply = reply.map_err(|error| tcp::unreachable(&self.address, &error))?;
-        let reply = PreambleReply::decode(&reply)?;
+        let candidates = tcp::candidates(&self.address, &self.security).await?;
+        let (socket, reply) = self.find_member(candidates, kind, caller).await?;
         reply.status.check(&self.address, caller, expected, reply.callee)?;
         if caller.levels.common(reply.callee.levels).is_none() {
             let level = reply.callee.levels.highest;
@@ -47,6 +46,43 @@ impl Dialer {
             return Err(Reason::GroupMismatch.into());
         }
         Ok((socket, reply.callee))
+    }
+
+    /// Makes the handshake with the first of the `candidates` that answers. Most replicas behind a name are not
+    /// members, so an `Rpc` connection goes on to the later candidates. If none is a member, returns a refusal.
+    async fn find_member(
+        &self,
+        mut candidates: Vec<SocketAddr>,
+        kind: ConnectionKind,
+        caller: Endpoint,
+    ) -> Result<(Socket, PreambleReply), Error> {
+        use PreambleStatus::{ShuttingDown, Starting, WrongGroup};
+        let is_elsewhere = |status| matches!(status, Starting | ShuttingDown | WrongGroup);
+        let mut best = self.handshake(&mut candidates, kind, caller).await?;
+        while kind == ConnectionKind::Rpc && is_elsewhere(best.1.status) && !candidates.is_empty() {
+            let left = candidates.len();
+            match self.handshake(&mut candidates, kind, caller).await {
+                // `WrongGroup` is a permanent error, so it must not replace a refusal that the caller can retry.
+                Ok((_, reply)) if reply.status == WrongGroup => {}
+                Ok(later) => best = later,
+                // No remaining candidate has accepted a connection.
+                Err(_) if candidates.len() == left => break,
+                Err(_) => {}
+            }
+        }
+        Ok(best)
+    }
+
+    async fn handshake(
+        &self,
+        candidates: &mut Vec<SocketAddr>,
+        kind: ConnectionKind,
+        caller: Endpoint,
+    ) -> Result<(Socket, PreambleReply), Error> {
+        let mut socket = tcp::connect_next(&self.address, candidates, &self.security).await?;
+        let reply = exchange_preambles(&mut socket, &Preamble::new(kind, caller)).await;
+        let reply = reply.map_err(|error| tcp::unreachable(&self.address, &error))?;
+        Ok((socket, PreambleReply::decode(&reply)?))
     }
 
     /// Builds the `Unreachable` error for a request that was not sent. The message names the address and `cause`.
@@ -132,4 +168,41 @@ async fn read_reply(socket: &mut Socket) -> io::Result<[u8; PREAMBLE_REPLY_BYTES
         }
     }
     Ok(reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::preamble::PREAMBLE_BYTES;
+
+    /// Opens a port that answers each preamble with `status`.
+    async fn answering(status: PreambleStatus) -> SocketAddr {
+        let port = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = port.local_addr().unwrap();
+        tokio::spawn(async move {
+            while let Ok((mut socket, _)) = port.accept().await {
+                socket.read_exact(&mut [0; PREAMBLE_BYTES]).await.unwrap();
+                let reply = PreambleReply { status, callee: Endpoint::new(7, 1) };
+                socket.write_all(&reply.encode()).await.unwrap();
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn the_later_addresses_of_a_name_are_tried_if_the_first_is_not_a_member() {
+        let dialer = Dialer { address: "localhost:1".to_owned(), security: Security::Loopback };
+        let status = async |candidates: &[SocketAddr]| {
+            let found =
+                dialer.find_member(candidates.to_vec(), ConnectionKind::Rpc, Endpoint::client());
+            found.await.unwrap().1.status
+        };
+        let starting = answering(PreambleStatus::Starting).await;
+        let leaving = answering(PreambleStatus::ShuttingDown).await;
+        let foreign = answering(PreambleStatus::WrongGroup).await;
+        let member = answering(PreambleStatus::Ok).await;
+        let closed = crate::wire::ports::free_address().parse().unwrap();
+        assert_eq!(status(&[foreign, starting, closed, leaving, member]).await, PreambleStatus::Ok);
+        assert_eq!(status(&[starting, foreign, closed]).await, PreambleStatus::Starting);
+    }
 }

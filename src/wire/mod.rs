@@ -83,12 +83,12 @@ pub(crate) use handler::{Handler, Service, SilentEnd, Traffic, Welcome};
 pub(crate) use listener::{Listener, Server, bind, serve};
 pub(crate) use peer::PeerClient;
 pub(crate) use preamble::{
-    ConnectionKind, Endpoint, HOLDS_LEVEL, Hello, PeerKind, Preamble, PreambleStatus,
+    ConnectionKind, Endpoint, HOLDS_LEVEL, Hello, LOCATES, PeerKind, Preamble, PreambleStatus,
 };
 pub(crate) use rpc::{ConnectionChange, PING_EVERY, RENEW_WITHIN, RenewalConnections, RpcClient};
 pub(crate) use runtime::check as check_runtime;
 pub(crate) use security::Security;
 pub(crate) use shortage::is_own_shortage;
-pub(crate) use tcp::refuses_connections;
+pub(crate) use tcp::{refuses_connections, resolve};
 #[cfg(feature = "tls")]
 pub use tls::Tls;

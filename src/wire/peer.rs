@@ -175,6 +175,14 @@ impl PeerClient {
         Self::new(self.kind, address, security, self.introduce.clone())
     }
 
+    /// Dials `address` from now on. If that is another address, closes the connection.
+    pub(crate) fn move_to(&mut self, address: String) {
+        if self.dialer.address != address {
+            self.dialer.address = address;
+            (self.connection, self.connecting) = (None, Mutex::default());
+        }
+    }
+
     /// Connects before the first call. If connecting fails or is cancelled, the next call connects instead.
     pub(crate) async fn connect_ahead(&mut self) {
         self.connection = self.connect().await.ok();

@@ -65,6 +65,8 @@ pub(crate) struct Endpoint {
 
 /// A member sets this feature bit to keep the leader from raising the format level of the group.
 pub(crate) const HOLDS_LEVEL: u64 = 1;
+/// A caller sets this feature bit if it sends only `Locate`. A replica that is not a member accepts no other caller.
+pub(crate) const LOCATES: u64 = 2;
 
 /// What a connection carries: client requests (`Rpc`), or Raft messages or snapshots between members (`Peer`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,9 +14,9 @@ use super::socket::{Listener, Socket, Stream};
 use super::tls;
 use crate::api::address::{self, Host};
 use crate::error::{Error, Reason};
-use futures::FutureExt;
 use futures::future::select_all;
 use futures::stream::{FuturesUnordered, StreamExt};
+use futures::{FutureExt, TryFutureExt};
 use socket2::{SockRef, TcpKeepalive};
 use std::collections::BTreeSet;
 use std::io;
@@ -52,17 +52,36 @@ pub(super) struct BoundPort(Vec<Listener>);
 /// # Cancel safety
 /// Dropping the future closes all sockets that it has opened.
 pub(super) async fn connect(address: &str, security: &Security) -> Result<Socket, Error> {
-    security.connect(connect_stream(address, security).await?, address).await
+    connect_next(address, &mut candidates(address, security).await?, security).await
 }
 
-async fn connect_stream(address: &str, security: &Security) -> Result<Stream, Error> {
-    let failed = |error| match shortage::is_shortage(&error) {
-        true => shortage::not_sent(address, &error),
-        false => unreachable(address, &error),
-    };
-    let resolved = resolve(address).await.map_err(failed)?;
+/// Resolves `address` to the IP addresses that [`connect_next`] may try.
+pub(super) async fn candidates(
+    address: &str,
+    security: &Security,
+) -> Result<Vec<SocketAddr>, Error> {
+    let resolved = resolve(address).await.map_err(|error| not_connected(address, &error))?;
     check_resolved(address, &resolved, security)?;
-    connect_first(resolved).await.map_err(failed)
+    Ok(resolved)
+}
+
+/// Connects to the first of the `candidates` that answers, and leaves only the later ones in the list.
+pub(super) async fn connect_next(
+    address: &str,
+    candidates: &mut Vec<SocketAddr>,
+    security: &Security,
+) -> Result<Socket, Error> {
+    let connected = connect_first(candidates.clone()).await;
+    let (position, stream) = connected.map_err(|error| not_connected(address, &error))?;
+    candidates.drain(..=position);
+    security.connect(stream, address).await
+}
+
+fn not_connected(address: &str, error: &io::Error) -> Error {
+    match shortage::is_shortage(error) {
+        true => shortage::not_sent(address, error),
+        false => unreachable(address, error),
+    }
 }
 
 async fn connect_one(peer: SocketAddr) -> io::Result<Stream> {
@@ -71,14 +90,18 @@ async fn connect_one(peer: SocketAddr) -> io::Result<Stream> {
 
 /// Connects to the first of the addresses that answers. If an attempt takes longer than [`CANDIDATE_HEAD_START`], the
 /// next address is tried in parallel. If the attempts ran strictly in turn, an address that drops all packets would use
-/// up the whole timeout of a Raft call.
-async fn connect_first(candidates: impl IntoIterator<Item = SocketAddr>) -> io::Result<Stream> {
+/// up the whole timeout of a Raft call. Also returns the position of the address that has answered.
+async fn connect_first(
+    candidates: impl IntoIterator<Item = SocketAddr>,
+) -> io::Result<(usize, Stream)> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    let mut candidates = candidates.into_iter().peekable();
+    let mut candidates = candidates.into_iter().enumerate().peekable();
     let mut attempts = FuturesUnordered::new();
     loop {
         let next = candidates.next();
-        attempts.extend(next.map(|it| timeout(CANDIDATE_TIMEOUT, connect_one(it))));
+        attempts.extend(next.map(|(position, it)| {
+            timeout(CANDIDATE_TIMEOUT, connect_one(it).map_ok(move |socket| (position, socket)))
+        }));
         let ended = match candidates.peek() {
             Some(_) => match timeout(CANDIDATE_HEAD_START, attempts.next()).await {
                 Ok(ended) => ended,
@@ -87,9 +110,9 @@ async fn connect_first(candidates: impl IntoIterator<Item = SocketAddr>) -> io::
             None => attempts.next().await,
         };
         match ended {
-            Some(Ok(Ok(socket))) => {
+            Some(Ok(Ok((position, socket)))) => {
                 let _ = socket.set_nodelay(true);
-                return Ok(socket);
+                return Ok((position, socket));
             }
             // Keep an earlier out-of-resources error: that address was never really tried, and the peer may be there.
             Some(_) if shortage::is_shortage(&failure) => {}
@@ -267,7 +290,7 @@ fn detect_dead_callers(port: &SockRef<'_>) -> io::Result<()> {
 }
 
 /// Resolves `host:port` to socket addresses. A plain IP address needs no lookup.
-async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     // Strip quotes and schemes first: older versions store addresses as the user typed them.
     let clean = address::parse_one(address);
     let clean = clean.as_deref().unwrap_or(address);

@@ -36,8 +36,8 @@ pub(crate) fn bad_option<T: Debug>(result: Result<T>, texts: &[&str]) -> String 
     said
 }
 
-/// Three files that have every option between them, in the spelling in which options are written.
-fn every_option() -> [Value; 3] {
+/// Four files that have every option between them, in the spelling in which options are written.
+fn every_option() -> [Value; 4] {
     [
         json!({
             "data_dir": "data", "log_dir": "log", "listen": "0.0.0.0:7401", "advertise": "a:7401",
@@ -49,6 +49,10 @@ fn every_option() -> [Value; 3] {
         }),
         json!({ "data_dir": "data", "join": ["a:7401"], "plaintext": true, "keep_revisions": 9 }),
         json!({ "data_dir": "data", "solo": true, "keep_all_history": true }),
+        json!({
+            "data_dir": "data", "peers": ["jobs:7401"], "expect": 3, "voters": 5, "learners": 2, "zone": "north",
+            "durable_folder": true, "leave_within": "5s", "refound_after": "2m", "revisions_from_clock": true,
+        }),
     ]
 }
 
@@ -90,6 +94,7 @@ fn every_option_configures_the_node_builder_like_its_builder_method() {
             .hold_format_level(),
         Node::builder("data").plaintext().keep_revisions(9),
         Node::builder("data").keep_all_history(),
+        Node::builder("data").revisions_from_clock(),
     ];
     for (file, expected) in every_option().into_iter().zip(expected) {
         let builder = parse(file).unwrap().builder().unwrap();
@@ -240,6 +245,8 @@ fn options_that_exclude_each_other_are_refused() {
         [("FORM", "a:1"), ("JOIN", "b:1")],
         [("FORM", "a:1"), ("SOLO", "true")],
         [("JOIN", "a:1"), ("SOLO", "true")],
+        [("JOIN", "a:1"), ("PEERS", "b:1")],
+        [("PEERS", "a:1"), ("DETECT_EXITS", "true")],
         [("KEEP_HISTORY", "1h"), ("KEEP_REVISIONS", "5")],
         [("KEEP_REVISIONS", "5"), ("KEEP_ALL_HISTORY", "true")],
         [("CACERT", "ca.pem"), ("PLAINTEXT", "true")],
@@ -251,6 +258,29 @@ fn options_that_exclude_each_other_are_refused() {
     let mut changed = one("FORM", "a:1");
     changed.solo = true;
     bad_option(changed.builder(), &["QUORATE_FORM", "QUORATE_SOLO"]);
+}
+
+#[tokio::test]
+async fn a_wrong_or_missing_option_of_a_replica_is_named_in_the_error() {
+    for (name, value) in [("VOTERS", "4"), ("LEARNERS", "17"), ("EXPECT", "0"), ("EXPECT", "1001")]
+    {
+        bad_option(read(&[(name, value)]), &[&format!("QUORATE_{name} is {value:?}")]);
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let mut set = vec![("DATA_DIR", folder.path().to_str().unwrap())];
+    let needed = [
+        ("PEERS", "127.0.0.1:1"),
+        ("EXPECT", "3"),
+        ("GROUP_NAME", "jobs"),
+        ("LISTEN", "127.0.0.1:1"),
+    ];
+    for (name, value) in needed {
+        let started = read(&set).unwrap().start_replica().await;
+        bad_option(started, &[&format!("QUORATE_{name} is not set")]);
+        set.push((name, value));
+    }
+    bad_option(read(&set).unwrap().start().await, &["QUORATE_PEERS", "start_replica"]);
+    bad_option(one("ZONE", "north").builder(), &["QUORATE_ZONE", "QUORATE_PEERS"]);
 }
 
 #[tokio::test]

@@ -78,7 +78,7 @@ impl Endpoints {
     }
 
     /// The endpoints that the router may switch to: only the configured endpoints if `is_behind_proxy`, otherwise all.
-    fn usable<'a>(
+    pub(super) fn usable<'a>(
         &'a self,
         configured: &'a [String],
     ) -> impl Iterator<Item = &'a KnownEndpoint> + Clone {

@@ -11,7 +11,10 @@ use crate::raft::replication::rate_limit::RATE_MIN;
 
 /// Sets of options of which at most one may be set.
 const EXCLUSIVE: [&[&str]; 2] =
-    [&["form", "join", "solo"], &["keep_history", "keep_revisions", "keep_all_history"]];
+    [&["form", "join", "solo", "peers"], &["keep_history", "keep_revisions", "keep_all_history"]];
+/// The options that only a replica uses.
+const OF_REPLICAS: [&str; 7] =
+    ["expect", "voters", "learners", "zone", "durable_folder", "leave_within", "refound_after"];
 /// The options that ask for TLS.
 const OF_TLS: [&str; 5] = ["cacert", "cert", "key", "member_names", "anonymous_clients"];
 
@@ -24,6 +27,9 @@ impl NodeOptions {
             if let (Some(one), Some(other)) = (set.next(), set.next()) {
                 return Err(self.conflict(one, other));
             }
+        }
+        if self.is_set("peers") && self.detect_exits == Some(true) {
+            return Err(self.conflict("peers", "detect_exits"));
         }
         match self.tls_option() {
             Some(field) if !cfg!(feature = "tls") => Err(self.refuse(
@@ -48,6 +54,18 @@ impl NodeOptions {
         for (field, refusal) in refusals {
             refusal.map_or(Ok(()), |why| Err(self.refuse(field, &why.to_string())))?;
         }
+        let counts = [
+            (
+                "expect",
+                self.expect.is_none_or(|it| (1..=1000).contains(&it)),
+                "choose from 1 to 1000, normally 3",
+            ),
+            ("voters", matches!(self.voters, None | Some(3 | 5)), "choose 3 or 5"),
+            ("learners", self.learners.is_none_or(|it| it <= 16), "the maximum is 16"),
+        ];
+        if let Some((field, _, why)) = counts.into_iter().find(|(_, is_valid, _)| !is_valid) {
+            return Err(self.refuse(field, why));
+        }
         let minimums = [
             ("map_size", self.map_size, map_size::MIN, " bytes"),
             ("snapshot_rate", self.snapshot_rate, RATE_MIN, " bytes a second"),
@@ -61,10 +79,45 @@ impl NodeOptions {
         Ok(())
     }
 
+    /// Checks that no option of replicas is set without `peers`. Such an option would have no effect.
+    pub(super) fn check_peers(&self) -> Result<()> {
+        match OF_REPLICAS.into_iter().find(|field| self.peers.is_empty() && self.is_set(field)) {
+            Some(field) => {
+                let peers = self.naming.of("peers");
+                Err(self
+                    .refuse(field, &format!("only a replica uses it: set {peers}, or unset it")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the options which a replica needs are set.
+    pub(super) fn check_replica(&self) -> Result<()> {
+        let needed = [
+            ("peers", "a replica needs the name of all replicas, such as jobs.internal:7401"),
+            ("expect", "a replica needs the number of replicas that found a group, normally 3"),
+            ("group_name", "replicas need a name, because their addresses pass to other services"),
+            ("listen", "a replica needs a port, such as 0.0.0.0:7401"),
+        ];
+        if let Some((field, why)) = needed.into_iter().find(|(field, _)| !self.is_set(field)) {
+            return Err(self.missing(field, why));
+        }
+        let mut peers = self.peers.iter();
+        peers
+            .try_for_each(|peer| address::check_reachable(peer))
+            .map_err(|why| self.refuse("peers", &why.to_string()))
+    }
+
     /// Checks that `solo`, `form` or `join` is set. `form` and `join` also need a reachable address.
     pub(super) fn check_start(&self) -> Result<()> {
         let [form, join, solo, advertise] =
             ["form", "join", "solo", "advertise"].map(|field| self.naming.of(field));
+        if !self.peers.is_empty() {
+            return Err(self.refuse(
+                "peers",
+                "that starts a replica: call start_replica() instead of start()",
+            ));
+        }
         if self.solo {
             return Ok(());
         }

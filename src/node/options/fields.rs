@@ -46,6 +46,15 @@ fields! {
     solo: switch, write_flag;
     form: addresses, write_list;
     join: addresses, write_list;
+    peers: addresses, write_list;
+    expect: count, write_count;
+    voters: count, write_count;
+    learners: count, write_count;
+    zone: text, write_text;
+    durable_folder: switch, write_flag;
+    leave_within: duration, write_duration;
+    refound_after: duration, write_duration;
+    revisions_from_clock: switch, write_flag;
     group_name: text, write_text;
     display_name: text, write_text;
     client_addresses: urls, write_list;

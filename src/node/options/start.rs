@@ -1,19 +1,20 @@
-//! Turns [`NodeOptions`] into a builder, or into a running node.
+//! Turns [`NodeOptions`] into a builder, a running node, or a replica.
 
 use super::NodeOptions;
 use crate::error::{Error, Reason, Result};
-use crate::node::{Node, NodeBuilder};
+use crate::node::{Autopilot, Node, NodeBuilder, Replica};
 use std::io;
+use std::time::Duration;
 
 impl NodeOptions {
-    /// Returns a builder with all options applied except `solo`, `form` and `join`. Use it if the program itself
-    /// decides how to start the node.
+    /// Returns a builder with all options applied except `solo`, `form`, `join`, and those of [`Autopilot`]. Use it if
+    /// the program itself decides how to start the node.
     ///
     /// # Errors
     ///
     /// [`Reason::BadOption`] if a value is not valid, two options exclude each other, or `data_dir` or one of the three
     /// TLS files is not set. Also if a path or a name contains a comment or an unexpanded variable, such as
-    /// `$HOME/data`, unless the folder already holds a member.
+    /// `$HOME/data`, unless the folder already holds a member. Also if an option of replicas is set without `peers`.
     ///
     /// ```
     /// # #[tokio::main]
@@ -27,6 +28,7 @@ impl NodeOptions {
     /// ```
     pub fn builder(&self) -> Result<NodeBuilder> {
         self.check()?;
+        self.check_peers()?;
         self.check_leftovers()?;
         let data_dir = self.data_dir.as_ref();
         let data_dir =
@@ -50,6 +52,7 @@ impl NodeOptions {
             .with(self.keep_history, NodeBuilder::keep_history)
             .with(self.keep_revisions, NodeBuilder::keep_revisions)
             .with_if(self.keep_all_history, NodeBuilder::keep_all_history)
+            .with_if(self.revisions_from_clock, NodeBuilder::revisions_from_clock)
             .with_if(self.hold_format_level, NodeBuilder::hold_format_level);
         #[cfg(feature = "tls")]
         let builder = builder.with(self.tls()?, NodeBuilder::tls);
@@ -62,6 +65,7 @@ impl NodeOptions {
     ///
     /// - [`Reason::BadOption`] as for [`builder`](Self::builder). Also if none of `form`, `join` and `solo` is set.
     ///   `solo` is not the default, because a member whose option was forgotten would then found a group of its own.
+    ///   With `peers`, call [`start_replica`](Self::start_replica) instead.
     /// - The errors of `form`, `join` or `solo`.
     ///
     /// # Cancel safety
@@ -94,6 +98,43 @@ impl NodeOptions {
         started.map_err(|error| self.with_names(error))
     }
 
+    /// Starts a replica with [`NodeBuilder::autopilot`].
+    ///
+    /// # Errors
+    ///
+    /// - [`Reason::BadOption`] as for [`builder`](Self::builder). Also if `peers`, `expect`, `group_name` or `listen`
+    ///   is not set.
+    /// - The errors of `autopilot`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`NodeBuilder::autopilot`].
+    ///
+    /// ```no_run
+    /// # async fn f() -> quorate::Result<()> {
+    /// let replica = quorate::NodeOptions::from_env()?.start_replica().await?;
+    /// replica.client().put("greeting", "hello").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn start_replica(&self) -> Result<Replica> {
+        let builder = self.builder()?;
+        self.check_replica()?;
+        // `builder` has checked the ranges of the counts.
+        let count = |count: Option<u64>| count.map(|it| it as usize);
+        let autopilot =
+            Autopilot::dns(self.peers.join(","), count(self.expect).unwrap_or_default())
+                .with(count(self.voters), Autopilot::voters)
+                .with(count(self.learners), Autopilot::learners)
+                .with(self.zone.as_ref(), Autopilot::zone)
+                .with_if(self.durable_folder, Autopilot::durable_folder)
+                .with(self.leave_within, Autopilot::leave_within)
+                .with(
+                    self.refound_after.filter(|it| *it != Duration::MAX),
+                    Autopilot::refound_after,
+                );
+        builder.autopilot(autopilot).await.map_err(|error| self.with_names(error))
+    }
+
     /// If the error is `PlaintextRefused`, attaches a hint that says which variables or fields to set. The original
     /// error names only methods of the builder.
     fn with_names(&self, error: Error) -> Error {
@@ -123,7 +164,11 @@ impl NodeOptions {
     }
 }
 
-impl NodeBuilder {
+impl SetIf for NodeBuilder {}
+impl SetIf for Autopilot {}
+
+/// Calls a method of a builder only if its option is set.
+trait SetIf: Sized {
     fn with<T>(self, value: Option<T>, set: impl FnOnce(Self, T) -> Self) -> Self {
         match value {
             Some(value) => set(self, value),

@@ -13,13 +13,16 @@
 //! is newer than the join, the member was removed; otherwise the member had not joined yet.
 
 use crate::api::address;
+use crate::api::locate::GroupOrigin;
 use crate::codec;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
+use crate::mvcc::hash_at_first_revision;
 use crate::raft::log::{LogStore, Meta};
 use crate::raft::{Membership, Peer};
 use crate::types::NodeId;
 use serde::{Deserialize, Serialize};
+use std::time::SystemTime;
 
 /// The highest id of a founder. Members that join later get higher ids.
 pub(crate) const FOUNDERS_MAX: usize = 1023;
@@ -49,7 +52,8 @@ pub(crate) struct BootstrapRecord {
     pub(crate) group: u128,
     pub(crate) name: String,
     pub(crate) founders: Vec<Founder>,
-    /// Identifies the restored backup that the group was founded from. `None` if the group began with an empty state.
+    /// Identifies the state that the group began with: a restored backup, or an empty state at a later revision than 1.
+    /// `None` if the group began with an empty state at revision 1.
     pub(crate) base: Option<Base>,
 }
 
@@ -59,6 +63,20 @@ pub(crate) struct BootstrapRecord {
 pub(crate) struct Base {
     pub(crate) revision: u64,
     pub(crate) hash: u128,
+}
+
+impl Base {
+    /// The empty state whose revisions begin at `revision`.
+    pub(crate) fn empty_at(revision: u64) -> Self {
+        // A clock that stands at 1970 must not give the revision at which a state counts as having no base.
+        let revision = revision.max(2);
+        Self { revision, hash: hash_at_first_revision(revision) }
+    }
+
+    /// Whether this is an empty state, which each founder can make by itself.
+    pub(crate) fn is_empty(self) -> bool {
+        self == Self::empty_at(self.revision)
+    }
 }
 
 impl std::fmt::Display for Base {
@@ -110,6 +128,36 @@ impl BootstrapRecord {
         address::position_in(&addresses, address).map(|place| place as u64 + 1)
     }
 
+    /// Decodes a record that another node has sent.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        codec::decode(bytes).ok()
+    }
+
+    /// The id of the group, and the revision at which it began.
+    pub(crate) fn origin(&self) -> GroupOrigin {
+        GroupOrigin { id: self.group, revision: self.base.map_or(0, |base| base.revision) }
+    }
+
+    /// The id of the founder whose data folder has this incarnation.
+    pub(crate) fn id_by_incarnation(&self, incarnation: u64) -> Option<u64> {
+        self.members().find(|(_, peer)| peer.incarnation == incarnation).map(|(id, _)| id)
+    }
+
+    /// Logs that this group was founded. An operator who expected an existing group learns here that its data is gone.
+    pub(crate) fn log_founded(&self) {
+        let (group, name) = (format!("{:032x}", self.group), &self.name);
+        let revision = self.base.map_or(1, |base| base.revision);
+        match self.base {
+            None if self.addresses().any(|address| !address.is_empty()) => tracing::warn!(
+                group,
+                name,
+                "a new, empty group is founded. Its revisions and fencing tokens begin at 1: if it replaces a lost \
+                 group, they go back, which the option revisions_from_clock prevents"
+            ),
+            _ => tracing::info!(group, name, revision, "a new group is founded"),
+        }
+    }
+
     /// The identity of the founder at `address`. Fails if its data folder is not the one that founded the group.
     pub(crate) fn identity(&self, address: &str, incarnation: u64) -> Result<Identity, Error> {
         let mut members = self.members();
@@ -144,16 +192,23 @@ impl BootstrapRecord {
             let given = addresses.join(", ");
             // A group that was started with `solo()` has only an empty address.
             let detail = if known.is_empty() {
-                format!("this is a group of one, which was started with solo(), not with {given}")
+                format!(
+                    "the group was started with solo(), not with {given}: add members with join()"
+                )
             } else if given.is_empty() {
                 format!("the group was founded by {known}: start it with form(), and not alone")
             } else {
                 format!(
-                    "the group was founded by {known}, not by {given}: pass the same addresses on every start"
+                    "the group was founded by {known}, not by {given}: a new member comes in with join()"
                 )
             };
             return Err(Reason::FoundersDiffer { detail }.into());
         }
+        self.check_name(name)
+    }
+
+    /// Fails if the group has another name.
+    pub(crate) fn check_name(&self, name: &str) -> Result<(), Error> {
         if self.name != name {
             let detail = format!("the group is named {:?}, not {name:?}", self.name);
             return Err(Reason::FoundersDiffer { detail }.into());
@@ -178,13 +233,30 @@ impl Records {
         let incarnation = match read::<u64>(log, Meta::Identity)? {
             Some(incarnation) => incarnation,
             None => {
-                // Avoid zero, which means "unknown incarnation" in the handshake of a connection.
-                let drawn = random_u64().max(1);
+                let drawn = random_incarnation();
                 log.write_meta(Meta::Identity, codec::encode(&drawn).into()).await?;
                 drawn
             }
         };
         Self::read_with(log, incarnation)
+    }
+
+    /// Gives the folder another incarnation. Call this only while the folder belongs to no group.
+    pub(crate) async fn set_incarnation(
+        &mut self,
+        log: &LogStore,
+        incarnation: u64,
+    ) -> Result<(), Fault> {
+        assert!(self.founding.is_none(), "a member keeps its incarnation");
+        log.write_meta(Meta::Identity, codec::encode(&incarnation).into()).await?;
+        self.incarnation = incarnation;
+        Ok(())
+    }
+
+    /// The revision at which this member's empty state has to begin, if it is a founder of such a group.
+    pub(crate) fn first_revision(&self) -> Option<u64> {
+        let base = self.founding.as_ref().filter(|_| self.joined.is_none())?.base?;
+        base.is_empty().then_some(base.revision)
     }
 
     /// Reads the records, if the log has any. Writes nothing.
@@ -245,6 +317,21 @@ fn read<T: serde::de::DeserializeOwned>(log: &LogStore, name: Meta) -> Result<Op
     let Some(bytes) = log.read_meta(name) else { return Ok(None) };
     let unreadable = |_| Fault::format(format!("this version cannot read the record {name:?}"));
     codec::decode(&bytes).map(Some).map_err(unreadable)
+}
+
+/// Draws an incarnation. It is never 0, which means "unknown incarnation" in the handshake of a connection.
+pub(crate) fn random_incarnation() -> u64 {
+    random_u64().max(1)
+}
+
+/// The wall clock in microseconds since 1970, or 0 if it is set to an earlier time.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only the clock relates a new group to one whose data is lost"
+)]
+pub(crate) fn wall_clock() -> u64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
 pub(crate) fn random_u64() -> u64 {

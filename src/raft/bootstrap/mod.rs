@@ -27,6 +27,8 @@
 pub(crate) mod identity;
 pub(crate) mod join;
 
+pub(crate) use crate::mvcc::set_first_revision;
+
 use super::Peer;
 use super::log::LogStore;
 use crate::api::{Call, Request, Response, address};
@@ -37,7 +39,7 @@ use crate::poison::IgnorePoison;
 use crate::wire::RpcClient;
 use bytes::Bytes;
 use futures::future::join_all;
-use identity::{Base, BootstrapRecord, FOUNDERS_MAX, Founder, Identity, Records};
+use identity::{Base, BootstrapRecord, FOUNDERS_MAX, Founder, Identity, Records, wall_clock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -75,6 +77,8 @@ pub(crate) struct Founders {
     pub(crate) own: String,
     /// Identifies the restored backup that this founder begins with. `None` if it begins with an empty state.
     pub(crate) base: Option<Base>,
+    /// Whether the revisions of a new, empty group begin at the wall clock.
+    pub(crate) starts_at_clock: bool,
 }
 
 impl Founders {
@@ -105,13 +109,19 @@ impl Founders {
         }
         // From here on, spell this node's address as the list does.
         let own = addresses[place].clone();
-        Ok(Self { name: name.to_owned(), addresses, own, base: None })
+        Ok(Self { name: name.to_owned(), addresses, own, base: None, starts_at_clock: false })
     }
 
     /// The list for a group of one that was started with `solo`. Its only founder has an empty address.
     pub(crate) fn alone(name: &str) -> Self {
         let addresses = vec![String::new()];
-        Self { name: name.to_owned(), addresses, own: String::new(), base: None }
+        Self {
+            name: name.to_owned(),
+            addresses,
+            own: String::new(),
+            base: None,
+            starts_at_clock: false,
+        }
     }
 
     /// The founders of an existing group, from its founding record.
@@ -119,12 +129,12 @@ impl Founders {
         let addresses: Vec<String> = founding.addresses().map(str::to_owned).collect();
         let own =
             address::position_in(&addresses, &own).map_or(own, |place| addresses[place].clone());
-        Self { name: founding.name.clone(), addresses, own, base: None }
+        Self { name: founding.name.clone(), addresses, own, base: None, starts_at_clock: false }
     }
 
-    /// Sets the restored state that this founder begins with.
-    pub(crate) fn on(self, base: Option<Base>) -> Self {
-        Self { base, ..self }
+    /// Sets the restored state that this founder begins with, and whether an empty one begins at the wall clock.
+    pub(crate) fn on(self, base: Option<Base>, starts_at_clock: bool) -> Self {
+        Self { base, starts_at_clock, ..self }
     }
 
     fn others(&self) -> impl Iterator<Item = &String> {
@@ -196,6 +206,23 @@ impl Founders {
         );
         Err(Reason::FoundersDiffer { detail }.into())
     }
+
+    /// Fails unless this founder can begin with the state that the founding record names. The first founder decides
+    /// whether revisions begin at the clock, and any founder can make that empty state.
+    fn check_record_base(&self, base: Option<Base>) -> Result<(), Error> {
+        match (self.base, base) {
+            (None, Some(base)) if base.is_empty() => Ok(()),
+            (None, None) if self.starts_at_clock => {
+                let (own, first) = (&self.own, &self.addresses[0]);
+                let detail = format!(
+                    "{own} has the option revisions_from_clock, and {first} has founded the group without it: set it on \
+                     all founders and empty their folders, or set it on none"
+                );
+                Err(Reason::FoundersDiffer { detail }.into())
+            }
+            _ => self.check_base("the group", base),
+        }
+    }
 }
 
 /// The bootstrap state of this member. It is shared between the task that asks the other founders and the handler that
@@ -218,7 +245,7 @@ impl BootstrapState {
         Self { founders, records, conflict: Arc::default(), is_reached: Arc::default() }
     }
 
-    fn records(&self) -> Records {
+    pub(crate) fn records(&self) -> Records {
         self.records.lock().ignore_poison().clone()
     }
 
@@ -248,7 +275,7 @@ impl BootstrapState {
     /// order of founders decides, because an older version of quorate may have sorted the addresses differently.
     fn is_first(&self, records: &Records) -> bool {
         match &records.founding {
-            Some(founding) => founding.id_of(&self.founders.own) == Some(1),
+            Some(founding) => founding.id_by_incarnation(records.incarnation) == Some(1),
             None => self.founders.is_first(),
         }
     }
@@ -258,7 +285,7 @@ impl BootstrapState {
         self.records().founding
     }
 
-    /// Whether the group began with a restored backup, so that its log does not contain its whole state.
+    /// Whether the group began with a restored backup or at a later revision than 1, so that its log does not contain its whole state.
     pub(crate) fn began_restored(&self) -> bool {
         self.founding().is_some_and(|founding| founding.base.is_some())
     }
@@ -270,39 +297,34 @@ impl BootstrapState {
 
     /// The identity of this member, if its bootstrap is complete. A member's bootstrap is complete when it holds the
     /// founding record. The first founder must also have initialized Raft, which it does only after all others hold the
-    /// record.
+    /// record. From then on the addresses may differ from those in the record.
     pub(crate) fn known(&self, log: &LogStore) -> Result<Option<Identity>, Error> {
-        let records = self.records();
+        let (records, Founders { name, addresses, own, .. }) = (self.records(), &self.founders);
         let Some(founding) = &records.founding else { return Ok(None) };
-        if let Some((node, address)) = &records.joined {
-            return self.known_as(*node, address, founding, records.incarnation).map(Some);
+        if records.joined.is_none() || !name.is_empty() {
+            founding.check_name(name)?;
         }
-        founding.check(&self.founders.name, &self.founders.addresses)?;
-        let identity = founding.identity(&self.founders.own, records.incarnation)?;
-        let settled = !self.is_first(&records) || !log.is_pristine();
-        Ok(settled.then_some(identity))
+        let is_founding = self.initializes() && log.is_pristine();
+        // A node that was started with `solo()` has an empty address. Only the founder of such a group may do that.
+        if own.is_empty() && records.joined.is_some() {
+            let detail =
+                "this member has joined a group: start it with join(), and not alone, with solo()";
+            return Err(Reason::FoundersDiffer { detail: detail.to_owned() }.into());
+        }
+        if own.is_empty() || is_founding {
+            founding.check(name, addresses)?;
+            return Ok(Some(founding.identity(own, records.incarnation)?).filter(|_| !is_founding));
+        }
+        self.identity().map_or_else(|| founding.identity(own, records.incarnation), Ok).map(Some)
     }
 
-    /// The identity of a member that joined later. Checks its address and the group's name, but not the list of
-    /// founders.
-    fn known_as(
-        &self,
-        node: u64,
-        address: &str,
-        founding: &BootstrapRecord,
-        incarnation: u64,
-    ) -> Result<Identity, Error> {
-        let Founders { name, own, .. } = &self.founders;
-        let detail = if !address::is_same(own, address) {
-            // A node that was started with `solo()` has an empty address.
-            let own = if own.is_empty() { "alone, with solo()" } else { own };
-            format!("this member has joined the group at {address}: start it there, and not {own}")
-        } else if !name.is_empty() && *name != founding.name {
-            format!("the group is named {:?}, not {name:?}", founding.name)
-        } else {
-            return Ok(Identity { group: founding.group, node, incarnation });
-        };
-        Err(Reason::FoundersDiffer { detail }.into())
+    /// The identity that the records give this member, whatever its address is.
+    pub(crate) fn identity(&self) -> Option<Identity> {
+        let Records { incarnation, founding, joined } = self.records();
+        let founding = founding?;
+        let node =
+            joined.map(|(node, _)| node).or_else(|| founding.id_by_incarnation(incarnation))?;
+        Some(Identity { group: founding.group, node, incarnation })
     }
 
     /// Founds a group of one.
@@ -392,7 +414,7 @@ impl BootstrapState {
         &'a self,
         clients: &'a BTreeMap<String, RpcClient>,
     ) -> Vec<(&'a str, Result<BootstrapAnswer, Error>)> {
-        let Founders { own, name, addresses, base } = self.founders.clone();
+        let Founders { own, name, addresses, base, .. } = self.founders.clone();
         let ask = BootstrapRequest { own, name, addresses, base };
         let question = Bytes::from(codec::encode(&ask));
         let others = self.founders.others().filter_map(|address| clients.get_key_value(address));
@@ -440,7 +462,7 @@ impl BootstrapState {
             (None, Some(founding)) => {
                 founding.check(&self.founders.name, &self.founders.addresses)?;
                 let identity = founding.identity(&self.founders.own, records.incarnation)?;
-                self.founders.check_base("the group", founding.base)?;
+                self.founders.check_record_base(founding.base)?;
                 records.found(log, founding.clone()).await?;
                 *self.records.lock().ignore_poison() = records;
                 Ok(Some(identity))
@@ -477,7 +499,8 @@ impl BootstrapState {
             let Ok(BootstrapAnswer::Empty { incarnation, .. }) = answer else { return None };
             founders.push(Founder { address: (*address).to_owned(), incarnation: *incarnation });
         }
-        Some(BootstrapRecord::new(&self.founders.name, founders, self.founders.base))
+        let at_clock = self.founders.starts_at_clock.then(|| Base::empty_at(wall_clock()));
+        Some(BootstrapRecord::new(&self.founders.name, founders, self.founders.base.or(at_clock)))
     }
 
     /// Fails if a founder that answers `Empty` has another incarnation than in the record: its data folder was replaced

@@ -57,7 +57,15 @@ async fn founder_ids_follow_the_stored_order_even_if_this_version_sorts_differen
             assert_eq!(known, (place > 0).then_some(place as u64 + 1), "{own}");
         }
         let other = BootstrapState::new(founders(&["[::1]:1", "a:1", "c:1"], "a:1"), records);
-        assert!(matches!(other.known(&log).unwrap_err().reason(), Reason::FoundersDiffer { .. }));
+        // Only the first founder still needs the addresses of the record.
+        match other.known(&log) {
+            Ok(known) => {
+                assert_eq!(known.map(|it| it.node).filter(|_| place > 0), Some(place as u64 + 1))
+            }
+            Err(error) => {
+                assert!(place == 0 && matches!(error.reason(), Reason::FoundersDiffer { .. }))
+            }
+        }
     }
 }
 

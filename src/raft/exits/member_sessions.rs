@@ -90,8 +90,7 @@ async fn refuses(local: &LocalMember, member: u64) -> bool {
     if bug(Bug::ExitWithoutProof) {
         return true;
     }
-    let address = local.membership().get_node(&member).map(|peer| peer.address.clone());
-    let Some(address) = address else { return false };
+    let Some(address) = local.address_of(member) else { return false };
     let refuses = refuses_connections(&address, &local.security);
     timeout(local.timing.patience(), refuses).await == Ok(true)
 }

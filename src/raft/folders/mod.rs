@@ -23,7 +23,7 @@
 //! ```
 //!
 //! [`log_files`] copies and compares the files of a log. While the member runs, [`lost_files`] checks that its files
-//! are still in their places.
+//! are still in their places. [`retire`] empties the folders for a new member.
 //!
 //! Invariants
 //! - A log is opened only after `raft` refers to it and `raft.move` is gone. So a start that is interrupted during
@@ -37,6 +37,7 @@
 mod log_files;
 pub(super) mod log_link;
 pub(super) mod lost_files;
+pub(crate) mod retire;
 
 use crate::error::{Fault, Reason};
 use crate::lmdb::{self, FolderLock, KnownFile};

@@ -416,8 +416,8 @@ impl StateRepair {
 }
 
 impl RepairClient {
-    /// Asks all known addresses for the current members, and returns those that are not in `known`. The result is empty
-    /// if the group has no leader.
+    /// Asks all known addresses for the current members, and returns those that are not in `known` or have
+    /// moved. The result is empty if the group has no leader.
     async fn newcomers(&self, known: &[(u64, Peer)]) -> Vec<(u64, Peer)> {
         let Identity { group, node: own, .. } = self.identity;
         let places = known.iter().map(|(_, peer)| &peer.address).chain(&self.seeds);
@@ -438,7 +438,9 @@ impl RepairClient {
             // node id is enough to identify the member, because ids are never reused.
             .map(|member| (member.id.get(), Peer { address: member.address, incarnation: 0 }))
             .collect();
-        members.retain(|(id, _)| *id != own && known.iter().all(|(node, _)| node != id));
+        members.retain(|(id, peer)| {
+            *id != own && known.iter().all(|(node, old)| node != id || old.address != peer.address)
+        });
         members
     }
 }

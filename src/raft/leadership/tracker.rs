@@ -19,6 +19,7 @@ use crate::error::{Error, ErrorKind, Reason};
 use crate::logging::{Due, LoggedCondition};
 use crate::poison::IgnorePoison;
 use crate::raft::Types;
+use crate::raft::addresses::table::Addresses;
 use crate::raft::bootstrap::identity::Identity;
 use crate::raft::config::Timing;
 use crate::raft::leases::last_signs::LastSigns;
@@ -35,6 +36,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
+
+/// The tracker keeps at most this many clients. Members that are replaced every day leave many addresses behind.
+const CLIENTS_MAX: usize = 16;
 
 /// The leader of the group, as far as this member knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,6 +66,7 @@ pub(crate) struct LeaderTracker {
     identity: Identity,
     timing: Timing,
     security: Security,
+    addresses: Addresses,
     runtime: Handle,
     published: watch::Sender<LeadershipTerm>,
     /// When `published` has last changed.
@@ -89,11 +94,17 @@ pub(crate) struct LeaderTracker {
 
 impl LeaderTracker {
     /// Creates a tracker. Its calls to other members run on the current tokio runtime.
-    pub(crate) fn new(identity: Identity, timing: Timing, security: Security) -> Self {
+    pub(crate) fn new(
+        identity: Identity,
+        timing: Timing,
+        security: Security,
+        addresses: Addresses,
+    ) -> Self {
         Self {
             identity,
             timing,
             security,
+            addresses,
             runtime: Handle::current(),
             published: watch::Sender::new(LeadershipTerm::default()),
             changed: Mutex::new(Instant::now()),
@@ -135,6 +146,9 @@ impl LeaderTracker {
             return client.clone();
         }
         let client = self.new_client(address.to_owned());
+        if clients.len() >= CLIENTS_MAX {
+            clients.clear();
+        }
         clients.insert(address.to_owned(), client.clone());
         client
     }
@@ -297,14 +311,14 @@ impl LeaderTracker {
         let leader = metrics.current_leader.filter(|it| is_me || *it != self.identity.node);
         let members = metrics.membership_config.membership();
         let peer = leader.and_then(|leader| members.get_node(&leader));
-        let address = peer.map(|peer| peer.address.as_str().into());
+        let address = peer.map(|peer| self.addresses.of(peer).into());
         LeadershipTerm { term: metrics.vote.leader_id.term, leader, address, is_me }
     }
 }
 
 /// The background task that publishes each change of leader. It publishes "no leader" if the leader falls silent.
 pub(crate) async fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) {
-    let mut changes = raft.server_metrics();
+    let (mut changes, mut addresses) = (raft.server_metrics(), leader.addresses.changes());
     let (limit, heartbeat) = (leader.timing.election_max(), leader.timing.heartbeat);
     let mut led_since = None;
     // The time at which this task noticed that the first of the two election timeouts had passed without a sign.
@@ -313,6 +327,7 @@ pub(crate) async fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) {
     loop {
         // Mark the metrics as seen before reading them, so that every later change ends the wait below.
         drop(changes.borrow_and_update());
+        addresses.mark_unchanged();
         let mut now = leader.reported_by_raft(&raft);
         led_since = now.is_me.then(|| led_since.unwrap_or_else(Instant::now));
         let sign = leader.last_sign(&raft, &now, led_since);
@@ -340,6 +355,7 @@ pub(crate) async fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) {
             select_biased! {
                 changed = changes.changed().fuse() => changed.is_err(),
                 () = leader.heard_from_leader.notified().fuse() => false,
+                _ = addresses.changed().fuse() => false,
             }
         };
         if timeout(pause, has_ended).await == Ok(true) {
@@ -450,7 +466,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_message_from_an_outdated_term_does_not_reset_the_time_since_a_leader_was_heard() {
         let identity = Identity { group: 1, node: 1, incarnation: 1 };
-        let tracker = LeaderTracker::new(identity, Timing::default(), Security::Loopback);
+        let tracker = LeaderTracker::new(
+            identity,
+            Timing::default(),
+            Security::Loopback,
+            Addresses::default(),
+        );
         tracker.publish_for_test(LeadershipTerm { term: 4, ..LeadershipTerm::default() });
         let second = Duration::from_secs(1);
         sleep(second).await;

@@ -86,7 +86,7 @@ impl Gateway {
                 |id: &u64| *id != self.context.identity.node && Some(*id) != leadership.leader;
             let others = members.voter_ids().filter(is_other).filter(|_| may_relay);
             let calls: FuturesUnordered<_> = others
-                .filter_map(|id| Some(tracker.client_of(&members.get_node(&id)?.address)))
+                .filter_map(|id| Some(tracker.client_of(&self.context.address_of(id)?)))
                 .map(|client| {
                     let request = Request::KeepAlive { leases: leases.to_vec(), forwarded: false };
                     async move { client.call(Call { request, timeout: left() }).await }

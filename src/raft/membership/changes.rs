@@ -19,7 +19,7 @@
 //! - A member's id is assigned when the member is added ([`id_after`]), and is never reused. A removed member learns of
 //!   its removal from any member that it calls, and stops.
 //!
-//! A learner that never catches up stays a learner until a client removes it, and does not affect any quorum. If it
+//! Without the [autopilot](crate::raft::autopilot), a learner that never catches up stays until a client removes it, and does not affect any quorum. If it
 //! does not answer, the leader logs that, and `Client::members` shows it.
 
 use super::reachable;
@@ -51,8 +51,8 @@ const LAG_MAX: u64 = 1000;
 /// timeout of the joining node's request, which waits for the check.
 const FIRST_ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
-/// If the heartbeat interval is longer than this, `check_quorum` triggers extra heartbeats instead of waiting.
-const HEARTBEAT_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The first pause between two heartbeats that `check_quorum` triggers. Later pauses are longer.
+const QUORUM_POLL: Duration = Duration::from_millis(20);
 
 /// The steps that a requested change needs.
 #[derive(Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ enum Plan {
     Done,
 }
 
-pub(super) fn metrics(raft: &Raft) -> RaftMetrics<Types> {
+pub(crate) fn metrics(raft: &Raft) -> RaftMetrics<Types> {
     raft.metrics().borrow_watched().clone()
 }
 
@@ -80,7 +80,7 @@ async fn confirm(local: &LocalMember) -> Result<u64, Error> {
 }
 
 /// The current membership, if it is committed and no change is in progress.
-fn settled(metrics: &RaftMetrics<Types>) -> Result<Arc<StoredMembership>, Error> {
+pub(crate) fn settled(metrics: &RaftMetrics<Types>) -> Result<Arc<StoredMembership>, Error> {
     let members = &metrics.membership_config;
     let is_settled = members.log_id() == metrics.committed_membership_config.log_id()
         && members.log_id().is_some()
@@ -103,6 +103,7 @@ pub(crate) async fn admit(local: &LocalMember, join: &Join) -> Result<Response, 
     let node = match known(settled.membership(), join)? {
         Some(node) => node,
         None => {
+            check_own_address(local, settled.membership())?;
             let is_free = check_address(local, settled.membership(), join);
             let is_reached =
                 reachable::check(local.identity, &local.security, local.level.accepted(), join);
@@ -114,22 +115,33 @@ pub(crate) async fn admit(local: &LocalMember, join: &Join) -> Result<Response, 
     Ok(Response::Join { node: node.into(), bootstrap: codec::encode(&founding).into() })
 }
 
-/// Refuses a joining node whose group name or heartbeat differs from the group's, and any node if the group is `solo`.
+/// Refuses a joining node whose group name or heartbeat differs from the group's.
 fn check(founding: &BootstrapRecord, timing: Timing, join: &Join) -> Result<(), Error> {
     let differ = |detail: String| Err(Reason::FoundersDiffer { detail }.into());
     if !join.name.is_empty() && join.name != founding.name {
         return differ(format!("the group is named {:?}, not {:?}", founding.name, join.name));
     }
-    if founding.addresses().any(str::is_empty) {
-        return differ(
-            "this is a group of one, which was started with solo(): others cannot join it"
-                .to_owned(),
-        );
-    }
     if join.heartbeat != timing.heartbeat {
         return Err(Reason::TimingDiffers.into());
     }
     Ok(())
+}
+
+/// Refuses a joining node if it could not reach this leader, which was started with `solo` and has no address.
+fn check_own_address(local: &LocalMember, members: &Membership) -> Result<(), Error> {
+    let recorded = members.get_node(&local.identity.node);
+    if local.addresses.own().is_some() || recorded.is_some_and(|peer| !peer.address.is_empty()) {
+        return Ok(());
+    }
+    let detail = "the group's only member was started with solo(), and does not know at which address others reach \
+                  it: start it again with advertise()";
+    Err(Reason::FoundersDiffer { detail: detail.to_owned() }.into())
+}
+
+/// This member's entry with its present address, if `members` has another address for it.
+pub(crate) fn own_entry(local: &LocalMember, members: &Membership) -> Option<Peer> {
+    let (address, recorded) = (local.addresses.own()?, members.get_node(&local.identity.node)?);
+    (!address::is_same(&address, &recorded.address)).then(|| Peer { address, ..*recorded })
 }
 
 /// Returns the id of the joining node if it is a member already. A node repeats its request if the answer was lost.
@@ -198,7 +210,10 @@ async fn add_learner(
     let at = settled.log_id().ok_or_else(|| Error::from(Reason::MembersAreChanging))?;
     let node = id_after(at.index);
     let peer = Peer { address: join.address.clone(), incarnation: join.incarnation };
-    let change = ChangeMembers::AddNodes(BTreeMap::from([(node, peer)]));
+    // Record this leader's address too if it is missing or outdated. The new member needs it to forward requests.
+    let own = own_entry(local, settled.membership()).map(|own| (local.identity.node, own));
+    let change =
+        ChangeMembers::SetNodes(BTreeMap::from_iter(own.into_iter().chain([(node, peer)])));
     propose(local, change, settled).await?;
     tracing::info!(node, address = join.address, "a member has joined, as a learner");
     Ok(node)
@@ -238,6 +253,17 @@ pub(crate) async fn change(
     tracing::info!(?change, "changing the members");
     propose(local, change, &settled).await?;
     Ok(Response::ChangeMembers)
+}
+
+/// Replaces the voters of `members`, and keeps former voters as learners. Call this only on the leader, and only with
+/// new voters that have caught up.
+pub(crate) async fn set_voters(
+    local: &LocalMember,
+    voters: BTreeSet<u64>,
+    members: &StoredMembership,
+) -> Result<(), Error> {
+    check_quorum(local, &voters).await?;
+    propose_retaining(local, ChangeMembers::ReplaceAllVoters(voters), true, members).await
 }
 
 /// Decides which steps a change needs with the current membership. `was_assigned` tells whether an id was ever
@@ -300,7 +326,11 @@ fn only_learner(members: &Membership) -> Result<u64, Error> {
 }
 
 /// How many entries a member lacks, and how long ago it has last answered, as far as the leader `own` knows.
-fn lag(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> (Option<u64>, Option<Duration>) {
+pub(crate) fn lag(
+    own: u64,
+    metrics: &RaftMetrics<Types>,
+    node: u64,
+) -> (Option<u64>, Option<Duration>) {
     if node == own {
         return (Some(0), Some(Duration::ZERO));
     }
@@ -312,13 +342,13 @@ fn lag(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> (Option<u64>, Optio
     (has.filter(|_| silent_for.is_some()).map(|has| next.saturating_sub(has)), silent_for)
 }
 
-fn is_alive(local: &LocalMember, silent_for: Option<Duration>) -> bool {
+pub(crate) fn is_alive(local: &LocalMember, silent_for: Option<Duration>) -> bool {
     silent_for.is_some_and(|silent| silent < local.timing.patience())
 }
 
 /// Whether a member is receiving log entries, and lags behind by at most [`LAG_MAX`]. False, however small the lag, if
 /// the member needs a snapshot: if it has no entries, or if its log ends before the leader's log begins.
-fn follows(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> bool {
+pub(crate) fn follows(own: u64, metrics: &RaftMetrics<Types>, node: u64) -> bool {
     if node == own {
         return true;
     }
@@ -365,23 +395,30 @@ async fn check_quorum(local: &LocalMember, voters: &BTreeSet<u64>) -> Result<(),
             };
             return Err(Reason::QuorumAtRisk { detail }.into());
         }
-        // Send a heartbeat now, or the client could time out first. Ignore an error: the proposal would fail too.
-        if local.timing.heartbeat > HEARTBEAT_WAIT_MAX {
-            let _ = local.raft.trigger().heartbeat().await;
-        }
-        sleep(local.timing.heartbeat.min(HEARTBEAT_WAIT_MAX) / 4).await;
+        // Send a heartbeat now instead of waiting for the next one. Ignore an error: the proposal would fail too.
+        let _ = quietly(Library::Openraft, local.raft.trigger().heartbeat()).await;
+        sleep(QUORUM_POLL.min(local.timing.heartbeat / 4).max(so_far / 4)).await;
     }
 }
 
 /// Proposes a change of `members`, and waits until it is committed. A removed voter does not remain as a learner.
-pub(super) async fn propose(
+pub(crate) async fn propose(
     local: &LocalMember,
     change: ChangeMembers<u64, Peer>,
     members: &StoredMembership,
 ) -> Result<(), Error> {
+    propose_retaining(local, change, false, members).await
+}
+
+async fn propose_retaining(
+    local: &LocalMember,
+    change: ChangeMembers<u64, Peer>,
+    retains_voters: bool,
+    members: &StoredMembership,
+) -> Result<(), Error> {
     let decided_by =
         Precondition::LastMembershipLogId { last_membership_log_id: *members.log_id() };
-    let changed = local.raft.change_membership_if(change, false, [decided_by]);
+    let changed = local.raft.change_membership_if(change, retains_voters, [decided_by]);
     match quietly(Library::Openraft, changed).await {
         Ok(_) => Ok(()),
         Err(RaftError::APIError(error)) => Err(refused(local, &error)),

@@ -65,7 +65,7 @@ async fn check_removal(local: &LocalMember, refusals: &Refusals) {
     let others = known.into_iter().filter(|(id, _)| *id != local.identity.node);
     join_all(others.map(|(id, peer)| async move {
         // Use a new connection, because a removal is reported in the handshake.
-        let other = local.leader.new_client(peer.address);
+        let other = local.leader.new_client(local.addresses.of(&peer));
         let call = Call { request: Request::Status, timeout: local.timing.patience() };
         let answer = other.call(call).await;
         // Record only errors. Recording a success would clear the record that this peer has refused a connection, but a
@@ -98,6 +98,10 @@ pub(crate) async fn leave(local: Arc<LocalMember>, refusals: Refusals) {
                 }
             }
         }
+    }
+    // A replica that has asked for its removal stops the member itself, and no fault should be logged.
+    if local.roster.as_ref().is_some_and(|roster| roster.own().leaving_since.is_some()) {
+        return;
     }
     local.state.end_with(Fault::from_reason(Reason::MemberRemoved { node: node.into() }));
 }

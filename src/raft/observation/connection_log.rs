@@ -44,6 +44,11 @@ impl ConnectionLog {
         members.iter().filter(|(_, link)| link.down.has_lasted()).map(|(id, _)| *id).collect()
     }
 
+    /// Forgets a member that was removed.
+    pub(crate) fn forget(&self, member: u64) {
+        self.members.lock().ignore_poison().remove(&member);
+    }
+
     /// Records the result of a call to a member.
     pub(crate) fn called<T>(&self, member: u64, peer: &Peer, answer: &Result<T, Error>) {
         let (node, address) = (self.own, &*peer.address);

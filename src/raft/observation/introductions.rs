@@ -18,6 +18,7 @@ const REPEAT_HEARTBEATS: u32 = 25;
 
 /// The connection to another member, and when the next introduction to it is due.
 struct Recipient {
+    address: String,
     client: RpcClient,
     due: Instant,
 }
@@ -26,11 +27,13 @@ pub(crate) async fn introduce(local: Arc<LocalMember>, profiles: Arc<Profiles>) 
     let mut recipients = BTreeMap::new();
     loop {
         let (members, now) = (local.membership(), Instant::now());
-        recipients.retain(|id, _| members.get_node(id).is_some());
+        recipients.retain(|id, it: &mut Recipient| {
+            members.get_node(id).is_some_and(|peer| peer.address == it.address)
+        });
         for (id, peer) in members.nodes().filter(|(id, _)| **id != local.identity.node) {
             recipients.entry(*id).or_insert_with(|| {
                 let client = local.leader.new_client(peer.address.clone());
-                Recipient { client, due: now }
+                Recipient { address: peer.address.clone(), client, due: now }
             });
         }
         let due = recipients.iter_mut().filter(|(_, recipient)| recipient.due <= now);

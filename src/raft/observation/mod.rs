@@ -14,7 +14,7 @@
 //! | [`profiles`], [`introductions`] | the names and client addresses of the members, and the task that exchanges them |
 
 pub(super) mod connection_log;
-pub(super) mod event_log;
+pub(crate) mod event_log;
 pub(super) mod introductions;
 pub(crate) mod meters;
 pub(super) mod monitor;

@@ -14,13 +14,14 @@
 use super::meters::Meters;
 use super::meters::names::{Count, Gauged, Labelled};
 use crate::logging::LoggedCondition;
+use crate::raft::autopilot::manager;
 use crate::raft::context::MemberContext;
 use crate::raft::integrity::hash_checkpoints::Verdict;
 use crate::raft::leadership::hand_over::StallGuard;
 use crate::raft::local_member::LocalMember;
 use crate::raft::log::LogStore;
 use crate::raft::space::log_limits::DiskSpeed;
-use crate::types::{Alarm, GroupEvent, LeaderLoss, Role};
+use crate::types::{Alarm, GroupEvent, LeaderLoss, Problem, Role};
 use crate::wire::Traffic;
 use openraft::async_runtime::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,8 +45,8 @@ pub(crate) struct Monitor {
     leader: Option<(u64, u64)>,
     /// The last term for which the metric `LeaderChanges` was incremented.
     counted_term: u64,
-    /// For each member, whether it is a voter. Empty until this member has learned a membership.
-    members: BTreeMap<u64, bool>,
+    /// For each member, whether it is a voter, and its address. Empty until this member has learned a membership.
+    members: BTreeMap<u64, (bool, String)>,
     has_failed: bool,
     was_ready: bool,
     /// The pending read-index request, if any. It checks whether a leader that fell silent still has a quorum.
@@ -165,22 +166,29 @@ impl Monitor {
             [old, ..] => old.contains(id),
             [] => false,
         };
-        let now = membership.nodes().map(|(id, _)| (*id, is_voter(id))).collect();
-        let before = std::mem::replace(&mut self.members, now);
+        let now = membership.nodes().map(|(id, peer)| (*id, (is_voter(id), peer.address.clone())));
+        let before = std::mem::replace(&mut self.members, now.collect());
         // Report nothing while this member catches up after its start: the changes that it replays are old.
         if before.is_empty() || !self.context.observation.vitals.has_caught_up() {
             return;
         }
         for (id, peer) in membership.nodes() {
-            let member = (*id).into();
-            if !before.contains_key(id) {
-                self.report(GroupEvent::MemberJoined { member, address: peer.address.clone() });
+            let (member, address) = ((*id).into(), || peer.address.clone());
+            match before.get(id) {
+                None => self.report(GroupEvent::MemberJoined { member, address: address() }),
+                Some((_, old)) if *old != peer.address => {
+                    self.report(GroupEvent::MemberMoved { member, address: address() });
+                }
+                Some(_) => {}
             }
-            if is_voter(id) && before.get(id) != Some(&true) {
-                self.report(GroupEvent::MemberPromoted { member });
+            match (before.get(id).is_some_and(|(was_voter, _)| *was_voter), is_voter(id)) {
+                (false, true) => self.report(GroupEvent::MemberPromoted { member }),
+                (true, false) => self.report(GroupEvent::MemberDemoted { member }),
+                _ => {}
             }
         }
         for id in before.keys().filter(|id| !self.members.contains_key(id)) {
+            self.context.observation.connection_log.forget(*id);
             self.report(GroupEvent::MemberRemoved { member: (*id).into() });
         }
     }
@@ -210,7 +218,10 @@ impl Monitor {
     /// The alarms whose conditions hold now. `before` is the result of the previous call.
     fn alarms(&mut self, before: &BTreeSet<Alarm>) -> BTreeSet<Alarm> {
         let context = &self.context;
+        let (roster, leads) = (context.roster.as_ref(), context.leader.current().is_me);
         let flags = [
+            (Alarm::TwoGroups, roster.is_some_and(|it| it.report().sees_two_groups)),
+            (Alarm::OptionsDiffer, leads && roster.is_some_and(|it| it.options_differ())),
             (Alarm::NoSpace, context.space.is_short_of_room()),
             (Alarm::QuotasDiffer, context.comparison.quotas_differ.load(Ordering::Relaxed)),
             (Alarm::DiskNearlyFull, context.space.is_disk_short()),
@@ -245,6 +256,8 @@ impl Monitor {
         let (status, meters) = (self.context.status(), &self.context.state.meters);
         let watches = self.context.state.watches.load();
         let health = status.health.as_ref();
+        let autopilot = manager::status(&self.context);
+        let is_lost = |problem: &Problem| matches!(problem, Problem::MajorityLost { .. });
         for (gauge, value) in [
             (Gauged::HasLeader, status.leader.is_some().into()),
             (Gauged::IsLeader, (status.role == Some(Role::Leader)).into()),
@@ -263,6 +276,9 @@ impl Monitor {
             (Gauged::Watches, watches.all),
             (Gauged::WatchesBehind, watches.behind),
             (Gauged::WatchLag, watches.lag),
+            (Gauged::VotersWanted, autopilot.as_ref().map_or(0, |it| it.voters_wanted.into())),
+            (Gauged::ClientReplicas, autopilot.as_ref().map_or(0, |it| it.clients.into())),
+            (Gauged::MajorityLost, health.is_some_and(|it| it.problems.iter().any(is_lost)).into()),
         ] {
             meters.set(gauge, value);
         }
@@ -281,8 +297,20 @@ impl Drop for Monitor {
         // Report membership changes since the last inspection, which would otherwise be lost.
         self.report_members();
         let meters = &self.context.state.meters;
-        for gauge in [Gauged::HasLeader, Gauged::IsLeader, Gauged::IsReady] {
+        for gauge in [Gauged::HasLeader, Gauged::IsLeader, Gauged::IsReady, Gauged::MajorityLost] {
             meters.set(gauge, 0);
+        }
+        // A replica lives on, as a client or as another member. Its old figures would distort those of the group.
+        if self.context.roster.is_some() {
+            for gauge in [
+                Gauged::Voters,
+                Gauged::Quorum,
+                Gauged::IsLearner,
+                Gauged::VotersWanted,
+                Gauged::ClientReplicas,
+            ] {
+                meters.set(gauge, 0);
+            }
         }
         // Clear the gauges of the alarms. If the member is started again in this process, its new monitor knows nothing
         // of these alarms, and would never clear them.

@@ -104,6 +104,9 @@ impl MemberContext {
                 false => Problem::Behind { entries },
             });
         }
+        let copies = self.roster.as_ref().and_then(|roster| roster.own().majority_lost);
+        problems
+            .extend(copies.filter(|_| !has_leader).map(|copies| Problem::MajorityLost { copies }));
         problems.extend(self.disk_stall().map(|lasted| Problem::DiskStalled { lasted }));
         if blocked > timing.patience() {
             problems.push(Problem::Blocked { lasted: blocked });

@@ -26,6 +26,7 @@ use crate::fault::{Point, point};
 use crate::logging::audible;
 use crate::mvcc::SnapshotReader;
 use crate::poison::IgnorePoison;
+use crate::raft::addresses::table::{AddressTable, Addresses};
 use crate::raft::bootstrap::identity::Identity;
 use crate::raft::config::Timing;
 use crate::raft::exits::processes::ProcessExits;
@@ -55,7 +56,7 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 /// The number that identifies each kind of message on the wire. A number is never reused.
@@ -134,6 +135,8 @@ impl Refusals {
             Ok(_) => drop(refusals.remove(&member)),
             // The called member reports that it was removed itself. That is not a refusal of the caller.
             Err(error) if is_removed(error) == Some(member) => {}
+            // Another member has the address now. The called member has moved, and will announce its new address.
+            Err(error) if matches!(error.reason(), Reason::NodeMismatch { .. }) => {}
             Err(error) if error.kind() == ErrorKind::WrongGroup => {
                 refusals.insert(member, error.clone());
                 // Wake the task that waits in `removed`. One member's report is enough, because members report only
@@ -175,6 +178,7 @@ pub(crate) struct Network {
     identity: Identity,
     timing: Timing,
     security: Security,
+    addresses: Addresses,
     refusals: Refusals,
     connection_log: ConnectionLog,
     level: GroupLevel,
@@ -197,7 +201,7 @@ impl Network {
     pub(crate) fn new(
         identity: Identity,
         timing: Timing,
-        security: Security,
+        (security, addresses): (Security, Addresses),
         (refusals, connection_log, level, exits): (
             Refusals,
             ConnectionLog,
@@ -210,6 +214,7 @@ impl Network {
             identity,
             timing,
             security,
+            addresses,
             refusals,
             connection_log,
             level,
@@ -232,8 +237,11 @@ impl Network {
         let client = spare.unwrap_or_else(|| {
             client(kind, (own, endpoint), self.timing, self.security.clone(), (target, peer))
         });
+        let mut addresses = self.addresses.changes();
+        addresses.mark_changed();
         PeerConnection {
             client,
+            addresses,
             target,
             peer: peer.clone(),
             network: self.clone(),
@@ -287,6 +295,7 @@ impl RaftNetworkFactory<Types> for Network {
 #[derive(Debug)]
 pub(crate) struct PeerConnection {
     client: PeerClient,
+    addresses: watch::Receiver<AddressTable>,
     target: u64,
     peer: Peer,
     /// What all connections of this member share.
@@ -300,12 +309,21 @@ impl PeerConnection {
         &self.network.source.state
     }
 
+    /// Dials the member at another address from now on, if it has moved.
+    fn follow_address(&mut self) {
+        if self.addresses.has_changed().unwrap_or(false) {
+            self.peer.address = self.addresses.borrow_and_update().of(&self.peer);
+            self.client.move_to(self.peer.address.clone());
+        }
+    }
+
     async fn call<Q: Layout, A: Layout>(
         &mut self,
         method: u16,
         request: &Q,
         option: &RPCOption,
     ) -> Result<A, RPCError<Types>> {
+        self.follow_address();
         let mut body = Vec::with_capacity(request.size_hint());
         request.write(&mut body);
         let body = Bytes::from(body);
@@ -345,6 +363,7 @@ impl PeerConnection {
         request: &VoteRequest<Types>,
         option: &RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.follow_address();
         let mut other = self.client.another();
         let answer = {
             // A new leader needs two connections, for entries and heartbeats. Open the second one during the vote.
@@ -389,6 +408,7 @@ impl PeerConnection {
             return Err(Fault::assertion("a received snapshot is installed, not sent").into());
         };
         let at = snapshot.meta.last_log_id.as_ref().map(position);
+        self.follow_address();
         point(Point::SnapshotSend);
         let sending = self.state().sending.begin();
         let transfer = new_transfer_id()?;

@@ -29,6 +29,7 @@ use crate::api::{
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::Payload;
+use crate::raft::autopilot::manager;
 use crate::raft::context::MemberContext;
 use crate::raft::exits::connections::ClientConnection;
 use crate::raft::leadership::hand_over;
@@ -237,6 +238,16 @@ impl Gateway {
             Request::GroupName => {
                 ready(Ok(Response::GroupName(self.context.bootstrap.name()))).boxed()
             }
+            Request::Locate(locate) => {
+                Box::pin(async move { manager::answer_locate(&self.context, &locate).await })
+            }
+            Request::Autopilot { forwarded } => Box::pin(async move {
+                let status = || manager::status(&self.context).map(Box::new);
+                let own = || ready(Ok(Response::Autopilot(status())));
+                self.on_leader(own, Request::Autopilot { forwarded: true }, forwarded, deadline)
+                    .await
+            }),
+            Request::Refound => ready(manager::refound(&self.context)).boxed(),
             Request::Backup { transfer, offset } => {
                 Box::pin(async move { self.backup(transfer, offset).await })
             }

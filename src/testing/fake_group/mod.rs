@@ -377,6 +377,9 @@ impl Fake {
             | Request::MoveLeader { .. }
             | Request::Events
             | Request::GroupName
+            | Request::Locate(_)
+            | Request::Autopilot { .. }
+            | Request::Refound
             | Request::Introduce(_)
             | Request::Backup { .. }
             | Request::ChangeMembers { .. } => {

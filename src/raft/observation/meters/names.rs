@@ -41,6 +41,8 @@ described! {
         LeasesExpired = "quorate_leases_expired_total": "Expiries of leases that this member has applied",
         SnapshotsSent = "quorate_snapshots_sent_total": "Snapshots that this member has sent completely",
         SnapshotsReceived = "quorate_snapshots_received_total": "Snapshots that this member has received completely",
+        Decisions = "quorate_autopilot_decisions_total":
+            "Changes of the members, and hand-overs, that this member has made as the leader of a group of replicas",
     }
 }
 
@@ -65,6 +67,9 @@ described! {
         Watches = "quorate_watches": "Watches at this member; equal watches of one client count once",
         WatchesBehind = "quorate_watches_behind": "Watches with changes that their client has not fetched yet",
         WatchLag = "quorate_watch_lag_revisions": "By how many revisions the slowest of these watches is behind",
+        VotersWanted = "quorate_autopilot_voters_wanted": "On the leader of a group of replicas: the voters that it wants, else 0",
+        ClientReplicas = "quorate_autopilot_clients": "On the leader of a group of replicas: the replicas that are clients, else 0",
+        MajorityLost = "quorate_majority_lost": "1 if this replica reaches no majority of the voters, else 0",
     }
 }
 

@@ -162,7 +162,8 @@ async fn kit(then: &[(usize, Then)], bytes_per_second: u64) -> Kit {
     let timing = Timing { heartbeat: BEATS };
     let log = ConnectionLog::new(identity.node, timing, Default::default());
     let said = (Refusals::default(), log, level, ProcessExits::default());
-    let network = Network::new(identity, timing, Security::Plaintext, said, source);
+    let network =
+        Network::new(identity, timing, (Security::Plaintext, Default::default()), said, source);
     let peer = super::Peer { address, ..super::Peer::default() };
     let connection = network.connection(PeerKind::Snapshot, 2, &peer);
     Kit { receiver, connection, _folder: folder, _server: server, _wire: wire }

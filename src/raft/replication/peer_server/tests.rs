@@ -41,6 +41,9 @@ async fn member(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
     let retention = Retention { snapshot_every: 1000, kept: 1000, ..Retention::default() };
     let parts = MemberParts {
         traffic: Default::default(),
+        addresses: Default::default(),
+        seeds: Vec::new(),
+        roster: None,
         log_dir: None,
         slow_request: Duration::MAX,
         profile: crate::types::MemberProfile::empty(),

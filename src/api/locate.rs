@@ -1,0 +1,211 @@
+//! The request `Locate`, in which two nodes tell each other what they are: their data folder, their address, and their
+//! group. Members use it to find each other at new addresses. Replicas use it for everything that they decide together.
+//!
+//! The request needs no group and no leader, and only nodes with the certificate of a member may send it.
+
+use crate::codec::layout::layout;
+use crate::error::Reason;
+use bytes::Bytes;
+use std::time::Duration;
+
+/// The longest group name, address or zone, in bytes.
+pub(crate) const TEXT_BYTES_MAX: usize = 300;
+
+/// The request of a node.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Locate {
+    /// The default value if the caller only asks, and says nothing about itself.
+    pub(crate) caller: Presence,
+    /// `(old, new)`: a callee that has no group and has the incarnation `old` takes the incarnation `new`. The caller
+    /// does this before it founds a group.
+    pub(crate) reserve: Option<(u64, u64)>,
+}
+
+/// The answer to [`Locate`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Located {
+    pub(crate) callee: Presence,
+    /// The id and the address of each member, as far as the callee knows them.
+    pub(crate) members: Vec<(u64, String)>,
+    /// The founding record of the callee's group, if that record names the caller's incarnation as a founder.
+    pub(crate) founding: Option<Bytes>,
+    pub(crate) instruction: Option<Instruction>,
+}
+
+/// What the leader tells a replica to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Instruction {
+    /// Become a member.
+    Join,
+    /// Do not report readiness yet: too few members have the group's data, so no further replica should be stopped.
+    Wait,
+    /// Leave the group and go on as a client: the group has too many members.
+    Leave,
+    /// Stop the member: the group has removed it.
+    Stop,
+}
+
+/// What a node says about itself.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Presence {
+    /// A random number that is drawn at each start. It tells two processes apart that run on copies of one folder.
+    pub(crate) process: u64,
+    /// The name of the group that the node was started for.
+    pub(crate) name: String,
+    /// The address at which others reach the node. Empty if the node does not know it.
+    pub(crate) address: String,
+    /// The random number that identifies the node's data folder.
+    pub(crate) incarnation: u64,
+    /// The group of which the node is a member or a client.
+    pub(crate) group: Option<GroupOrigin>,
+    pub(crate) member: Option<MemberPresence>,
+    /// `None` if the node was started with `solo`, `form` or `join`.
+    pub(crate) replica: Option<ReplicaPresence>,
+}
+
+/// The id of a group, and the revision at which it began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct GroupOrigin {
+    pub(crate) id: u128,
+    pub(crate) revision: u64,
+}
+
+/// The part of a [`Presence`] that only a member has.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct MemberPresence {
+    pub(crate) id: u64,
+    /// The id and the address of the leader, if the member knows one.
+    pub(crate) leader: Option<(u64, String)>,
+    pub(crate) last_entry: Option<LastEntry>,
+    /// The voters according to the member's log. There are two sets during joint consensus.
+    pub(crate) voters: Vec<Vec<u64>>,
+    /// Whether the member is a founder that has no data: its group began empty, and its log has no entry after that
+    /// of the first leader's election.
+    pub(crate) is_blank: bool,
+    /// Whether the member has stopped, after a fault or after its removal.
+    pub(crate) has_failed: bool,
+}
+
+/// The id of the last entry in a log. The log with the greater id is the more recent one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LastEntry {
+    pub(crate) term: u64,
+    pub(crate) leader: u64,
+    pub(crate) index: u64,
+}
+
+/// The part of a [`Presence`] that only a replica has.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ReplicaPresence {
+    pub(crate) options: ReplicaOptions,
+    /// The wall clock, in microseconds since 1970.
+    pub(crate) clock: u64,
+    /// The revision of the restored backup in the replica's folder, or 0.
+    pub(crate) restored: u64,
+    /// For how long the replica has been leaving the group.
+    pub(crate) leaving_for: Option<Duration>,
+    /// For how long the replica has found no leader.
+    pub(crate) leaderless_for: Duration,
+    /// Whether another group of the same name has had a leader recently.
+    pub(crate) sees_two_groups: bool,
+    /// Whether an operator has recently asked this replica to found the group again.
+    pub(crate) is_told_to_refound: bool,
+}
+
+/// The options of a replica that other replicas need to know. `Autopilot` explains them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ReplicaOptions {
+    pub(crate) heartbeat: Duration,
+    pub(crate) expect: u32,
+    pub(crate) voters: u32,
+    pub(crate) learners: u32,
+    pub(crate) zone: String,
+    pub(crate) leave_within: Duration,
+    pub(crate) refound_after: Option<Duration>,
+}
+
+impl Locate {
+    /// A request that only introduces the caller.
+    pub(crate) fn of(caller: Presence) -> Self {
+        Self { caller, reserve: None }
+    }
+
+    /// Refuses texts that are too long, because the callee keeps them in memory.
+    pub(super) fn check(&self) -> Result<(), Reason> {
+        let Presence { name, address, replica, .. } = &self.caller;
+        let zone = replica.as_ref().map(|it| &it.options.zone);
+        if [name, address].into_iter().chain(zone).all(|text| text.len() <= TEXT_BYTES_MAX) {
+            return Ok(());
+        }
+        Err(Reason::Malformed { what: "name, address or zone of a node: it is too long".into() })
+    }
+}
+
+impl Presence {
+    /// Whether the node is a member that leads its group.
+    pub(crate) fn leads(&self) -> bool {
+        self.leader().is_some_and(|(leader, _)| Some(*leader) == self.member_id())
+    }
+
+    /// The leader that the node knows as a member.
+    pub(crate) fn leader(&self) -> Option<&(u64, String)> {
+        self.member.as_ref()?.leader.as_ref()
+    }
+
+    pub(crate) fn member_id(&self) -> Option<u64> {
+        self.member.as_ref().map(|member| member.id)
+    }
+
+    pub(crate) fn is_in(&self, group: u128) -> bool {
+        self.group.is_some_and(|own| own.id == group)
+    }
+
+    pub(crate) fn is_blank(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.is_blank)
+    }
+}
+
+impl GroupOrigin {
+    /// The id for a group that replaces this one. It keeps the lower half of the id, by which a member that has missed
+    /// the refounding recognizes the successor.
+    pub(crate) fn successor_id(self, random: u64) -> u128 {
+        u128::from(random) << 64 | u128::from(self.id as u64)
+    }
+
+    /// Whether this group descends from the same first group as `other`, and was founded later.
+    pub(crate) fn replaces(self, other: Self) -> bool {
+        self.is_related_to(other) && (self.revision, self.id) > (other.revision, other.id)
+    }
+
+    /// Whether the two are the same group, or descend from the same first group.
+    pub(crate) fn is_related_to(self, other: Self) -> bool {
+        self.id as u64 == other.id as u64
+    }
+}
+
+layout!(struct Locate { caller, reserve });
+layout!(struct Located { callee, members, founding, instruction });
+layout!(enum Instruction { 1 => Join, 2 => Wait, 3 => Leave, 4 => Stop });
+layout!(struct Presence { process, name, address, incarnation, group, member, replica });
+layout!(struct GroupOrigin { id, revision });
+layout!(struct MemberPresence { id, leader, last_entry, voters, is_blank, has_failed });
+layout!(struct LastEntry { term, leader, index });
+layout!(struct ReplicaPresence {
+    options, clock, restored, leaving_for, leaderless_for, sees_two_groups, is_told_to_refound,
+});
+layout!(struct ReplicaOptions { heartbeat, expect, voters, learners, zone, leave_within, refound_after });
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_later_descendant_replaces_a_group() {
+        let first = GroupOrigin { id: 7 << 64 | 9, revision: 100 };
+        let second = GroupOrigin { id: first.successor_id(1), revision: 200 };
+        let third = GroupOrigin { id: second.successor_id(2), revision: 300 };
+        assert!(second.replaces(first) && third.replaces(first) && third.replaces(second));
+        assert!(!first.replaces(second) && !first.replaces(first));
+        assert!(!GroupOrigin { id: 7 << 64 | 8, revision: 400 }.replaces(first));
+    }
+}

@@ -1,0 +1,168 @@
+//! Finds a member that answers, when the current endpoint is gone.
+//!
+//! Replicas can be replaced faster than the router refreshes its member list. Most endpoints are then former members,
+//! whose addresses may drop all packets. If requests tried these in turn, each would use up its timeout. So a
+//! background task asks the endpoints for their status, and the router switches to the first that answers.
+
+use super::failures::is_permanent;
+use super::{AVOIDED_FOR, Inner, REFRESH_TIMEOUT};
+use crate::api::{Call, Request, Response};
+use crate::client::backoff::Backoff;
+use crate::error::Reason;
+use crate::types::Status;
+use futures::future::{BoxFuture, ready};
+use futures::stream::{self, FuturesUnordered, Stream, StreamExt};
+use futures::{FutureExt, select_biased};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+/// How long the search waits for an endpoint before it also asks the next one.
+const HEAD_START: Duration = Duration::from_millis(50);
+
+/// Lists addresses at which members may listen now.
+pub(crate) type Lookup = Arc<dyn Fn() -> BoxFuture<'static, Vec<String>> + Send + Sync>;
+
+/// The state that the router shares with the task that runs [`run`].
+#[derive(Default)]
+pub(super) struct Search {
+    pub(super) lookup: OnceLock<Lookup>,
+    wanted: Notify,
+    /// True from the loss of an endpoint until a search has found a member.
+    is_pending: AtomicBool,
+    /// The endpoint that the latest search has found.
+    found: watch::Sender<String>,
+}
+
+impl fmt::Debug for Search {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Search").field("is_pending", &self.is_pending).finish_non_exhaustive()
+    }
+}
+
+impl Search {
+    /// Starts a search if `reason` shows that no member serves the current endpoint any more.
+    pub(super) fn start_if_gone(&self, reason: &Reason) {
+        if matches!(reason, Reason::Unreachable { .. } | Reason::ConnectionLost | Reason::Starting)
+            || is_permanent(reason)
+        {
+            self.is_pending.store(true, Ordering::SeqCst);
+            self.wanted.notify_one();
+        }
+    }
+
+    /// If a search is pending, returns a receiver of its result.
+    pub(super) fn pending(&self) -> Option<watch::Receiver<String>> {
+        self.is_pending.load(Ordering::SeqCst).then(|| self.found.subscribe())
+    }
+}
+
+/// Runs a search whenever one is wanted, without keeping the router alive.
+pub(super) async fn run(router: Weak<Inner>, search: Arc<Search>) {
+    let mut backoff = Backoff::outage();
+    loop {
+        search.wanted.notified().await;
+        search.is_pending.store(true, Ordering::SeqCst);
+        let Some((likely, older)) = router.upgrade().map(|it| it.candidates()) else { return };
+        let looked_up = async {
+            let Some(lookup) = search.lookup.get() else { return Vec::new() };
+            timeout(REFRESH_TIMEOUT, lookup()).await.unwrap_or_default()
+        };
+        let mut asked = BTreeSet::new();
+        let candidates = stream::iter(likely)
+            .chain(stream::once(looked_up).flat_map(stream::iter))
+            .chain(stream::iter(older))
+            .filter(move |address| ready(asked.insert(address.clone())));
+        let Some((address, status)) = first_to_answer(&router, candidates).await else {
+            sleep(backoff.next()).await;
+            continue;
+        };
+        backoff.reset();
+        let Some(inner) = router.upgrade() else { return };
+        inner.adopt(&address, &status);
+        search.is_pending.store(false, Ordering::SeqCst);
+        search.found.send_replace(address);
+    }
+}
+
+async fn first_to_answer(
+    router: &Weak<Inner>,
+    candidates: impl Stream<Item = String>,
+) -> Option<(String, Box<Status>)> {
+    let (mut candidates, mut answers) = (pin!(candidates), FuturesUnordered::new());
+    let mut has_head_start = false;
+    loop {
+        let next = async {
+            if has_head_start {
+                sleep(HEAD_START).await;
+            }
+            candidates.next().await
+        };
+        let next = select_biased! {
+            answer = answers.select_next_some() => match answer {
+                Some(found) => return Some(found),
+                None => None,
+            },
+            address = next.fuse() => match address {
+                Some(address) => Some(address),
+                None => break,
+            },
+        };
+        has_head_start = next.is_some();
+        answers.extend(next.map(|address| ask(router, address)));
+    }
+    answers.filter_map(ready).next().await
+}
+
+/// Requests the status over a temporary connection.
+async fn ask(router: &Weak<Inner>, address: String) -> Option<(String, Box<Status>)> {
+    let stub = router.upgrade().filter(|it| !it.has_failed(&address))?.endpoint(&address).stub;
+    match stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT }).await {
+        Ok(Response::Status(status)) => Some((address, status)),
+        _ => None,
+    }
+}
+
+impl Inner {
+    /// Returns the addresses to ask before the results of the lookup, and those to ask after them.
+    fn candidates(&self) -> (Vec<String>, Vec<String>) {
+        let endpoints = self.endpoints();
+        let usable = endpoints.usable(&self.configured).map(|it| it.address.clone());
+        let usable: Vec<_> = usable.collect();
+        let members = endpoints.members.iter().map(|(_, address)| address);
+        let others = members.chain(&self.configured).filter(|it| usable.contains(it));
+        let current = &endpoints.all[endpoints.current].address;
+        ([current].into_iter().chain(others).cloned().collect(), usable)
+    }
+
+    /// Whether the endpoint has recently failed for a permanent reason. A member with a failed disk still sends its
+    /// status, so the search would otherwise return to that member.
+    fn has_failed(&self, address: &str) -> bool {
+        let endpoints = self.endpoints();
+        let failed = endpoints.all.iter().find(|it| it.address == address);
+        let failed = failed.and_then(|it| it.failed.as_ref());
+        failed.is_some_and(|(at, error)| at.elapsed() < AVOIDED_FOR && is_permanent(error.reason()))
+    }
+
+    /// Switches to `address`, and takes over the member list that it has sent.
+    fn adopt(&self, address: &str, status: &Status) {
+        let mut endpoints = self.endpoints();
+        let from = endpoints.all[endpoints.current].address.clone();
+        let known = endpoints.all.iter().position(|it| it.address == address);
+        let at = known.unwrap_or_else(|| {
+            endpoints.all.push(self.endpoint(address));
+            endpoints.all.len() - 1
+        });
+        endpoints.all[at].failed = None;
+        endpoints.current = at;
+        drop(endpoints);
+        tracing::debug!(from, to = address, "a search has found an endpoint");
+        self.update_members(status, false);
+        self.move_watches_from(&from);
+    }
+}

@@ -1,0 +1,321 @@
+//! A *replica*: one of the identical processes of a service, which run a group among themselves. A replica is a voter,
+//! a learner or a client, as the leader decides ([`crate::raft::autopilot`]). The application has one client throughout.
+//!
+//! ```text
+//! no group ── founds ──────────────────────────────▶ member ── is removed ─▶ deletes its files ─┐
+//!    └─ finds the leader ─▶ client ── is told to join ─┘  └─ its group is refounded ─▶ sets them aside ─┴─▶ client
+//! ```
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`options`] | the options, and the lookup of the peers |
+//! | [`pilot`] | the task that founds, joins and leaves |
+//! | [`round`] | the answers of the other replicas, and what follows from them |
+//! | [`route`] | sends the client's calls to the own member or to remote ones |
+//! | [`vacancy`] | the port of a replica that is not a member |
+//!
+//! Invariant: a replica deletes the files of its member only if they have no write, or if the group has removed the
+//! member and a majority of it has answered since.
+
+mod options;
+mod pilot;
+mod round;
+mod route;
+mod vacancy;
+
+pub use options::Autopilot;
+
+use super::builder::NodeBuilder;
+use super::events::GroupEvents;
+use super::sessions::end_sessions_blocking;
+use super::waiting::StartReporter;
+use super::{PrivateRuntime, TIMEOUT};
+use crate::api::address;
+use crate::client::Client;
+use crate::client::runtime::{ForkSafe, RuntimeHandle};
+use crate::error::{Error, Reason, Result};
+use crate::lmdb;
+use crate::logging::Awaited;
+use crate::raft::autopilot::roster::Roster;
+use crate::raft::observation::event_log::EventLog;
+use crate::types::{GroupEvent, Health, NodeId, Problem};
+use futures::future::BoxFuture;
+use futures::{FutureExt, select_biased};
+use pilot::{Pilot, PilotShared};
+use route::CallRoute;
+use std::fmt;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// One of the identical processes of a service. Returned by [`NodeBuilder::autopilot`].
+///
+/// Call [`shutdown`](Self::shutdown) when the process is told to stop. Dropping a replica ends its sessions, and is
+/// otherwise like a crash: if a majority of the voters ends in that way at once, the group stops.
+///
+/// ```no_run
+/// # async fn f() -> quorate::Result<()> {
+/// use quorate::{Autopilot, Node};
+///
+/// let builder = Node::builder("data").listen("0.0.0.0:7401").group_name("billing").plaintext();
+/// let replica = builder.autopilot(Autopilot::dns("billing-peers:7401", 3)).await?;
+/// replica.client().put("greeting", "hello").await?;
+/// replica.shutdown().await
+/// # }
+/// ```
+pub struct Replica(ForkSafe<ReplicaParts>);
+
+struct ReplicaParts {
+    shared: Arc<PilotShared>,
+    client: Client,
+    clients: RuntimeHandle,
+    task: JoinSet<Result<()>>,
+    runtime: PrivateRuntime,
+}
+
+impl NodeBuilder {
+    /// Starts one of the identical replicas of a service. The replicas find each other, found one group, and replace its
+    /// members by themselves. [Replicas](crate::_docs::replicas) says what that guarantees.
+    ///
+    /// The builder needs [`listen`](Self::listen) and [`group_name`](Self::group_name). A replica that listens on
+    /// `0.0.0.0` finds its own address among its peers. The folder may be empty, or hold a member of the group.
+    ///
+    /// The call returns when the replica is ready. It also returns if the folder holds a member whose group has had no
+    /// leader for five seconds, or if a member is still catching up after [`patience`](Self::patience).
+    ///
+    /// # Errors
+    ///
+    /// - [`Reason::BadOption`] or [`Reason::BadAddress`] at once, if an option is missing or invalid.
+    /// - [`Reason::FoundersDiffer`] if the peers belong to a group with another name, or if replicas that would found
+    ///   the group differ in `expect`, `voters` or `heartbeat`. [`Reason::TimingDiffers`] if the group has another
+    ///   heartbeat.
+    /// - [`Reason::BadMembers`] if the folder is a copy of the folder of a running member.
+    /// - [`Reason::Unreachable`], with what the replica has waited for, if it has no group after
+    ///   [`patience`](Self::patience).
+    /// - If the folder is in use, damaged or has another format, or the replica cannot listen on its address.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future is the same as dropping the replica.
+    pub async fn autopilot(self, autopilot: Autopilot) -> Result<Replica> {
+        self.boxed_autopilot(autopilot).await
+    }
+
+    /// Boxes the future, so that its code is compiled once in this crate.
+    fn boxed_autopilot(self, autopilot: Autopilot) -> BoxFuture<'static, Result<Replica>> {
+        Box::pin(Replica::start(self, autopilot))
+    }
+}
+
+impl Replica {
+    async fn start(mut builder: NodeBuilder, autopilot: Autopilot) -> Result<Self> {
+        builder.check()?;
+        let roster = Arc::new(Roster::new(builder.name.clone(), autopilot.checked(&builder)?));
+        let listen = builder.listen.as_deref().unwrap_or_default();
+        if builder.advertise.is_some() || address::parse(listen).is_ok_and(|(_, port)| port == 0) {
+            builder.own_address()?;
+        }
+        roster.own().address = builder.own_address().ok();
+        // The application may change its working directory before the replica starts a member.
+        builder.folder = std::path::absolute(&builder.folder).unwrap_or(builder.folder);
+        builder.log_dir = builder.log_dir.map(|it| std::path::absolute(&it).unwrap_or(it));
+        let (runtime, patience) = (PrivateRuntime::start()?, builder.patience);
+        let shared = Arc::new(PilotShared {
+            roster,
+            route: watch::Sender::new(CallRoute::None),
+            member: watch::Sender::new(None),
+            has_started: watch::Sender::new(false),
+            stops: watch::Sender::new(false),
+            events: EventLog::new(),
+            awaited: Awaited::default(),
+        });
+        shared.awaited.set(format!("the replicas in {}", autopilot.source()));
+        let clients = RuntimeHandle::of_replica(runtime.handle());
+        let client =
+            Client::of_replica(route::service(shared.route.subscribe()), clients.clone(), TIMEOUT);
+        let pilot = Pilot::new(builder, autopilot, Arc::clone(&shared), clients.clone());
+        let mut task = JoinSet::new();
+        task.spawn_on(run(pilot, Arc::clone(&shared)), &runtime.handle());
+        let replica = Self(ForkSafe::new(ReplicaParts { shared, client, clients, task, runtime }));
+        let reporter = StartReporter::start(replica.0.shared.awaited.clone());
+        let shared = Arc::clone(&replica.0.shared);
+        let started = replica.unless_failed(async move {
+            let mut has_started = shared.has_started.subscribe();
+            let is_late = timeout(patience, has_started.wait_for(|it| *it)).await.is_err();
+            if is_late && shared.member.borrow().is_none() {
+                let detail =
+                    format!("the replica has waited {patience:?} for {}", shared.awaited.get());
+                return Err(Reason::Unreachable { detail }.into());
+            }
+            Ok(())
+        });
+        let started = started.await;
+        drop(reporter);
+        match started {
+            Ok(()) => Ok(replica),
+            Err(error) => {
+                // Release the port and the folder before the caller gets the error.
+                let _ = replica.shutdown().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// The replica's client. It is the same whether the replica is a member or not, and its sessions and watches go on
+    /// when that changes. After a [refounding](GroupEvent::Refounded) it works with the new group, where a watch gets
+    /// [`Reason::Compacted`].
+    #[must_use]
+    pub fn client(&self) -> Client {
+        self.0.client.clone()
+    }
+
+    /// The id of this replica's member, or `None` while the replica is a client.
+    #[must_use]
+    pub fn member_id(&self) -> Option<NodeId> {
+        self.0.shared.member.borrow().as_ref().map(|context| context.identity.node.into())
+    }
+
+    /// Whether the replica's client can be served, and if not, why. Use it for the probes of an orchestrator, as
+    /// [`Node::health`](super::Node::health). Never waits.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        let shared = &self.0.shared;
+        let route = match self.0.clients.is_forked() {
+            true => CallRoute::Ended(self.0.clients.closed()),
+            false => shared.route.borrow().clone(),
+        };
+        let problems = match &route {
+            CallRoute::Ended(cause) => vec![Problem::Failed { cause: cause.to_string() }],
+            CallRoute::Remote(_)
+                if shared.roster.report().leaderless_for < shared.roster.heartbeats(10) =>
+            {
+                Vec::new()
+            }
+            _ => {
+                let member = shared.member.borrow().clone().filter(|it| it.failure().is_none());
+                if let Some(context) = member {
+                    return context.health();
+                }
+                let lost = shared
+                    .roster
+                    .own()
+                    .majority_lost
+                    .map(|copies| Problem::MajorityLost { copies });
+                [Problem::NoLeader].into_iter().chain(lost).collect()
+            }
+        };
+        let (is_alive, is_ready) = (!matches!(route, CallRoute::Ended(_)), problems.is_empty());
+        Health { is_alive, is_ready, has_leader: is_ready, behind: None, problems }
+    }
+
+    /// Subscribes to the events of this replica's member, whenever it has one, and to refoundings. The stream ends when
+    /// the replica has ended.
+    pub fn events(&self) -> GroupEvents {
+        GroupEvents::of(Some(&self.0.shared.events).filter(|_| !self.0.clients.is_forked()))
+    }
+
+    /// Waits until [`health`](Self::health) reports that the replica is ready. The call has no time limit.
+    ///
+    /// # Errors
+    ///
+    /// If the replica fails during the wait, the cause of that failure.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped and called again.
+    pub async fn ready(&self) -> Result<()> {
+        let pause = self.0.shared.roster.heartbeats(1) / 4;
+        while !self.health().is_ready {
+            self.unless_failed(async move { sleep(pause).map(Ok).await }).await?;
+        }
+        Ok(())
+    }
+
+    /// Completes when the replica has failed, and returns the cause, such as a fault of its disk. End the process then.
+    /// The removal of its member is no failure.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped and called again.
+    pub async fn failed(&self) -> Error {
+        let failed = self.unless_failed(std::future::pending()).await;
+        failed.err().unwrap_or_else(|| Reason::Closed.into())
+    }
+
+    /// Runs `work` on the replica's runtime, until it completes or the replica ends.
+    async fn unless_failed(
+        &self,
+        work: impl Future<Output = Result<()>> + Send + 'static,
+    ) -> Result<()> {
+        if self.0.clients.is_forked() {
+            return Err(self.0.clients.closed());
+        }
+        let mut route = self.0.shared.route.subscribe();
+        let ended = async move {
+            loop {
+                if let CallRoute::Ended(error) = &*route.borrow_and_update() {
+                    return Err(error.clone());
+                }
+                route.changed().await.map_err(|_| Reason::Closed)?;
+            }
+        };
+        let first = async {
+            select_biased! { ended = ended.fuse() => ended, done = work.fuse() => done }
+        };
+        self.0.runtime.run(first).await
+    }
+
+    /// Ends the replica's sessions, hands its leadership and its vote to other replicas, and leaves the group. That
+    /// waits for a successor for up to [`leave_within`](Autopilot::leave_within). With
+    /// [`durable_folder`](Autopilot::durable_folder) the replica stays a member.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Node::shutdown`](super::Node::shutdown). If the replica has failed before, the cause of that failure.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future is the same as dropping the replica.
+    pub async fn shutdown(mut self) -> Result<()> {
+        let (clients, patience) = (self.0.clients.clone(), self.0.shared.roster.heartbeats(10));
+        let _ =
+            self.unless_failed(async move { clients.end_sessions(patience).map(Ok).await }).await;
+        if self.0.clients.is_forked() {
+            return Err(self.0.clients.closed());
+        }
+        self.0.shared.stops.send_replace(true);
+        let ended = tokio::task::coop::unconstrained(self.0.task.join_next()).await;
+        self.0.clients.end();
+        self.0.runtime.end().await;
+        ended.and_then(Result::ok).unwrap_or_else(|| Err(Reason::Closed.into()))
+    }
+}
+
+/// Runs the replica's task, and reports its failure. The function that lists the peers is the application's code, and
+/// may panic.
+async fn run(pilot: Pilot, shared: Arc<PilotShared>) -> Result<()> {
+    let outcome = AssertUnwindSafe(pilot.run()).catch_unwind().await;
+    let outcome = outcome.unwrap_or_else(|panic| Err(pilot::panicked(&lmdb::panic_text(&*panic))));
+    if let Err(error) = &outcome {
+        shared.route.send_replace(CallRoute::Ended(error.clone()));
+        shared.events.push(GroupEvent::Failed { cause: error.to_string() });
+    }
+    shared.events.close();
+    outcome
+}
+
+impl fmt::Debug for Replica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replica").field("member", &self.member_id()).finish_non_exhaustive()
+    }
+}
+
+impl Drop for ReplicaParts {
+    fn drop(&mut self) {
+        end_sessions_blocking(&self.clients, &self.runtime);
+        self.clients.end();
+        self.shared.events.close();
+    }
+}

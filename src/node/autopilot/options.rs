@@ -1,0 +1,249 @@
+//! The options of a replica, and the lookup of its peers.
+
+use crate::api::address::{self, Host};
+use crate::api::locate::{ReplicaOptions, TEXT_BYTES_MAX};
+use crate::error::{Error, Reason, Result};
+use crate::node::builder::NodeBuilder;
+use crate::wire;
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+const EXPECT_MAX: usize = 1000;
+const LEARNERS_MAX: usize = 16;
+/// The time limit for one lookup.
+const LOOKUP_LIMIT: Duration = Duration::from_secs(10);
+
+type ListFunction = dyn Fn() -> BoxFuture<'static, Result<Vec<String>, String>> + Send + Sync;
+
+/// How identical replicas find each other, and what group they keep. Pass the same value to
+/// [`NodeBuilder::autopilot`] in every replica. [Replicas](crate::_docs::replicas) says what is guaranteed.
+///
+/// ```
+/// let autopilot = quorate::Autopilot::dns("billing-peers:7401", 3).voters(5).zone("eu-west-1a");
+/// # let _ = autopilot;
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "the options do nothing before `NodeBuilder::autopilot`"]
+pub struct Autopilot {
+    peers: Peers,
+    expect: usize,
+    voters: usize,
+    learners: usize,
+    zone: String,
+    pub(super) is_folder_durable: bool,
+    leave_within: Duration,
+    refound_after: Option<Duration>,
+}
+
+#[derive(Clone)]
+enum Peers {
+    Names(String),
+    Function(Arc<ListFunction>),
+}
+
+impl fmt::Debug for Peers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Names(names) => f.write_str(names),
+            Self::Function(_) => f.write_str("the function that lists the peers"),
+        }
+    }
+}
+
+/// The result of a lookup.
+#[derive(Debug, Default)]
+pub(super) struct Listed {
+    pub(super) addresses: BTreeSet<String>,
+    /// Why the list is empty or may be incomplete.
+    pub(super) failure: Option<String>,
+}
+
+impl Autopilot {
+    /// Finds the replicas by the IP addresses of `name`, which has the form `host:port`. Several names or addresses are
+    /// separated by commas. `expect` is the number of replicas that it takes to found a group, normally 3.
+    ///
+    /// The name has to list every replica, also one that is not ready yet or is shutting down. In Kubernetes that is a
+    /// headless service with `publishNotReadyAddresses`.
+    pub fn dns(name: impl Into<String>, expect: usize) -> Self {
+        Self::new(Peers::Names(name.into()), expect)
+    }
+
+    /// Like [`dns`](Self::dns), but calls `list` for the addresses of all replicas, including this one. The future runs
+    /// on a tokio runtime of the replica, and must not block.
+    ///
+    /// ```
+    /// let list = || async { Ok::<_, std::io::Error>(vec!["10.0.0.1:7401".to_owned()]) };
+    /// let autopilot = quorate::Autopilot::from_fn(list, 3);
+    /// # let _ = autopilot;
+    /// ```
+    pub fn from_fn<F, E>(list: impl Fn() -> F + Send + Sync + 'static, expect: usize) -> Self
+    where
+        F: Future<Output = Result<Vec<String>, E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        let list = move || list().map(|listed| listed.map_err(|error| error.to_string())).boxed();
+        Self::new(Peers::Function(Arc::new(list)), expect)
+    }
+
+    fn new(peers: Peers, expect: usize) -> Self {
+        Self {
+            peers,
+            expect,
+            voters: 3,
+            learners: 4,
+            zone: String::new(),
+            is_folder_durable: false,
+            leave_within: Duration::from_secs(20),
+            refound_after: None,
+        }
+    }
+
+    /// The number of voters: 3 by default, or 5. The group survives the sudden loss of one voter of 3, or of two of 5.
+    pub fn voters(mut self, count: usize) -> Self {
+        self.voters = count;
+        self
+    }
+
+    /// The number of further replicas that have a copy of the data, and can get a vote at once: 4 by default, and at
+    /// most 16. All other replicas are clients of the members.
+    pub fn learners(mut self, count: usize) -> Self {
+        self.learners = count;
+        self
+    }
+
+    /// The zone of this replica: the name of the things that fail together. The voters are spread over the zones.
+    pub fn zone(mut self, name: impl Into<String>) -> Self {
+        self.zone = name.into().trim().to_lowercase();
+        self
+    }
+
+    /// Says that the data folder outlasts the process, and that the replica will come back with it. A shutdown then
+    /// keeps the membership and the vote. So before a replica stops for good, remove it with
+    /// [`Client::remove_member`](crate::Client::remove_member), or stop one voter at a time while a learner runs.
+    pub fn durable_folder(mut self) -> Self {
+        self.is_folder_durable = true;
+        self
+    }
+
+    /// How long a shutdown waits for another replica to take over the data and the vote: 20 s by default. The last
+    /// replica always waits that long. Choose a time in which a new replica can start and copy the data, and let the
+    /// supervisor wait longer before it kills the process.
+    pub fn leave_within(mut self, time: Duration) -> Self {
+        self.leave_within = time;
+        self
+    }
+
+    /// Founds the group again by itself when it has lacked a majority for this time, and `expect` replicas answer.
+    ///
+    /// **This can lose acknowledged writes.** If the list of peers omits the other voters while they still run, the old
+    /// group goes on beside the new one, and both grant locks. Use it only for a group that keeps sessions and locks.
+    pub fn refound_after(mut self, time: Duration) -> Self {
+        self.refound_after = Some(time);
+        self
+    }
+
+    /// Checks the options together with those of `builder`, and returns the ones that other replicas learn.
+    pub(super) fn checked(&self, builder: &NodeBuilder) -> Result<ReplicaOptions> {
+        let Self { expect, voters, learners, .. } = *self;
+        let detail = if !(1..=EXPECT_MAX).contains(&expect) {
+            format!(
+                "expect is {expect}: it takes from 1 to {EXPECT_MAX} replicas to found a group, normally 3"
+            )
+        } else if ![3, 5].contains(&voters) {
+            format!(
+                "voters is {voters}: choose 3 or 5. An even number survives no more losses than one voter less, and \
+                 more than 5 slow down each write"
+            )
+        } else if learners > LEARNERS_MAX {
+            format!(
+                "learners is {learners}: choose at most {LEARNERS_MAX}, because each gets every write"
+            )
+        } else if builder.name.trim().is_empty() {
+            "replicas need a group_name(), because their addresses pass to other services"
+                .to_owned()
+        } else if builder.name.len().max(self.zone.len()) > TEXT_BYTES_MAX {
+            format!("group_name and zone have at most {TEXT_BYTES_MAX} bytes each")
+        } else if builder.listen.is_none() {
+            "a replica needs a port: say listen(), such as \"0.0.0.0:7401\"".to_owned()
+        } else if builder.detects_exits {
+            "replicas cannot use detect_exits(true), because their ports close and their addresses pass to other \
+             processes while they run: use a short time to live"
+                .to_owned()
+        } else {
+            if let Peers::Names(names) = &self.peers {
+                let names = address::parse_list(&[names])?;
+                names.iter().try_for_each(|name| address::check_reachable(name))?;
+                if names.is_empty() {
+                    let detail = "the peers have no name: give one as host:port".to_owned();
+                    return Err(Error::from(Reason::BadAddress { detail }));
+                }
+            }
+            return Ok(ReplicaOptions {
+                heartbeat: builder.timing.heartbeat,
+                expect: expect as u32,
+                voters: voters as u32,
+                learners: learners as u32,
+                zone: self.zone.clone(),
+                leave_within: whole_millis(self.leave_within),
+                refound_after: self.refound_after.map(whole_millis),
+            });
+        };
+        Err(Reason::BadOption { detail }.into())
+    }
+
+    /// The source of the list, for messages.
+    pub(super) fn source(&self) -> String {
+        format!("{:?}", self.peers)
+    }
+
+    /// Looks the replicas up. `listen` is the address on which this replica listens.
+    pub(super) async fn look_up(&self, listen: &str) -> Listed {
+        let mut listed = Listed::default();
+        let parts = async {
+            match &self.peers {
+                Peers::Function(list) => vec![list().await.and_then(|found| parse(&found))],
+                Peers::Names(names) => {
+                    let names = parse(&[names.clone()]).unwrap_or_default();
+                    join_all(names.iter().map(|name| resolve(name, listen))).await
+                }
+            }
+        };
+        let late = |_| vec![Err(format!("no answer within {LOOKUP_LIMIT:?}"))];
+        for part in tokio::time::timeout(LOOKUP_LIMIT, parts).await.unwrap_or_else(late) {
+            match part {
+                Ok(found) => listed.addresses.extend(found),
+                Err(why) => {
+                    listed.failure = Some(format!("the lookup of {} fails: {why}", self.source()))
+                }
+            }
+        }
+        if listed.addresses.is_empty() {
+            listed.failure.get_or_insert_with(|| format!("{} lists no address", self.source()));
+        }
+        listed
+    }
+}
+
+/// Rounds a time as its encoding does, so that it equals that of another replica. Also keeps it far from an overflow.
+fn whole_millis(time: Duration) -> Duration {
+    Duration::from_millis(time.min(Duration::from_secs(u32::MAX.into())).as_millis() as u64)
+}
+
+fn parse(addresses: &[String]) -> Result<Vec<String>, String> {
+    address::parse_list(addresses).map_err(|reason| reason.to_string())
+}
+
+/// The addresses of a name. Leaves out IPv6 if the replicas listen only on IPv4: those addresses would never answer.
+async fn resolve(name: &str, listen: &str) -> Result<Vec<String>, String> {
+    let mut found = wire::resolve(name).await.map_err(|error| format!("{name}: {error}"))?;
+    let is_v4 = matches!(address::parse(listen), Ok((Host::Ip(ip), _)) if ip.is_ipv4());
+    if is_v4 && found.iter().any(SocketAddr::is_ipv4) {
+        found.retain(SocketAddr::is_ipv4);
+    }
+    Ok(found.iter().map(SocketAddr::to_string).collect())
+}

@@ -1,0 +1,592 @@
+//! The task of a replica: asks the others in rounds, and follows the leader's instructions. [`leaderless`] has what it
+//! does without a leader.
+
+mod leaderless;
+
+use super::options::Autopilot;
+use super::round::Round;
+use super::route::CallRoute;
+use super::vacancy::Vacancy;
+use crate::api::locate::{GroupOrigin, Instruction, Locate, Located, Presence};
+use crate::api::{Call, Query, Request};
+use crate::client::runtime::RuntimeHandle;
+use crate::client::{Lookup, connect_router};
+use crate::error::{Error, ErrorKind, Fault, Reason, Result};
+use crate::fault::{Bug, bug};
+use crate::logging::{Awaited, LoggedCondition};
+use crate::node::Node;
+use crate::node::builder::{Entrance, NodeBuilder, ReplicaStart, Start};
+use crate::node::start::{Opened, lock_folder};
+use crate::raft::addresses::locator::Locator;
+use crate::raft::autopilot::roster::{REPORT_HEARTBEATS, Roster, SEARCH_HEARTBEATS};
+use crate::raft::backup::in_place;
+use crate::raft::bootstrap::identity::{Base, BootstrapRecord, random_incarnation};
+use crate::raft::context::MemberContext;
+use crate::raft::folders::retire::{self, Disposal};
+use crate::raft::observation::event_log::EventLog;
+use crate::raft::requests::gateway::Gateway;
+use crate::raft::run_blocking;
+use crate::types::{Consistency, GroupEvent, TxnOp};
+use crate::wire::Service;
+use futures::{FutureExt, select_biased};
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tower::ServiceExt;
+
+/// A replica that is leaving, or whose member is catching up, asks the leader this many times per heartbeat.
+const URGENT_ROUNDS: u32 = 8;
+/// Without a leader, a replica sends at most about this many requests per heartbeat.
+const REQUESTS_PER_HEARTBEAT: usize = 5;
+/// The time limit for joining and for connecting, in heartbeats. A later round tries again.
+const ATTEMPT_HEARTBEATS: u32 = 25;
+
+/// What the task shares with the `Replica` that the application holds.
+#[derive(Debug)]
+pub(super) struct PilotShared {
+    pub(super) roster: Arc<Roster>,
+    pub(super) route: watch::Sender<CallRoute>,
+    pub(super) member: watch::Sender<Option<Arc<MemberContext>>>,
+    /// Set when the start may return.
+    pub(super) has_started: watch::Sender<bool>,
+    /// Set when the application shuts the replica down.
+    pub(super) stops: watch::Sender<bool>,
+    pub(super) events: EventLog,
+    pub(super) awaited: Awaited,
+}
+
+/// The state of the task.
+pub(super) struct Pilot {
+    builder: NodeBuilder,
+    autopilot: Autopilot,
+    shared: Arc<PilotShared>,
+    roster: Arc<Roster>,
+    clients: RuntimeHandle,
+    locator: Locator,
+    /// Except during a change of its role, a replica has either a member or a vacancy.
+    node: Option<Node>,
+    vacancy: Option<Vacancy>,
+    /// The task that passes the member's events on.
+    forwarding: JoinSet<()>,
+    /// The restored backup in the folder, if the replica is not a member.
+    restored: Option<Base>,
+    /// The addresses of the latest lookup.
+    listed: Vec<String>,
+    /// The addresses of the members according to the latest answer of a member.
+    members: Vec<String>,
+    /// The address of the leader according to the latest round.
+    leader: Option<String>,
+    /// When this replica, as the leader, has last asked all listed replicas.
+    searched: Option<Instant>,
+    /// The processes of the latest rounds, if those were complete and equal, and when the first of them ended.
+    unchanged: Option<(BTreeSet<u64>, Instant)>,
+    /// Since when only nodes of other groups have answered.
+    foreign_since: Option<Instant>,
+    majority_lost: LoggedCondition,
+    two_groups: LoggedCondition,
+    failing: LoggedCondition,
+}
+
+impl Pilot {
+    pub(super) fn new(
+        builder: NodeBuilder,
+        autopilot: Autopilot,
+        shared: Arc<PilotShared>,
+        clients: RuntimeHandle,
+    ) -> Self {
+        Self {
+            locator: Locator::new(builder.security.clone(), builder.timing),
+            failing: LoggedCondition::new(builder.timing.patience()),
+            roster: Arc::clone(&shared.roster),
+            builder,
+            autopilot,
+            shared,
+            clients,
+            node: None,
+            vacancy: None,
+            forwarding: JoinSet::new(),
+            restored: None,
+            listed: Vec::new(),
+            members: Vec::new(),
+            leader: None,
+            searched: None,
+            unchanged: None,
+            foreign_since: None,
+            majority_lost: LoggedCondition::new(Duration::ZERO),
+            two_groups: LoggedCondition::new(Duration::ZERO),
+        }
+    }
+
+    /// Runs the replica until it is shut down or fails, and releases its port and its folder.
+    pub(super) async fn run(mut self) -> Result<()> {
+        let outcome = self.serve().await;
+        let error = outcome.clone().err().unwrap_or_else(|| Reason::Closed.into());
+        self.shared.route.send_replace(CallRoute::Ended(error));
+        let closed = self.release().await;
+        outcome.and(closed)
+    }
+
+    async fn serve(&mut self) -> Result<()> {
+        self.open().await?;
+        let mut stops = self.shared.stops.subscribe();
+        while !*stops.borrow_and_update() {
+            // A new leader needs this member's report at once.
+            let mut leadership = self.context().map(|context| context.leader.changes());
+            let mut interruption = async || {
+                let leadership = async {
+                    match &mut leadership {
+                        Some(changes) => drop(changes.changed().await),
+                        None => pending().await,
+                    }
+                };
+                select_biased! { _ = stops.changed().fuse() => {}, () = leadership.fuse() => {} }
+            };
+            let round = select_biased! {
+                round = self.ask().fuse() => round,
+                () = interruption().fuse() => continue,
+            };
+            self.act(&round).await?;
+            select_biased! {
+                () = interruption().fuse() => {}
+                () = self.roster.prompted.notified().fuse() => {}
+                () = sleep(self.pause()).fuse() => {}
+            }
+        }
+        self.leave().await;
+        Ok(())
+    }
+
+    /// Starts the member that the folder holds, if there is one.
+    async fn open(&mut self) -> Result<()> {
+        let (data, log_dir) = (self.builder.folder.clone(), self.builder.log_dir.clone());
+        let lock = lock_folder(&data).await?;
+        let cleared = run_blocking(move || {
+            let _lock = lock;
+            retire::complete(&data, log_dir.as_deref())?;
+            in_place::clear_up(&data)?;
+            retire::is_empty(&data)
+        });
+        if cleared.await?? {
+            return self.vacate().await;
+        }
+        self.listed = self.look_up().await.0;
+        self.start(Entrance::Resume).await
+    }
+
+    fn context(&self) -> Option<Arc<MemberContext>> {
+        self.node.as_ref().map(|node| Arc::clone(node.shared()))
+    }
+
+    fn presence(&self) -> Presence {
+        self.context().map_or_else(|| self.roster.presence(), |context| context.presence())
+    }
+
+    fn group(&self) -> Option<GroupOrigin> {
+        self.roster.own().group
+    }
+
+    fn set_group(&self, group: Option<GroupOrigin>) {
+        group.iter().for_each(|group| self.clients.set_group(group.id));
+        let mut own = self.roster.own();
+        (own.group, own.majority_lost, own.told_to_refound) = (group, None, None);
+    }
+
+    fn is_served_by_member(&self) -> bool {
+        matches!(*self.shared.route.borrow(), CallRoute::Member(_))
+    }
+
+    fn pause(&self) -> Duration {
+        let heartbeat = self.builder.timing.heartbeat;
+        let is_leaderless = self.roster.own().leaderless_since.is_some();
+        if is_leaderless && self.leader.is_some() {
+            heartbeat
+        } else if is_leaderless {
+            heartbeat * self.listed.len().div_ceil(REQUESTS_PER_HEARTBEAT).max(1) as u32
+        } else if self.node.is_some() && !self.is_served_by_member() {
+            heartbeat / URGENT_ROUNDS
+        } else if !*self.shared.has_started.borrow() {
+            heartbeat
+        } else {
+            heartbeat * REPORT_HEARTBEATS
+        }
+    }
+
+    async fn look_up(&self) -> (Vec<String>, Option<String>) {
+        let listed =
+            self.autopilot.look_up(self.builder.listen.as_deref().unwrap_or_default()).await;
+        (listed.addresses.into_iter().collect(), listed.failure)
+    }
+
+    /// Asks only the leader if it is known and answers, and otherwise all listed replicas. The leader itself asks them
+    /// now and then, to notice a second group.
+    async fn ask(&mut self) -> Round {
+        let own = self.presence();
+        let leader =
+            own.leader().map(|(_, address)| address.clone()).or_else(|| self.leader.clone());
+        if own.leads() && !own.address.is_empty() {
+            let every = self.roster.heartbeats(SEARCH_HEARTBEATS);
+            if self.searched.is_some_and(|at| at.elapsed() < every)
+                || bug(Bug::SecondGroupIsNotSought)
+            {
+                return Round::default();
+            }
+            self.searched = Some(Instant::now());
+        } else if let Some(leader) = leader.filter(|_| !own.address.is_empty()) {
+            let asked = self.locator.ask([(leader, Locate::of(own.clone()))], |_| false).await;
+            let round = Round::new(&own.name, asked, Some("only the leader was asked".to_owned()));
+            if round.nodes().any(|node| is_leader_for(&own, node)) {
+                return round;
+            }
+        }
+        self.ask_all().await
+    }
+
+    /// Looks the replicas up, and asks all of them. Ends early at the answer of this replica's leader, or if
+    /// this replica is not a member, at any answer that names the leader.
+    async fn ask_all(&mut self) -> Round {
+        let (own, context, failure);
+        (self.listed, failure) = self.look_up().await;
+        (own, context) = (self.presence(), self.context());
+        // Ask the members first, and the others in an order that differs between replicas.
+        let first = self.roster.process as usize % self.listed.len().max(1);
+        self.listed.rotate_left(first);
+        self.listed.sort_by_key(|address| !self.members.contains(address));
+        let hint = self.leader.clone();
+        let requests = self.listed.iter().map(|address| (address.clone(), Locate::of(own.clone())));
+        let asked = self.locator.ask(requests, |Located { callee, .. }| {
+            context.iter().for_each(|context| context.note_address(callee));
+            let is_news = |(_, address): &(u64, String)| hint.as_ref() != Some(address);
+            let names_leader = own.member.is_none()
+                && is_of_group(&own, callee)
+                && callee.leader().is_some_and(is_news);
+            !own.address.is_empty() && !own.leads() && (names_leader || is_leader_for(&own, callee))
+        });
+        let asked = asked.await;
+        let cut =
+            (asked.len() < self.listed.len()).then(|| "the leader was not reached yet".to_owned());
+        let round = Round::new(&own.name, asked, failure.or(cut));
+        // A replica that listens on all addresses of its host finds its own address where it answers itself.
+        if let Some((address, _)) =
+            round.answers.get(&own.process).filter(|_| own.address.is_empty())
+        {
+            self.roster.own().address = Some(address.clone());
+            context.iter().for_each(|context| context.addresses.set_own(Some(address.clone())));
+        }
+        round
+    }
+
+    async fn act(&mut self, round: &Round) -> Result<()> {
+        let is_removal = |error: &Error| matches!(error.reason(), Reason::MemberRemoved { .. });
+        if let Some(error) = self.context().and_then(|it| it.failure()).filter(|it| !is_removal(it))
+        {
+            return Err(error);
+        }
+        self.look_for_two_groups(round);
+        let own = self.presence();
+        let members = round.nodes().filter(|node| node.member.is_some());
+        let replaces_own = |group: &GroupOrigin| own.group.is_some_and(|own| group.replaces(own));
+        if let Some(successor) = members.filter_map(|node| node.group).find(replaces_own) {
+            self.shared.route.send_replace(CallRoute::None);
+            self.retire(Disposal::Keep).await?;
+            self.leader = None;
+            self.set_group(Some(successor));
+            self.shared.events.push(GroupEvent::Refounded { group: successor.id });
+            self.roster.prompted.notify_one();
+            return self.vacate().await;
+        }
+        for founding in round.answers.values().filter_map(|(_, it)| it.founding.as_ref()) {
+            if let Some(record) = BootstrapRecord::decode(founding)
+                && record.id_by_incarnation(own.incarnation).is_some()
+                && self.roster.commit_to(record.origin(), own.incarnation)
+            {
+                return self.start(Entrance::Found(record)).await;
+            }
+        }
+        let leader = round.answers.values().find(|(_, it)| is_leader_for(&own, &it.callee));
+        let named = || round.nodes().filter(|it| is_of_group(&own, it)).find_map(Presence::leader);
+        self.leader = leader.map(|it| &it.0).or_else(|| named().map(|it| &it.1)).cloned();
+        if let Some((_, it)) = round.answers.values().find(|(_, it)| !it.members.is_empty()) {
+            self.members = it.members.iter().map(|(_, address)| address.clone()).collect();
+        }
+        if leader.is_none() && own.leader().is_none() {
+            return self.act_without_leader(round).await;
+        }
+        {
+            let mut own = self.roster.own();
+            (own.leaderless_since, own.majority_lost, own.told_to_refound) = (None, None, None);
+        }
+        (self.unchanged, self.foreign_since) = (None, None);
+        self.majority_lost.ends();
+        if let Some((address, located)) = leader.filter(|_| !own.leads()) {
+            self.follow(address, located).await?;
+        }
+        let is_staying = self.roster.own().leaving_since.is_none();
+        if self.context().is_some_and(|it| is_staying && it.health().is_ready) {
+            self.serve_by_member();
+        }
+        Ok(())
+    }
+
+    fn look_for_two_groups(&mut self, round: &Round) {
+        round.nodes().for_each(|node| self.roster.look_for_two_groups(node));
+        if !self.roster.report().sees_two_groups {
+            self.two_groups.ends();
+        } else if self.two_groups.holds().is_some() {
+            tracing::error!(group = self.roster.name, "{}", crate::types::Alarm::TwoGroups);
+        }
+    }
+
+    /// Does what the leader at `address` has answered.
+    async fn follow(&mut self, address: &str, leader: &Located) -> Result<()> {
+        if self.group().is_none() {
+            let report = leader.callee.replica.as_ref();
+            if report.is_some_and(|it| it.options.heartbeat != self.builder.timing.heartbeat) {
+                return Err(Reason::TimingDiffers.into());
+            }
+            if report.is_some_and(|it| it.sees_two_groups) {
+                self.shared
+                    .awaited
+                    .set(format!("one group to join: {}", crate::types::Alarm::TwoGroups));
+                return Ok(());
+            }
+            self.set_group(leader.callee.group);
+        }
+        let attempt = match (leader.instruction, self.node.is_some()) {
+            // Delete the files only after a majority has answered. That majority has every acknowledged write.
+            (Some(Instruction::Stop), true) => match self.connect(address, leader).await {
+                Ok(()) => {
+                    self.retire(Disposal::Delete).await?;
+                    self.roster.prompted.notify_one();
+                    return self.vacate().await;
+                }
+                failed => failed,
+            },
+            (Some(Instruction::Leave), true) => {
+                self.connect(address, leader).await.map(|()| self.roster.set_leaving(true))
+            }
+            (_, true) => Ok(()),
+            (Some(Instruction::Join), false) => {
+                if self.restored.is_some() {
+                    self.retire(Disposal::Keep).await?;
+                }
+                self.shared.awaited.set(format!("the data of the group at {address}"));
+                match self.start(Entrance::Join(address.to_owned())).await {
+                    Err(error) if error.kind() != ErrorKind::Storage => {
+                        self.vacate().await.map(|()| Err(error))?
+                    }
+                    joined => Ok(joined?),
+                }
+            }
+            (Some(Instruction::Wait), false) if !*self.shared.has_started.borrow() => {
+                self.shared.awaited.set(match self.presence().address.is_empty() {
+                    true => format!(
+                        "its own address to appear in {}. Without that, set advertise",
+                        self.autopilot.source()
+                    ),
+                    false => "other new replicas to get the data of the group".to_owned(),
+                });
+                Ok(())
+            }
+            (_, false) if matches!(*self.shared.route.borrow(), CallRoute::Remote(_)) => Ok(()),
+            (_, false) => self.connect(address, leader).await,
+        };
+        match attempt {
+            Ok(()) => drop(self.failing.ends()),
+            Err(error) => {
+                self.shared.awaited.set(format!("the group at {address}: {error}"));
+                if self.failing.holds().is_some() {
+                    tracing::warn!(%error, "the replica cannot join or reach its group, and tries again");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the client's calls to remote members from now on. Fails unless the group serves a linearizable read.
+    async fn connect(&self, address: &str, leader: &Located) -> Result<()> {
+        let own = self.presence().member_id();
+        let others =
+            leader.members.iter().filter(|(id, _)| Some(*id) != own).map(|(_, it)| it.clone());
+        let endpoints = others.chain([address.to_owned()]).collect();
+        let (autopilot, listen) =
+            (self.autopilot.clone(), self.builder.listen.clone().unwrap_or_default());
+        let lookup: Lookup = Arc::new(move || {
+            let (autopilot, listen) = (autopilot.clone(), listen.clone());
+            async move { autopilot.look_up(&listen).await.addresses.into_iter().collect() }.boxed()
+        });
+        let (group, timeout) = (self.group().map_or(0, |it| it.id), self.builder.timing.patience());
+        let members =
+            connect_router(endpoints, group, self.builder.security.clone(), timeout, lookup)
+                .await?;
+        let read = Query {
+            txn: TxnOp::default(),
+            consistency: Consistency::Linearizable,
+            revision_min: None,
+        };
+        members.clone().oneshot(Call { request: Request::Query(read), timeout }).await?;
+        self.shared.route.send_replace(CallRoute::Remote(members));
+        self.shared.has_started.send_replace(true);
+        Ok(())
+    }
+
+    /// Sends the client's calls to this replica's own member from now on.
+    fn serve_by_member(&self) {
+        if let Some(context) = self.context().filter(|_| !self.is_served_by_member()) {
+            self.shared.route.send_replace(CallRoute::Member(Service::new(Gateway::new(context))));
+            self.shared.has_started.send_replace(true);
+        }
+    }
+
+    /// Starts a member. If the folder holds none and `entrance` is `Resume`, opens a vacancy instead.
+    async fn start(&mut self, entrance: Entrance) -> Result<()> {
+        self.release().await?;
+        let mut builder = self.builder.clone();
+        if matches!(entrance, Entrance::Join(_)) {
+            builder.patience = self.roster.heartbeats(ATTEMPT_HEARTBEATS);
+        }
+        let start =
+            ReplicaStart { roster: Arc::clone(&self.roster), seeds: self.listed.clone(), entrance };
+        let node = match Box::pin(builder.open(Start::Replica(start))).await? {
+            Opened::Member(node) => node,
+            Opened::Vacant(restored) => {
+                self.restored = restored;
+                return self.vacate().await;
+            }
+        };
+        let (mut events, shared) = (node.events(), Arc::clone(&self.shared));
+        self.forwarding.spawn(async move {
+            while let Some(event) = events.recv().await {
+                // The replica goes on if the group removes its member. It reports its own failure by itself.
+                if !matches!(event, GroupEvent::Failed { .. }) {
+                    shared.events.push(event);
+                }
+            }
+        });
+        self.set_group(Some(node.shared().origin()));
+        self.shared.member.send_replace(Some(Arc::clone(node.shared())));
+        (self.node, self.restored, self.searched, self.unchanged) = (Some(node), None, None, None);
+        self.roster.own().leaderless_since = None;
+        Ok(())
+    }
+
+    /// Closes the vacancy or stops the member, whichever the replica has.
+    async fn release(&mut self) -> Result<()> {
+        if let Some(vacancy) = self.vacancy.take() {
+            vacancy.close().await;
+        }
+        let Some(node) = self.node.take() else { return Ok(()) };
+        if self.is_served_by_member() {
+            self.shared.route.send_replace(CallRoute::None);
+        }
+        self.shared.member.send_replace(None);
+        let closed = node.shutdown().await;
+        let _ = timeout(self.builder.timing.patience(), self.forwarding.join_next()).await;
+        for alarm in self.shared.events.alarms() {
+            self.shared.events.push(GroupEvent::AlarmCleared { alarm });
+        }
+        self.roster.forget_reports();
+        self.roster.set_leaving(false);
+        closed
+    }
+
+    /// Stops the member, if there is one, and empties the folder.
+    async fn retire(&mut self, disposal: Disposal) -> Result<()> {
+        let has_data = self.node.is_some() || self.restored.take().is_some();
+        self.release().await?;
+        let (data, log_dir) = (self.builder.folder.clone(), self.builder.log_dir.clone());
+        let (lock, disposal) =
+            (lock_folder(&data).await?, if has_data { disposal } else { Disposal::Delete });
+        let kept = run_blocking(move || {
+            let _lock = lock;
+            retire::retire(&data, log_dir.as_deref(), disposal)
+        });
+        log_kept(kept.await??);
+        if has_data {
+            self.roster.own().incarnation = random_incarnation();
+        }
+        Ok(())
+    }
+
+    /// Opens the port as a replica that is not a member.
+    async fn vacate(&mut self) -> Result<()> {
+        self.roster.own().restored = self.restored.map_or(0, |base| base.revision);
+        self.vacancy = Some(Vacancy::open(&self.builder, &self.roster).await?);
+        Ok(())
+    }
+
+    /// Before a shutdown: waits until the group has removed this replica's member.
+    async fn leave(&mut self) {
+        let Some(context) = self.context() else { return };
+        if self.autopilot.is_folder_durable || bug(Bug::LeavesWithoutRemoval) {
+            return;
+        }
+        self.roster.set_leaving(true);
+        let (limit, node) = (self.roster.options.leave_within, context.identity.node);
+        tracing::info!(
+            node,
+            ?limit,
+            "the replica leaves its group, when another one has its data and its vote"
+        );
+        if timeout(limit, self.wait_for_removal(&context)).await.is_err() {
+            tracing::warn!(
+                node,
+                ?limit,
+                "no other replica has taken over: the group still counts on this data folder"
+            );
+        }
+    }
+
+    async fn wait_for_removal(&mut self, context: &MemberContext) {
+        let timing = self.builder.timing;
+        while context.failure().is_none() && !context.is_removed(context.identity.node) {
+            let own = self.presence();
+            // Only the leader can remove a member. Without a majority there will be none.
+            if own.leader().is_none()
+                && context.leader.changed_at().elapsed() > timing.patience() * 2
+            {
+                return;
+            }
+            let mut leadership = context.leader.changes();
+            let round = select_biased! {
+                round = self.ask().fuse() => round,
+                _ = leadership.changed().fuse() => continue,
+            };
+            match round.answers.values().find(|(_, it)| is_leader_for(&own, &it.callee)) {
+                Some((_, it))
+                    if it.instruction == Some(Instruction::Stop) || it.callee.replica.is_none() =>
+                {
+                    return;
+                }
+                _ => sleep(timing.heartbeat / URGENT_ROUNDS).await,
+            }
+        }
+    }
+}
+
+/// Whether `node` is in the group of `own`, or in any group of that name if `own` has none yet.
+fn is_of_group(own: &Presence, node: &Presence) -> bool {
+    node.name == own.name && own.group.is_none_or(|group| node.is_in(group.id))
+}
+
+fn is_leader_for(own: &Presence, node: &Presence) -> bool {
+    node.leads() && is_of_group(own, node)
+}
+
+fn log_kept(folder: Option<std::path::PathBuf>) {
+    if let Some(folder) = folder {
+        tracing::warn!(
+            folder = %folder.display(),
+            "the replica's earlier data is set aside, and may have writes that its group lacks: delete the folder, or read it \
+             with `quorate recover`"
+        );
+    }
+}
+
+/// The error of a task that has ended without a result.
+pub(super) fn panicked(text: &str) -> Error {
+    Fault::assertion(format!("the task of the replica has panicked: {text}")).into()
+}

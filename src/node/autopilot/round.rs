@@ -1,0 +1,152 @@
+//! One round of `Locate` requests, and what a replica may conclude from it if it has found no leader.
+
+use crate::api::locate::{GroupOrigin, Located, Presence, ReplicaOptions, ReplicaPresence};
+use crate::error::{Error, Reason};
+use crate::fault::{Bug, bug};
+use crate::raft::addresses::locator::Asked;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The answers of one round.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    /// The nodes with this replica's group name, by process, each with the address at which it has answered. This
+    /// replica is among them if it is listed.
+    pub(super) answers: BTreeMap<u64, (String, Located)>,
+    /// What keeps the round from showing all replicas: a failed lookup, a silent address, or an unknown answer.
+    pub(super) gaps: Vec<String>,
+    /// The number of addresses at which a node with another group name has answered.
+    pub(super) foreign: usize,
+}
+
+impl Round {
+    pub(super) fn new(name: &str, asked: Vec<Asked>, failure: Option<String>) -> Self {
+        let mut round = Self { gaps: Vec::from_iter(failure), ..Self::default() };
+        for (address, answer) in asked {
+            match answer {
+                Ok(Located { callee, founding: None, .. })
+                    if bug(Bug::FoundsBesideMember)
+                        && callee.member.is_some()
+                        && callee.leader().is_none() => {}
+                Ok(located) if located.callee.name == name => {
+                    round.answers.insert(located.callee.process, (address, located));
+                }
+                Ok(Located { callee, .. }) => {
+                    round.foreign += 1;
+                    round.gaps.push(format!(
+                        "{address} belongs to the group {:?}, not to {name:?}",
+                        callee.name
+                    ));
+                }
+                Err(_) if bug(Bug::FoundsBesideSilent) => {}
+                Err(error) => round.gaps.push(match error.reason() {
+                    Reason::Unreachable { detail } => detail.clone(),
+                    _ => format!("{address}: {error}"),
+                }),
+            }
+        }
+        round
+    }
+
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &Presence> + Clone {
+        self.answers.values().map(|(_, located)| &located.callee)
+    }
+
+    fn reports(&self) -> impl Iterator<Item = &ReplicaPresence> + Clone {
+        self.nodes().filter_map(|node| node.replica.as_ref())
+    }
+
+    /// The processes that have answered, if every listed address has answered and the replica `own` is listed.
+    pub(super) fn complete(&self, own: u64) -> Option<BTreeSet<u64>> {
+        (self.gaps.is_empty() && self.answers.contains_key(&own))
+            .then(|| self.answers.keys().copied().collect())
+    }
+
+    /// Whether all that have answered are replicas that know their addresses and have no group.
+    pub(super) fn is_empty(&self) -> bool {
+        self.nodes()
+            .all(|node| node.group.is_none() && node.replica.is_some() && !node.address.is_empty())
+    }
+
+    /// Fails if a replica would found another kind of group than this one.
+    pub(super) fn check_options(&self, own: &ReplicaOptions) -> Result<(), Error> {
+        let show = |it: &ReplicaOptions| {
+            format!("expect {}, voters {} and heartbeat {:?}", it.expect, it.voters, it.heartbeat)
+        };
+        for Presence { address, replica, .. } in self.nodes() {
+            if let Some(its) =
+                replica.as_ref().map(|it| show(&it.options)).filter(|it| *it != show(own))
+            {
+                let detail = format!(
+                    "the replica at {address} has {its}, and this one has {}: give all replicas the same options",
+                    show(own)
+                );
+                return Err(Reason::FoundersDiffer { detail }.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// The process that founds the group: the one with the newest restored backup, or else the lowest.
+    pub(super) fn first_founder(&self) -> Option<u64> {
+        let rank =
+            |node: &&Presence| (node.replica.as_ref().map(|it| it.restored), Reverse(node.process));
+        self.nodes().max_by_key(rank).map(|node| node.process)
+    }
+
+    /// Chooses `count` founders in as many zones as possible, beginning with the process `first`.
+    pub(super) fn founders(&self, first: u64, count: usize) -> Vec<&Presence> {
+        let zone = |node: &Presence| node.replica.as_ref().map(|it| it.options.zone.clone());
+        let (mut chosen, mut others): (Vec<_>, Vec<_>) =
+            self.nodes().partition(|it| it.process == first);
+        while chosen.len() < count {
+            let crowd =
+                |at: &usize| chosen.iter().filter(|it| zone(it) == zone(others[*at])).count();
+            let Some(next) = (0..others.len()).min_by_key(crowd) else { break };
+            chosen.push(others.remove(next));
+        }
+        chosen
+    }
+
+    /// The median of the replicas' wall clocks, which one wrong clock among three does not affect.
+    pub(super) fn clock(&self) -> Option<u64> {
+        let mut clocks: Vec<u64> = self.reports().map(|it| it.clock).collect();
+        clocks.sort_unstable();
+        clocks.get(clocks.len() / 2).copied()
+    }
+
+    /// The replica of `group` with the most recent log. It is a client if no member has answered.
+    pub(super) fn survivor(&self, group: GroupOrigin) -> Option<&Presence> {
+        let ours = self.nodes().filter(|node| node.is_in(group.id) && node.replica.is_some());
+        ours.max_by_key(|node| (node.member.as_ref().and_then(|it| it.last_entry), node.process))
+    }
+
+    /// If no majority of the voters of `group` has answered, the number of its members that have a copy of the data.
+    pub(super) fn lost_majority(&self, group: GroupOrigin) -> Option<u32> {
+        let members =
+            self.nodes().filter(|node| node.is_in(group.id)).filter_map(|it| it.member.as_ref());
+        let copies = members.clone().filter(|member| member.last_entry.is_some());
+        let runs = |id: &&u64| members.clone().any(|it| it.id == **id && !it.has_failed);
+        let has_majority =
+            |voters: &Vec<u64>| voters.iter().filter(runs).count() * 2 > voters.len();
+        let newest = copies.clone().max_by_key(|member| member.last_entry);
+        let can_elect = newest.is_some_and(|it| it.voters.iter().all(has_majority));
+        (!can_elect).then(|| copies.count() as u32)
+    }
+
+    /// Whether an operator has told a replica of `group` to found it again.
+    pub(super) fn is_told_to_refound(&self, group: GroupOrigin) -> bool {
+        let ours = self.nodes().filter(|node| node.is_in(group.id));
+        ours.filter_map(|node| node.replica.as_ref()).any(|it| it.is_told_to_refound)
+    }
+
+    /// Whether all replicas allow a refounding, and all that belong to a group have lacked a leader for long enough.
+    pub(super) fn is_due_for_refounding(&self) -> bool {
+        self.nodes().all(|node| {
+            let Some(it) = &node.replica else { return false };
+            it.options
+                .refound_after
+                .is_some_and(|after| node.group.is_none() || it.leaderless_for >= after)
+        })
+    }
+}

@@ -1,0 +1,77 @@
+//! Sends the calls of a replica's client to its own member, or to remote members, whichever it has now.
+//!
+//! The client treats the route as a remote group: it retries a call that has failed on the way. So its sessions and
+//! watches go on when the replica becomes a member, or stops being one.
+
+use crate::api::{Call, Request, Response};
+use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::wire::Service;
+use futures::{FutureExt, select_biased};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+use tower::ServiceExt;
+
+/// Where the calls go.
+#[derive(Clone, Debug)]
+pub(super) enum CallRoute {
+    /// The replica has no group now. Calls wait.
+    None,
+    Member(Service),
+    Remote(Service),
+    /// The replica has failed or was shut down.
+    Ended(Error),
+}
+
+/// The service for the replica's client.
+pub(super) fn service(routes: watch::Receiver<CallRoute>) -> Service {
+    Service::new(tower::service_fn(move |call| send(routes.clone(), call)))
+}
+
+async fn send(mut routes: watch::Receiver<CallRoute>, call: Call) -> Result<Response> {
+    let (waited, deadline) = (call.timeout, Instant::now() + call.timeout);
+    let route = routes.wait_for(|route| !matches!(route, CallRoute::None));
+    let route = route.map(|route| route.map(|route| route.clone()).ok());
+    let route = timeout_at(deadline, route).await.map_err(|_| Reason::NoLeader)?;
+    let (is_write, is_watch) = (call.request.is_write(), matches!(call.request, Request::Watch(_)));
+    let call = Call { timeout: deadline.saturating_duration_since(Instant::now()), ..call };
+    let answer = async {
+        match route {
+            Some(CallRoute::Remote(members)) => retryable(members.oneshot(call).await),
+            Some(CallRoute::Member(own)) => {
+                let late = |_| {
+                    Err(Error::from(Reason::DeadlinePassed { waited }).unknown_outcome_if(is_write))
+                };
+                retryable(timeout_at(deadline, own.oneshot(call)).await.unwrap_or_else(late))
+            }
+            Some(CallRoute::Ended(error)) => Err(error),
+            Some(CallRoute::None) | None => Err(Reason::Closed.into()),
+        }
+    };
+    if !is_watch {
+        return answer.await;
+    }
+    // A watch call can wait for long at a member that gets no more changes.
+    select_biased! {
+        answer = answer.fuse() => answer,
+        _ = routes.changed().fuse() => Err(Reason::ConnectionLost.into()),
+    }
+}
+
+/// Makes errors retryable that concern only the present route: its member has stopped or was removed, or its group was
+/// replaced. The replica then finds another route, or ends.
+fn retryable(answer: Result<Response>) -> Result<Response> {
+    let convert = |error: Error| match error.kind() {
+        ErrorKind::Closed | ErrorKind::WrongGroup => {
+            let unreachable =
+                Error::from(Reason::Unreachable { detail: error.reason().to_string() });
+            unreachable.unknown_outcome_if(error.may_have_applied())
+        }
+        _ => error,
+    };
+    match answer.map_err(convert)? {
+        Response::Propose(all) => {
+            Ok(Response::Propose(all.into_iter().map(|it| it.map_err(convert)).collect()))
+        }
+        response => Ok(response),
+    }
+}

@@ -1,0 +1,92 @@
+//! The port and the folder of a replica that is not a member. The port answers only `Locate`.
+
+use crate::api::locate::Located;
+use crate::api::{self, Call, Request, Response};
+use crate::error::{Error, Reason, Result};
+use crate::lmdb::FolderLock;
+use crate::node::builder::NodeBuilder;
+use crate::node::start::lock_folder;
+use crate::raft::autopilot::roster::Roster;
+use crate::wire::{
+    self, ConnectionKind, Endpoint, Handler, Hello, LOCATES, PeerKind, Preamble, PreambleStatus,
+    Server, Service, SilentEnd, Welcome,
+};
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use std::sync::Arc;
+
+/// Keeps the port open and the folder locked.
+#[derive(Debug)]
+pub(super) struct Vacancy {
+    server: Server,
+    _lock: FolderLock,
+}
+
+impl Vacancy {
+    pub(super) async fn open(builder: &NodeBuilder, roster: &Arc<Roster>) -> Result<Self> {
+        let _lock = lock_folder(&builder.folder).await?;
+        let listen = builder.listen.as_deref().unwrap_or_default();
+        let listener = wire::bind(listen, builder.security.clone()).await?;
+        Ok(Self {
+            server: wire::serve(listener, Arc::new(VacantHandler(Arc::clone(roster)))),
+            _lock,
+        })
+    }
+
+    /// Releases the port and the folder for a member.
+    pub(super) async fn close(self) {
+        self.server.shutdown(std::time::Duration::ZERO).await;
+    }
+}
+
+struct VacantHandler(Arc<Roster>);
+
+impl Handler for VacantHandler {
+    fn welcome(&self, preamble: &Preamble) -> Welcome {
+        let locates =
+            preamble.kind == ConnectionKind::Rpc && preamble.caller.features & LOCATES != 0;
+        let status = if locates { PreambleStatus::Ok } else { PreambleStatus::Starting };
+        // With `Starting`, the field for the id carries the incarnation.
+        let node = if locates { 0 } else { self.0.own().incarnation };
+        Welcome { status, callee: Endpoint::new(0, node) }
+    }
+
+    fn service(&self, _: u64, is_member: bool, _: SilentEnd) -> Service {
+        let roster = Arc::clone(&self.0);
+        Service::new(tower::service_fn(move |call: Call| {
+            ready(answer(&roster, is_member, &call.request))
+        }))
+    }
+
+    fn hello(&self, _: PeerKind, _: &Hello) -> PreambleStatus {
+        PreambleStatus::Starting
+    }
+
+    fn peer_call(
+        &self,
+        _: PeerKind,
+        _: u64,
+        _: u16,
+        _: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes>> {
+        ready(Err(Reason::Starting.into())).boxed()
+    }
+}
+
+fn answer(roster: &Roster, is_member: bool, request: &Request) -> Result<Response, Error> {
+    let Request::Locate(locate) = request else { return Err(Reason::Starting.into()) };
+    if !is_member {
+        let detail = "replicas find each other with the certificate of a member".to_owned();
+        return Err(Reason::Untrusted { detail }.into());
+    }
+    api::check(request)?;
+    if locate.caller.name == roster.name {
+        locate.reserve.into_iter().for_each(|reservation| roster.reserve(reservation));
+        // The caller may have just founded a group with this replica.
+        if locate.caller.member.is_some() && roster.own().group.is_none() {
+            roster.prompted.notify_one();
+        }
+    }
+    Ok(Response::Located(Box::new(Located { callee: roster.presence(), ..Located::default() })))
+}

@@ -1,0 +1,190 @@
+//! The leader's task that applies the rules of the [plan](super::plan), and the answers to replicas and operators.
+
+use super::plan::{Seat, Situation, Step};
+use super::roster::Roster;
+use crate::api::Response;
+use crate::api::locate::{Instruction, Locate, Presence};
+use crate::error::{Error, Reason};
+use crate::fault::{Point, point};
+use crate::logging::LoggedCondition;
+use crate::raft::Types;
+use crate::raft::context::MemberContext;
+use crate::raft::leadership::hand_over;
+use crate::raft::local_member::LocalMember;
+use crate::raft::membership::changes::{self, follows, lag, metrics, settled};
+use crate::raft::observation::meters::names::Count;
+use crate::types::{AutopilotStatus, GroupEvent};
+use futures::{FutureExt, select_biased};
+use openraft::{ChangeMembers, RaftMetrics};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How often per heartbeat the leader plans while a member is catching up or leaving. Otherwise it plans once.
+const BUSY_PLANS: u32 = 10;
+
+/// Changes the members while this member leads.
+pub(crate) async fn manage_members(context: Arc<MemberContext>, roster: Arc<Roster>) {
+    let (timing, mut leadership) = (context.timing, context.leader.changes());
+    let mut failing = LoggedCondition::new(timing.patience());
+    while leadership.wait_for(|now| now.is_me && now.leader.is_some()).await.is_ok() {
+        let metrics = metrics(&context.raft);
+        let situation = situation(&context, &roster, &metrics);
+        let is_busy = situation.seats.iter().any(|seat| seat.is_leaving() || !seat.has_caught_up);
+        let pause = if is_busy { timing.heartbeat / BUSY_PLANS } else { timing.heartbeat };
+        let Some((step, why)) = situation.next_step() else {
+            failing.ends();
+            select_biased! {
+                () = roster.reported.notified().fuse() => {}
+                () = sleep(pause).fuse() => {}
+            }
+            continue;
+        };
+        point(Point::AutopilotSteps);
+        let (node, limit) = (context.identity.node, timing.patience() * 2);
+        let taken = timeout(limit, take(&context, &metrics, step)).await;
+        match taken.unwrap_or_else(|_| Err(Reason::DeadlinePassed { waited: limit }.into())) {
+            Ok(()) => {
+                let decision = format!("the leader {why}");
+                tracing::info!(node, "{decision}");
+                context.state.meters.count(Count::Decisions, 1);
+                context.observation.events.push(GroupEvent::Decided { decision });
+                failing.ends();
+            }
+            Err(error) => {
+                if failing.holds().is_some() {
+                    tracing::warn!(node, %error, "a change fails, and is tried again: the leader {why}");
+                }
+                sleep(timing.heartbeat / BUSY_PLANS).await;
+            }
+        }
+    }
+}
+
+/// Makes a change, unless the membership has changed since `metrics`.
+async fn take(local: &LocalMember, metrics: &RaftMetrics<Types>, step: Step) -> Result<(), Error> {
+    let members = settled(metrics)?;
+    match step {
+        Step::SetVoters(voters) => changes::set_voters(local, voters, &members).await,
+        Step::Remove(id) => {
+            changes::propose(local, ChangeMembers::RemoveNodes([id].into()), &members).await
+        }
+        Step::HandOver(id) => hand_over::move_leader(local, id.into()).await.map(drop),
+    }
+}
+
+fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Types>) -> Situation {
+    let (own, members) = (context.identity.node, metrics.membership_config.membership());
+    let voters: BTreeSet<u64> = members.voter_ids().collect();
+    let own_report = roster.report();
+    let mut reports = roster.reports();
+    let ages = reports.follow(metrics.current_term, members.nodes().map(|(id, _)| *id));
+    let seat = |(id, known_for): (u64, Duration)| Seat {
+        id,
+        is_voter: voters.contains(&id),
+        silent_for: lag(own, metrics, id).1.unwrap_or(known_for),
+        has_caught_up: follows(own, metrics, id),
+        report: if id == own {
+            Some(own_report.clone())
+        } else {
+            reports.members.get(&id).cloned()
+        },
+    };
+    let seats: Vec<Seat> = ages.into_iter().map(seat).collect();
+    // A replica counts as invited until it has reported as a member, so that it has a place all the time.
+    for (id, peer) in members.nodes() {
+        if reports.members.contains_key(id) {
+            reports.invited.remove(&peer.incarnation);
+        }
+    }
+    Situation {
+        leader: own,
+        heartbeat: context.timing.heartbeat,
+        seats,
+        clients: reports.clients.len(),
+        invited: reports.invited.values().map(|(zone, _)| zone.clone()).collect(),
+    }
+}
+
+/// Answers `Locate`. If this member is a replica, records the caller's report and adds the leader's instruction.
+pub(crate) async fn answer_locate(
+    context: &MemberContext,
+    locate: &Locate,
+) -> Result<Response, Error> {
+    let mut located = context.locate(&locate.caller).await?;
+    if let Some(roster) = &context.roster {
+        roster.look_for_two_groups(&locate.caller);
+        if located.callee.leads() && located.founding.is_none() {
+            located.instruction = instruct(context, roster, &locate.caller);
+        }
+    }
+    Ok(Response::Located(Box::new(located)))
+}
+
+/// Records the report of a replica, and returns what the leader wants it to do.
+fn instruct(context: &MemberContext, roster: &Roster, caller: &Presence) -> Option<Instruction> {
+    let is_ours =
+        caller.name == roster.name && caller.group.is_none_or(|it| it.id == context.identity.group);
+    let report = caller.replica.as_ref().filter(|_| is_ours && caller.process != roster.process)?;
+    let situation = || situation(context, roster, &metrics(&context.raft));
+    if let Some(id) = caller.member_id() {
+        if context.is_removed(id) {
+            return Some(Instruction::Stop);
+        }
+        roster.reports().clients.remove(&caller.process);
+        roster.note_member(id, report);
+        return (situation().surplus() == Some(id)).then_some(Instruction::Leave);
+    }
+    // A replica that cannot join must not take the place of one that can.
+    if caller.address.is_empty() || report.options.heartbeat != context.timing.heartbeat {
+        return Some(Instruction::Wait);
+    }
+    let zone = || (report.options.zone.clone(), Instant::now());
+    roster.reports().clients.insert(caller.process, zone());
+    if roster.reports().invited.contains_key(&caller.incarnation) {
+        return Some(Instruction::Join);
+    }
+    let instruction = situation().instruct_client(&report.options.zone);
+    if instruction == Some(Instruction::Join) {
+        roster.reports().invited.insert(caller.incarnation, zone());
+    }
+    instruction
+}
+
+/// How the group manages itself. `None` unless this member is a replica and leads.
+pub(crate) fn status(context: &MemberContext) -> Option<AutopilotStatus> {
+    let roster = context.roster.as_ref().filter(|_| context.leader.current().is_me)?;
+    let situation = situation(context, roster, &metrics(&context.raft));
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let (seats, (voters, learners)) = (situation.seats.iter(), situation.wanted());
+    let zoned = seats.clone().filter(|seat| !seat.zone().is_empty());
+    Some(AutopilotStatus {
+        voters_wanted: count(voters),
+        learners_wanted: count(learners),
+        clients: count(situation.clients),
+        zones: zoned.map(|seat| (seat.id.into(), seat.zone().to_owned())).collect(),
+        leaving: seats.filter(|seat| seat.is_leaving()).map(|seat| seat.id.into()).collect(),
+        summary: situation.summary(),
+    })
+}
+
+/// Accepts an operator's request to found the group again, if this replica reaches no majority.
+pub(crate) fn refound(local: &LocalMember) -> Result<Response, Error> {
+    let refuse = |detail: &str| Err(Reason::BadMembers { detail: detail.to_owned() }.into());
+    let Some(roster) = &local.roster else {
+        return refuse(
+            "this member was not started with autopilot, so it cannot found its group again: use `quorate recover`",
+        );
+    };
+    let mut own = roster.own();
+    if own.majority_lost.is_none() {
+        return refuse(
+            "the group is not founded again, because this member does not report a lost majority: it has a leader, \
+             reaches a majority of the voters, or has lacked them for only a few seconds",
+        );
+    }
+    own.told_to_refound = Some(Instant::now());
+    roster.prompted.notify_one();
+    Ok(Response::Refound)
+}

@@ -1,0 +1,21 @@
+//! Autopilot, on the leader: keeps the wanted numbers of voters and learners among identical *replicas*, the processes
+//! that were started with `NodeBuilder::autopilot`. The part that runs in each replica is in `node/autopilot`.
+//!
+//! ```text
+//! each replica ── `Locate`, every five heartbeats ──▶ roster ─┬─▶ plan ─▶ one change of the members at a time
+//!              ◀── an instruction: join, leave, … ────────────┘     ▲
+//!                                                 openraft's metrics: which members answer and have caught up
+//! ```
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`roster`] | what a replica knows about itself and about the others |
+//! | [`plan`] | the rules: which change comes next, and which replica joins or leaves |
+//! | [`manager`] | the leader's task that applies the rules, and its answers to replicas and operators |
+//!
+//! The roster is only in memory. A new leader has it again a round trip after its election, because each member reports
+//! when the leader changes.
+
+pub(super) mod manager;
+mod plan;
+pub(crate) mod roster;

@@ -1,0 +1,310 @@
+//! The rules by which the leader changes the members. They are pure functions of a [`Situation`].
+//!
+//! | situation, in the order of priority | change |
+//! |---|---|
+//! | a learner is leaving, or has been silent for a minute | removes it |
+//! | the leader is leaving | hands the leadership to a voter that stays |
+//! | a voter is leaving, or has been silent for ten heartbeats | exchanges it for a learner, in one joint change |
+//! | too few voters stay | promotes a learner |
+//! | a voter is leaving, and no successor is in sight | makes it a learner |
+//! | there are too many voters | makes one a learner |
+//! | a learner's zone has two voters fewer than another zone | exchanges it for a voter of that zone |
+//!
+//! Invariants
+//! - Silence alone never lowers the number of voters. A silent voter may have a copy that the group will need.
+//! - Only a learner that answers and has caught up becomes a voter.
+//! - A leaving member stays until a committed membership lacks it, and the leader never removes itself. So the last
+//!   voter leaves only after another member has its data.
+//! - A member that was started with `form` or `join` is never promoted. If it is silent, the rules apply to it too:
+//!   a new leader cannot tell it from a dead replica.
+
+use crate::api::locate::{Instruction, ReplicaPresence};
+use crate::fault::{Bug, bug};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A member counts as answering if it has answered within this many heartbeats.
+const ANSWERS_HEARTBEATS: u32 = 3;
+/// A voter that is silent for this many heartbeats loses its vote to a learner. That costs little if it was only paused:
+/// it remains a learner.
+const SILENT_HEARTBEATS: u32 = 10;
+/// A member that is silent for this many heartbeats no longer keeps a client replica from joining.
+const ABSENT_HEARTBEATS: u32 = 50;
+/// A learner that is silent for this many heartbeats is removed: a minute by default.
+const REMOVED_HEARTBEATS: u32 = 300;
+
+/// What the leader knows about a member.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Seat {
+    pub(super) id: u64,
+    pub(super) is_voter: bool,
+    pub(super) silent_for: Duration,
+    pub(super) has_caught_up: bool,
+    /// `None` if the member has not reported to this leader: it is silent, or is not a replica.
+    pub(super) report: Option<ReplicaPresence>,
+}
+
+/// What the leader knows about the group.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Situation {
+    pub(super) leader: u64,
+    pub(super) heartbeat: Duration,
+    pub(super) seats: Vec<Seat>,
+    /// The number of replicas that are not members.
+    pub(super) clients: usize,
+    /// The zones of the replicas that were told to join and are not members yet.
+    pub(super) invited: Vec<String>,
+}
+
+/// A change of the group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Sets the voters. Former voters become learners.
+    SetVoters(BTreeSet<u64>),
+    /// Removes a learner.
+    Remove(u64),
+    HandOver(u64),
+}
+
+impl Seat {
+    pub(super) fn zone(&self) -> &str {
+        self.report.as_ref().map_or("", |report| &report.options.zone)
+    }
+
+    pub(super) fn is_leaving(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| report.leaving_for.is_some())
+    }
+
+    /// Whether the member is leaving and has used up three quarters of its time for that.
+    fn must_leave_soon(&self) -> bool {
+        let is_late =
+            |it: &ReplicaPresence| it.leaving_for >= Some(it.options.leave_within / 4 * 3);
+        self.report.as_ref().is_some_and(is_late)
+    }
+}
+
+impl Situation {
+    /// The wanted numbers of voters and learners: the largest that a staying replica asks for. So a rolling update can
+    /// raise or lower them.
+    pub(super) fn wanted(&self) -> (usize, usize) {
+        let counts = |seat: &&Seat| seat.id == self.leader || self.stays(seat, ABSENT_HEARTBEATS);
+        let options =
+            self.seats.iter().filter(counts).filter_map(|it| Some(&it.report.as_ref()?.options));
+        options.fold((0, 0), |(voters, learners), it| {
+            (voters.max(it.voters as usize), learners.max(it.learners as usize))
+        })
+    }
+
+    fn is_silent(&self, seat: &Seat, heartbeats: u32) -> bool {
+        seat.silent_for >= self.heartbeat * heartbeats
+    }
+
+    /// Whether the member is not leaving, and has answered within this many heartbeats.
+    fn stays(&self, seat: &Seat, heartbeats: u32) -> bool {
+        !seat.is_leaving() && !self.is_silent(seat, heartbeats)
+    }
+
+    /// Whether the member stays, answers and has caught up.
+    fn is_fit(&self, seat: &Seat) -> bool {
+        self.stays(seat, ANSWERS_HEARTBEATS) && seat.has_caught_up
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &Seat> + Clone {
+        self.seats.iter().filter(|seat| seat.is_voter)
+    }
+
+    /// The learners that are replicas.
+    fn learners(&self) -> impl Iterator<Item = &Seat> + Clone {
+        self.seats.iter().filter(|seat| !seat.is_voter && seat.report.is_some())
+    }
+
+    /// The voters that are neither leaving nor silent.
+    fn working_voters(&self) -> impl Iterator<Item = &Seat> + Clone {
+        self.voters().filter(|seat| self.stays(seat, SILENT_HEARTBEATS))
+    }
+
+    fn voters_in(&self, zone: &str) -> usize {
+        self.working_voters().filter(|seat| seat.zone() == zone).count()
+    }
+
+    /// The learner that should get the next vote: one in the zone with the fewest voters, and there the one that has
+    /// joined last, because a rolling update replaces it last.
+    fn successor(&self) -> Option<&Seat> {
+        let fit = self.learners().filter(|seat| self.is_fit(seat));
+        fit.min_by_key(|seat| (self.voters_in(seat.zone()), Reverse(seat.id)))
+    }
+
+    /// The voter that the group needs least: a silent one, or else the oldest in the zone with the most voters.
+    fn spare_voter(&self) -> Option<&Seat> {
+        self.voters().filter(|seat| seat.id != self.leader).max_by_key(|seat| {
+            (self.is_silent(seat, SILENT_HEARTBEATS), self.voters_in(seat.zone()), Reverse(seat.id))
+        })
+    }
+
+    /// The present voters with `added`, and without those for which `is_out` holds.
+    fn set_voters(&self, added: Option<&Seat>, is_out: impl Fn(&Seat) -> bool) -> Step {
+        let kept = self.voters().filter(|seat| !is_out(seat));
+        Step::SetVoters(kept.chain(added).map(|seat| seat.id).collect())
+    }
+
+    /// The next change, and a sentence that gives its reason.
+    pub(super) fn next_step(&self) -> Option<(Step, String)> {
+        self.remove_learner()
+            .or_else(|| self.hand_over())
+            .or_else(|| self.fill_vote())
+            .or_else(|| self.shrink())
+            .or_else(|| self.balance())
+    }
+
+    fn remove_learner(&self) -> Option<(Step, String)> {
+        if let Some(Seat { id, .. }) = self.learners().find(|seat| seat.is_leaving()) {
+            return Some((Step::Remove(*id), format!("removes member {id}, which is leaving")));
+        }
+        // A learner without a report counts here, because a dead replica never reports to a new leader.
+        let is_gone = |seat: &&Seat| !seat.is_voter && self.is_silent(seat, REMOVED_HEARTBEATS);
+        let Seat { id, silent_for, .. } = self.seats.iter().find(is_gone)?;
+        Some((
+            Step::Remove(*id),
+            format!("removes member {id}, which has been silent for {silent_for:.0?}"),
+        ))
+    }
+
+    fn hand_over(&self) -> Option<(Step, String)> {
+        self.seats.iter().find(|seat| seat.id == self.leader && seat.is_leaving())?;
+        let id = self.voters().filter(|seat| self.is_fit(seat)).map(|seat| seat.id).max()?;
+        Some((Step::HandOver(id), format!("is leaving, and hands the leadership to member {id}")))
+    }
+
+    fn fill_vote(&self) -> Option<(Step, String)> {
+        let (new, wanted) = (self.successor()?, self.wanted().0);
+        let is_lost = |seat: &&Seat| seat.id != self.leader && !self.stays(seat, SILENT_HEARTBEATS);
+        if let Some(old) = self.voters().filter(is_lost).max_by_key(|seat| seat.silent_for) {
+            let why = match old.is_leaving() {
+                true => "is leaving".to_owned(),
+                false => format!("has been silent for {:.1?}", old.silent_for),
+            };
+            let why =
+                format!("gives the vote of member {}, which {why}, to member {}", old.id, new.id);
+            return Some((self.set_voters(Some(new), |seat| seat.id == old.id), why));
+        }
+        let staying = self.voters().filter(|seat| !seat.is_leaving()).count();
+        let why = format!("promotes member {}: {staying} of {wanted} wanted voters stay", new.id);
+        (staying < wanted).then(|| (self.set_voters(Some(new), |_| false), why))
+    }
+
+    fn shrink(&self) -> Option<(Step, String)> {
+        // A learner counts without a report, because it may not have reported to a new leader yet.
+        let is_successor_near = self.clients > 0
+            || !self.invited.is_empty()
+            || self.seats.iter().any(|seat| !seat.is_voter && self.stays(seat, SILENT_HEARTBEATS));
+        let goes = |seat: &&Seat| {
+            seat.id != self.leader
+                && seat.is_leaving()
+                && (!is_successor_near || seat.must_leave_soon())
+        };
+        let id = self.voters().find(goes)?.id;
+        let why = format!("takes the vote of member {id}, which is leaving without a successor");
+        // If the remaining voters would have no majority that answers, the silent ones lose their votes too. Otherwise
+        // the group would stop as soon as the leaving member ends.
+        let is_silent = |seat: &Seat| self.is_silent(seat, SILENT_HEARTBEATS);
+        let remaining = self.voters().filter(|seat| seat.id != id);
+        if remaining.clone().filter(|seat| is_silent(seat)).count() * 2 >= remaining.count()
+            && !bug(Bug::SilentVotersOutnumber)
+        {
+            let why = format!("{why}, and the votes of the silent members");
+            return Some((self.set_voters(None, |seat| seat.id == id || is_silent(seat)), why));
+        }
+        Some((self.set_voters(None, |seat| seat.id == id), why))
+    }
+
+    fn balance(&self) -> Option<(Step, String)> {
+        // Leave the voters alone while one of them is leaving, or is not a replica yet.
+        let is_settled = |seat: &Seat| match seat.report {
+            Some(_) => !seat.is_leaving(),
+            None => self.is_silent(seat, SILENT_HEARTBEATS),
+        };
+        let old = self.spare_voter().filter(|_| self.voters().all(is_settled))?;
+        let (count, wanted) = (self.voters().count(), self.wanted().0);
+        if count > wanted {
+            let why = format!(
+                "takes the vote of member {}: {count} voters are more than {wanted}",
+                old.id
+            );
+            return Some((self.set_voters(None, |seat| seat.id == old.id), why));
+        }
+        let new = self.successor()?;
+        let why = format!(
+            "gives the vote of member {} in zone {:?} to member {} in zone {:?}, which has fewer voters",
+            old.id,
+            old.zone(),
+            new.id,
+            new.zone()
+        );
+        let is_better = self.voters_in(new.zone()) + 2 <= self.voters_in(old.zone());
+        is_better.then(|| (self.set_voters(Some(new), |seat| seat.id == old.id), why))
+    }
+
+    /// The zones of the members that count against the limit of members, and of the replicas that are about to join.
+    fn occupied(&self) -> impl Iterator<Item = &str> + Clone {
+        let counts = |seat: &&Seat| self.stays(seat, ABSENT_HEARTBEATS);
+        self.seats
+            .iter()
+            .filter(counts)
+            .map(Seat::zone)
+            .chain(self.invited.iter().map(String::as_str))
+    }
+
+    /// The instruction for a replica in `zone` that is not a member.
+    pub(super) fn instruct_client(&self, zone: &str) -> Option<Instruction> {
+        let ((voters, learners), occupied) = (self.wanted(), self.occupied());
+        let zones: BTreeSet<&str> = occupied.clone().collect();
+        let working = self.seats.iter().filter(|seat| self.stays(seat, SILENT_HEARTBEATS)).count();
+        if occupied.count() < voters + learners
+            || working + self.invited.len() < voters
+            || (zones.len() < voters && !zones.contains(zone))
+        {
+            return Some(Instruction::Join);
+        }
+        let fit = self.seats.iter().filter(|seat| self.is_fit(seat)).count();
+        (fit < voters).then_some(Instruction::Wait)
+    }
+
+    /// The learner that should become a client, if the group has too many members.
+    pub(super) fn surplus(&self) -> Option<u64> {
+        let (voters, learners) = self.wanted();
+        let staying = self.seats.iter().filter(|seat| {
+            (seat.is_voter || seat.report.is_some()) && self.stays(seat, SILENT_HEARTBEATS)
+        });
+        if staying.clone().count() <= voters + learners || self.working_voters().count() < voters {
+            return None;
+        }
+        let members_in = |zone: &str| staying.clone().filter(|seat| seat.zone() == zone).count();
+        let spare = staying.clone().filter(|seat| !seat.is_voter);
+        let spare = spare.max_by_key(|seat| (members_in(seat.zone()), seat.id))?;
+        // Keep the only member of a zone if it is about to get a vote.
+        let zones: BTreeSet<&str> = self.working_voters().map(Seat::zone).collect();
+        (members_in(spare.zone()) > 1 || zones.len() >= voters).then_some(spare.id)
+    }
+
+    /// Says whether the group has the voters that it wants, and if not, what it waits for.
+    pub(super) fn summary(&self) -> String {
+        let (working, wanted) = (self.working_voters().count(), self.wanted().0);
+        let count = format!("{working} of {wanted} wanted voters work");
+        if working >= wanted {
+            return count;
+        }
+        match self.learners().find(|seat| self.stays(seat, SILENT_HEARTBEATS)) {
+            Some(Seat { id, .. }) => {
+                format!("{count}: member {id} gets a vote when it has caught up")
+            }
+            None if self.clients > 0 || !self.invited.is_empty() => {
+                format!("{count}: a replica is joining")
+            }
+            None => format!("{count}: start another replica"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,75 @@
+//! Tests of the rules. A member is written as its role (`v` or `l`), its zone, and flags: `-` leaving, `!` leaving for
+//! long, `?` silent, `x` silent for an hour, `<` behind. The ids count from 1, and member 1 leads.
+
+use super::*;
+use crate::api::locate::ReplicaOptions;
+
+fn group(members: &str) -> Situation {
+    let seconds = Duration::from_secs;
+    let seat = |(id, text): (u64, &str)| {
+        let (zone, leave_within) = (text[1..2].to_owned(), seconds(20));
+        let options =
+            ReplicaOptions { voters: 3, learners: 1, zone, leave_within, ..Default::default() };
+        let flag = |flag, time| text.contains(flag).then(|| seconds(time));
+        let leaving_for = flag('-', 0).or(flag('!', 15));
+        Seat {
+            id,
+            is_voter: text.starts_with('v'),
+            silent_for: flag('?', 2).or(flag('x', 3600)).unwrap_or_default(),
+            has_caught_up: !text.contains('<'),
+            report: Some(ReplicaPresence { options, leaving_for, ..Default::default() }),
+        }
+    };
+    let seats = (1..).zip(members.split(' ')).map(seat).collect();
+    Situation { leader: 1, heartbeat: Duration::from_millis(200), seats, ..Default::default() }
+}
+
+#[test]
+fn each_situation_leads_to_its_change() {
+    let voters = |ids: &[u64]| Some(Step::SetVoters(ids.iter().copied().collect()));
+    for (members, expected) in [
+        ("vA vA vA lA", None),
+        ("vA vA vAx", None),
+        ("vA vA vA? lA<", None),
+        ("vA vA vA? lA", voters(&[1, 2, 4])),
+        ("vA vB vC? lC lA", voters(&[1, 2, 4])),
+        ("vA lA", voters(&[1, 2])),
+        ("vA vA vA- lA", voters(&[1, 2, 4])),
+        ("vA vA vA- lA<", None),
+        ("vA vA vA! lA<", voters(&[1, 2])),
+        ("vA vA vA-", voters(&[1, 2])),
+        ("vA vA? vA-", voters(&[1])),
+        ("vA- vA vA", Some(Step::HandOver(3))),
+        ("vA- lA", voters(&[1, 2])),
+        ("vA!", None),
+        ("vA vA vA lA-", Some(Step::Remove(4))),
+        ("vA vA vA lAx", Some(Step::Remove(4))),
+        ("vA vA vB lC", voters(&[1, 3, 4])),
+        ("vA vA vB lB", None),
+        ("vA vB vB vC", voters(&[1, 3, 4])),
+    ] {
+        assert_eq!(group(members).next_step().map(|(step, _)| step), expected, "{members}");
+    }
+}
+
+#[test]
+fn a_client_joins_only_if_a_member_or_its_zone_is_missing() {
+    for (members, zone, expected) in [
+        ("vA vA vA", "A", Some(Instruction::Join)),
+        ("vA vA vA lA", "A", None),
+        ("vA vA vA lA", "B", Some(Instruction::Join)),
+        ("vA vB vC lA", "D", None),
+        ("vA vA vA lA-", "A", Some(Instruction::Join)),
+        ("vA vA vA? lA?", "A", Some(Instruction::Join)),
+        ("vA lA< lA< lA<", "A", Some(Instruction::Wait)),
+    ] {
+        assert_eq!(group(members).instruct_client(zone), expected, "{members} and {zone}");
+    }
+}
+
+#[test]
+fn a_surplus_learner_of_the_fullest_zone_leaves_while_all_voters_work() {
+    assert_eq!(group("vA vA vA lA").surplus(), None);
+    assert_eq!(group("vA vA vA lA lB").surplus(), Some(4));
+    assert_eq!(group("vA vA vA? lA lA lA").surplus(), None);
+}

@@ -1,0 +1,86 @@
+//! Takes the files of a member out of its folders, so that a new member can start there.
+//!
+//! ```text
+//! raft, CURRENT, state-… ── rename, one by one ──▶ retiring/ ── rename ─┬─▶ retired-<time>/   is kept
+//!                                                                       └─▶ discarded/        is deleted
+//! ```
+//!
+//! A log folder of its own is treated in the same way. A retired folder is a complete data folder, which `quorate
+//! recover` can read.
+//!
+//! Invariant: `retiring` exists in the data folder from before the first rename until after the last. So the next start
+//! recognizes an interrupted retirement, and completes it without deleting anything.
+
+use super::log_files::{remove, rename};
+use crate::error::Fault;
+use crate::lmdb;
+use crate::mvcc::Generations;
+use crate::raft::bootstrap::identity::wall_clock;
+use std::path::{Path, PathBuf};
+
+const RETIRING: &str = "retiring";
+const DISCARDED: &str = "discarded";
+/// The files of a member in a log folder of its own.
+const OF_LOG_FOLDER: [&str; 2] = ["OWNER", "raft-log"];
+
+/// What becomes of the files of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Disposal {
+    /// The files may have the last copy of an acknowledged write.
+    Keep,
+    Delete,
+}
+
+/// Empties the folders of a stopped member. Returns the folder that has its files now, if they are kept. The caller
+/// holds the lock of the data folder.
+pub(crate) fn retire(
+    data: &Path,
+    log_dir: Option<&Path>,
+    disposal: Disposal,
+) -> Result<Option<PathBuf>, Fault> {
+    let name = match disposal {
+        Disposal::Keep => format!("retired-{}", wall_clock()),
+        Disposal::Delete => DISCARDED.to_owned(),
+    };
+    gather(data, Generations::files_of_member(data)?)?;
+    if let Some(log_dir) = log_dir {
+        let files = OF_LOG_FOLDER.iter().filter(|name| log_dir.join(name).exists());
+        let files: Vec<String> = files.map(|name| (*name).to_owned()).collect();
+        if !files.is_empty() || log_dir.join(RETIRING).exists() {
+            gather(log_dir, files)?;
+            rename(&log_dir.join(RETIRING), &log_dir.join(&name))?;
+        }
+    }
+    rename(&data.join(RETIRING), &data.join(&name))?;
+    delete_discarded(data, log_dir)?;
+    Ok((disposal == Disposal::Keep).then(|| data.join(name)))
+}
+
+/// Whether the data folder has no file of a member.
+pub(crate) fn is_empty(data: &Path) -> Result<bool, Fault> {
+    Ok(Generations::files_of_member(data)?.is_empty())
+}
+
+/// Completes a retirement that a crash has interrupted. The caller holds the lock of the data folder.
+pub(crate) fn complete(data: &Path, log_dir: Option<&Path>) -> Result<(), Fault> {
+    delete_discarded(data, log_dir)?;
+    if data.join(RETIRING).exists() {
+        retire(data, log_dir, Disposal::Keep)?;
+    }
+    Ok(())
+}
+
+/// Moves files of `folder` into its subfolder `retiring`.
+fn gather(folder: &Path, names: Vec<String>) -> Result<(), Fault> {
+    let retiring = folder.join(RETIRING);
+    lmdb::make_folder(&retiring)?;
+    lmdb::sync_folder(folder)?;
+    for name in names {
+        rename(&folder.join(&name), &retiring.join(&name))?;
+    }
+    lmdb::sync_folder(folder)
+}
+
+fn delete_discarded(data: &Path, log_dir: Option<&Path>) -> Result<(), Fault> {
+    log_dir.into_iter().chain([data]).try_for_each(|folder| remove(&folder.join(DISCARDED)))
+}

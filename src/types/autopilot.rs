@@ -1,0 +1,31 @@
+//! What the leader of a group of replicas aims for, and what it is waiting for.
+
+use super::NodeId;
+use serde::{Deserialize, Serialize};
+
+/// How a group of replicas manages itself, as its leader sees it. Returned by
+/// [`Client::autopilot_status`](crate::Client::autopilot_status).
+///
+/// ```
+/// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+/// if let Some(status) = client.autopilot_status().await? {
+///     println!("{} replicas are clients; {}", status.clients, status.summary);
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AutopilotStatus {
+    /// The number of voters that the leader keeps if enough replicas run.
+    pub voters_wanted: u32,
+    /// The number of learners that the leader keeps if enough replicas run.
+    pub learners_wanted: u32,
+    /// The number of replicas that are not members and have recently reported to the leader.
+    pub clients: u32,
+    /// The zone of each member that has named one.
+    pub zones: Vec<(NodeId, String)>,
+    /// The members that are leaving the group.
+    pub leaving: Vec<NodeId>,
+    /// A sentence for an operator: whether the group has the voters that it wants, and if not, what it waits for.
+    pub summary: String,
+}

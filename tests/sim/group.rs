@@ -85,16 +85,16 @@ impl Setup {
 }
 
 /// A host: a runtime with its own clock.
-struct Host {
-    id: HostId,
-    runtime: Option<Runtime>,
+pub struct Host {
+    pub id: HostId,
+    pub runtime: Option<Runtime>,
     began: Option<Instant>,
     /// The time that its clock has reached since its start.
     local: Duration,
     rate: f64,
     /// The time that it has missed during a pause.
     missed: Duration,
-    paused: bool,
+    pub paused: bool,
     /// Whether its clock stops too during the pause.
     suspended: bool,
 }
@@ -154,7 +154,7 @@ pub struct Group {
 }
 
 impl Host {
-    fn new(id: HostId, per_mille: i64) -> Self {
+    pub fn new(id: HostId, per_mille: i64) -> Self {
         Self {
             id,
             runtime: None,
@@ -167,7 +167,7 @@ impl Host {
         }
     }
 
-    fn start(&mut self) -> &Runtime {
+    pub fn start(&mut self) -> &Runtime {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
@@ -182,7 +182,7 @@ impl Host {
     }
 
     /// Runs the host for `step` of simulated time.
-    fn step(&mut self, step: Duration, net: &Net) {
+    pub fn step(&mut self, step: Duration, net: &Net) {
         let (Some(runtime), Some(began)) = (&self.runtime, self.began) else { return };
         let step = step.mul_f64(self.rate);
         if self.paused {

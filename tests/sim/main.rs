@@ -32,6 +32,7 @@ mod nemesis;
 mod net;
 mod points;
 mod power;
+mod replicas;
 mod restoring;
 mod run;
 mod scenario;

@@ -189,6 +189,18 @@ fn scenario_for(bug: Bug) -> &'static str {
         }
         Bug::LevelRaisedTooEarly => "versions",
         Bug::DefragmentLosesFlush | Bug::DefragmentNotSynced => "defragmentation",
+        Bug::OldAddressIsKept
+        | Bug::CopiedFolderIsAccepted
+        | Bug::FoundsBesideSilent
+        | Bug::FoundsBesideMember
+        | Bug::FoundsWithTooFew
+        | Bug::FoundsWithoutReservation
+        | Bug::FoundsWithoutRecheck
+        | Bug::FounderWithWritesWithdraws
+        | Bug::RevisionsBeginAtOne
+        | Bug::LeavesWithoutRemoval
+        | Bug::SilentVotersOutnumber
+        | Bug::SecondGroupIsNotSought => "replicas",
         _ => "",
     }
 }

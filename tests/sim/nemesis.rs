@@ -170,6 +170,8 @@ impl Nemesis {
         dice.shuffle(&mut mix);
         mix.truncate(dice.within(if is_takeover { 2 } else { 0 }, 8) as usize);
         let mut points = Point::ALL.to_vec();
+        // Only replicas reach these.
+        points.retain(|point| !crate::replicas::POINTS.contains(point));
         // The variables `MIX` and `POINTS` limit the faults of a run that searches for a bug.
         let named =
             |list: &str, it: &dyn Debug| list.split(',').any(|name| name == format!("{it:?}"));

@@ -70,9 +70,7 @@ impl Points {
     /// Points for members with folders in `root`. The variable `BUGS` names the bugs to enable.
     pub fn new(dice: Dice, net: Net, book: Book, root: &Path, setup: &Setup) -> Self {
         let folders = (0..setup.members).map(|index| folder(root, index)).collect();
-        let names = std::env::var("BUGS").unwrap_or_default();
-        let names = names.split(',').filter(|name| !name.is_empty());
-        let bugs = names.map(|name| Bug::named(name).expect("a bug of that name")).collect();
+        let bugs = enabled_bugs();
         let state = State {
             dice,
             armed: Vec::new(),
@@ -132,6 +130,13 @@ impl Points {
         let fired = fired.map(|((point, how), count)| (format!("{how}: {point:?}"), *count));
         passed.chain(fired).collect::<Vec<_>>().into_iter()
     }
+}
+
+/// The bugs that the variable `BUGS` names.
+pub fn enabled_bugs() -> Vec<Bug> {
+    let names = std::env::var("BUGS").unwrap_or_default();
+    let names = names.split(',').filter(|name| !name.is_empty());
+    names.map(|name| Bug::named(name).expect("a bug of that name")).collect()
 }
 
 /// Pauses the thread that is at a point, so that others run first.

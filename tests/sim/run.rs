@@ -42,13 +42,16 @@ pub fn run(seed: u64) -> Report {
     let dice = Dice::new(seed);
     system::take_over_randomness(dice.fork("system"));
     system::set_clock(Duration::ZERO);
-    disk::take_over(root.path(), dice.fork("disk"));
     let book = Book::default();
     if std::env::var_os("TRACE").is_some() {
         book.speak();
         let said = tracing::subscriber::set_global_default(LogPrinter(book.clone()));
         said.expect("each seed has a process of its own");
     }
+    if std::env::var("SCENARIO").is_ok_and(|it| it.trim() == "replicas") {
+        return crate::replicas::run(seed, root.path(), book);
+    }
+    disk::take_over(root.path(), dice.fork("disk"));
     let setup = setup(seed);
     let net = Net::new(dice.fork("net"), setup.weather);
     let points = Points::new(dice.fork("points"), net.clone(), book.clone(), root.path(), &setup);

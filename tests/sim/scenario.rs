@@ -7,6 +7,7 @@
 //! | `defragmentation` | as if not set, with three members that defragment all the time |
 //! | `takeover` | shorter runs in which the clients only take locks, under the faults that concern sessions, in any combination |
 //! | `exits` | the same with `detect_exits(true)`, without the combinations for which that option gives no guarantee |
+//! | `replicas` | has its own parameters: see [`crate::replicas`] |
 
 use crate::check;
 use crate::dice::Dice;
@@ -22,7 +23,7 @@ pub fn setup(seed: u64) -> Setup {
         "takeover" => takeover(seed),
         "exits" => Setup { detects_exits: true, ..takeover(seed) },
         other => panic!(
-            "there is no scenario {other:?}: choose versions, takeover, exits, defragmentation, or none"
+            "there is no scenario {other:?}: choose versions, takeover, exits, defragmentation, replicas, or none"
         ),
     }
 }

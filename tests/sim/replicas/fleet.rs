@@ -1,0 +1,391 @@
+//! The orchestrator of a run: starts and ends replicas, moves their time forward, and observes them.
+//!
+//! Invariant: a replica counts as existing from before its first start until its folder is gone.
+
+use super::process::{Ack, HEARTBEAT, Process, Seen, Shared};
+use super::traps::{Effect, Traps, copy_folder, image_of};
+use crate::book::Book;
+use crate::dice::Dice;
+use crate::group::Host;
+use crate::history::Moment;
+use crate::net::{HostId, Net, SIMULATION, Weather};
+use crate::system;
+use futures::FutureExt;
+use futures::future::join_all;
+use quorate::{Alarm, Problem, Reason, Replica, Status};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// How a process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// Its host refuses connections afterwards.
+    Kill,
+    /// Its host is silent afterwards.
+    PowerLoss,
+}
+
+/// A replica, running or not.
+struct Pod {
+    host: Host,
+    folder: PathBuf,
+    seen: Arc<Mutex<Seen>>,
+    /// When its pause ends, or when it starts again.
+    resumes: Option<Moment>,
+    is_leaving: bool,
+    /// Whether its folder is the copy of a running member's folder.
+    is_copy: bool,
+}
+
+pub struct Fleet {
+    pub now: Moment,
+    pub net: Net,
+    pub book: Book,
+    pub traps: Traps,
+    /// Whether the replicas have `refound_after`.
+    pub refounds: bool,
+    /// The number of replicas that have ended for good, or were told to.
+    pub lost_folders: usize,
+    dice: Dice,
+    root: PathBuf,
+    step: Duration,
+    learners: usize,
+    pods: BTreeMap<HostId, Pod>,
+    last_host: HostId,
+    shared: Arc<Mutex<Shared>>,
+}
+
+impl Pod {
+    fn with<T>(&self, look: impl FnOnce(&Replica) -> T) -> Option<T> {
+        let _context = self.host.runtime.as_ref()?.enter();
+        self.seen.lock().unwrap().replica.as_ref().map(look)
+    }
+
+    /// The status after the latest write, if that write began at `since` or later.
+    fn status(&self, since: Moment) -> Option<Status> {
+        self.seen.lock().unwrap().wrote.clone().filter(|it| it.0 >= since).map(|it| it.1)
+    }
+}
+
+/// Faults and replacements.
+impl Fleet {
+    pub fn new(seed: &Dice, root: &Path, book: Book) -> Self {
+        let (mut dice, millis) = (seed.fork("fleet"), Duration::from_millis);
+        let latency = (millis(1), millis(*dice.pick(&[5, 10, 30])));
+        let net =
+            Net::new(seed.fork("net"), Weather { latency, loss: 0, twice: 0, again: HEARTBEAT });
+        let traps = Traps::new(net.clone(), book.clone());
+        quorate::sim::install(net.clone());
+        quorate::sim::install_hook(traps.clone());
+        let shared = Shared {
+            dice: seed.fork("resolver"),
+            existing: BTreeSet::new(),
+            stale: BTreeMap::new(),
+            hidden: BTreeMap::new(),
+            slow: *dice.pick(&[0, 0, 2, 5]),
+            acks: Vec::new(),
+        };
+        Self {
+            now: Moment::ZERO,
+            net,
+            book,
+            traps,
+            refounds: false,
+            lost_folders: 0,
+            root: root.to_owned(),
+            step: millis(*dice.pick(&[10, 20, 20])),
+            learners: *dice.pick(&[0, 1, 4]),
+            dice,
+            pods: BTreeMap::new(),
+            last_host: SIMULATION,
+            shared: Arc::new(Mutex::new(shared)),
+        }
+    }
+
+    fn shared(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap()
+    }
+
+    fn pod(&mut self, host: HostId) -> &mut Pod {
+        self.pods.get_mut(&host).expect("the replica exists")
+    }
+
+    pub fn new_host(&mut self) -> HostId {
+        self.last_host += 1;
+        self.last_host
+    }
+
+    /// Starts a replica with an empty folder. Some get the address of a former replica.
+    pub fn add(&mut self) -> HostId {
+        let new = self.new_host();
+        let former = self.shared().stale.keys().copied().find(|it| !self.pods.contains_key(it));
+        let host = former.filter(|_| self.dice.percent(25)).unwrap_or(new);
+        self.start(host, self.root.join(format!("r{new}")));
+        host
+    }
+
+    pub fn start_copy(&mut self, original: HostId) -> HostId {
+        let (host, folder) = (self.new_host(), self.root.join("copy"));
+        copy_folder(&self.pods[&original].folder, &folder);
+        self.start(host, folder);
+        self.pod(host).is_copy = true;
+        host
+    }
+
+    pub fn start(&mut self, id: HostId, folder: PathBuf) {
+        self.book.say(|| format!("h{id} starts with {:?}", folder.file_name()));
+        self.shared().existing.insert(id);
+        self.traps.state().folders.insert(id, folder.clone());
+        self.net.power_on(id);
+        self.book.rise(id);
+        let (mut host, seen) = (Host::new(id, self.dice.within(0, 20) as i64 - 10), Arc::default());
+        let (book, shared) = (self.book.clone(), Arc::clone(&self.shared));
+        let process = Process { host: id, book, shared, seen: Arc::clone(&seen) };
+        host.start().spawn(process.run(folder.clone(), self.learners, self.refounds));
+        let pod = Pod { host, folder, seen, resumes: None, is_leaving: false, is_copy: false };
+        self.pods.insert(id, pod);
+    }
+
+    fn end(&mut self, host: HostId, end: End) {
+        self.book.say(|| format!("h{host} ends: {end:?}"));
+        self.net.power_off(host);
+        self.net.runs(host);
+        let pod = self.pod(host);
+        if let Some(runtime) = pod.host.runtime.take() {
+            let _context = runtime.enter();
+            let seen = std::mem::take(&mut *pod.seen.lock().unwrap());
+            drop(seen);
+        }
+        self.net.runs(SIMULATION);
+        if end == End::Kill {
+            self.net.power_on(host);
+        }
+    }
+
+    /// Ends a replica, and deletes its folder.
+    pub fn remove(&mut self, host: HostId, end: End) {
+        let _ = std::fs::remove_dir_all(self.take_folder(host));
+        if end == End::Kill {
+            self.net.power_on(host);
+        }
+        self.lost_folders += 1;
+    }
+
+    /// Ends a replica, and returns its folder. The lists keep its address for a while.
+    pub fn take_folder(&mut self, host: HostId) -> PathBuf {
+        self.end(host, End::PowerLoss);
+        let until = self.now + HEARTBEAT * *self.dice.pick(&[0, 0, 5, 30]);
+        self.shared().existing.remove(&host);
+        self.shared().stale.insert(host, until);
+        self.pods.remove(&host).expect("the replica exists").folder
+    }
+
+    /// Kills a replica, and starts it with its folder after so many heartbeats.
+    pub fn restart(&mut self, host: HostId, beats: u64) {
+        self.end(host, End::Kill);
+        self.pod(host).resumes = Some(self.now + HEARTBEAT * beats as u32);
+    }
+
+    pub fn pause(&mut self, host: HostId, beats: u64) {
+        self.book.say(|| format!("h{host} is paused for {beats} heartbeats"));
+        self.pod(host).host.paused = true;
+        self.pod(host).resumes = Some(self.now + HEARTBEAT * beats as u32);
+    }
+
+    /// Begins an orderly shutdown. A replica whose start has not returned is killed.
+    pub fn shut_down(&mut self, host: HostId) {
+        self.book.say(|| format!("h{host} shuts down"));
+        let pod = self.pod(host);
+        let (replica, seen) = (pod.seen.lock().unwrap().replica.take(), Arc::clone(&pod.seen));
+        let Some((replica, runtime)) = replica.zip(pod.host.runtime.as_ref()) else {
+            return self.remove(host, End::Kill);
+        };
+        runtime.spawn(replica.shutdown().map(move |it| seen.lock().unwrap().ended = Some(it)));
+        pod.is_leaving = true;
+        self.lost_folders += 1;
+    }
+
+    pub fn cut(&self, one: &[HostId], other: &[HostId]) {
+        self.book.say(|| format!("{one:?} are cut off from {other:?}"));
+        for (from, to) in one.iter().flat_map(|from| other.iter().map(move |to| (*from, *to))) {
+            self.net.cut(from, to);
+            self.net.cut(to, from);
+        }
+    }
+
+    pub fn hide(&self, from: HostId, hidden: &[HostId]) {
+        self.book.say(|| format!("the list of h{from} omits {hidden:?}"));
+        self.shared().hidden.insert(from, hidden.to_vec());
+    }
+
+    pub fn heal(&mut self) {
+        self.book.say(|| "everything heals".to_owned());
+        self.net.mend();
+        self.traps.state().armed.clear();
+        let mut shared = self.shared();
+        shared.hidden.clear();
+        shared.slow = 0;
+    }
+
+    /// Ends all replicas, and returns the statistics of the run.
+    pub fn stop(&mut self) -> BTreeMap<String, u64> {
+        self.hosts().into_iter().for_each(|host| self.end(host, End::PowerLoss));
+        let mut counts = std::mem::take(&mut self.traps.state().counts);
+        counts.insert("acknowledged writes".to_owned(), self.shared().acks.len() as u64);
+        counts
+    }
+}
+
+/// Time.
+impl Fleet {
+    /// Runs until `is_done`, which is asked once per heartbeat, for at most `beats`. A violation ends the wait.
+    pub fn until(&mut self, beats: u64, mut is_done: impl FnMut(&Self) -> bool) -> bool {
+        for _ in 0..beats {
+            if !self.book.pages().violations.is_empty() || is_done(self) {
+                return true;
+            }
+            (0..HEARTBEAT.as_millis() / self.step.as_millis()).for_each(|_| self.step());
+            self.hosts().into_iter().for_each(|host| self.supervise(host));
+        }
+        false
+    }
+
+    /// The same, with the violation `otherwise` if the time runs out.
+    pub fn require(&mut self, beats: u64, otherwise: &str, is_done: impl FnMut(&Self) -> bool) {
+        if !self.until(beats, is_done) {
+            self.violation(&format!("liveness: {otherwise}"));
+        }
+    }
+
+    pub fn violation(&self, what: &str) {
+        let state = |pod: &Pod| pod.with(|it| (it.member_id(), it.health().problems));
+        let states: Vec<_> = self.pods.iter().map(|(host, pod)| (host, state(pod))).collect();
+        self.book.violation(format!("{what}: {states:?}"));
+    }
+
+    fn step(&mut self) {
+        self.now += self.step;
+        system::set_clock(self.now);
+        self.book.turn(self.now);
+        self.net.advance(self.now);
+        self.pods.values_mut().for_each(|pod| pod.host.step(self.step, &self.net));
+        let fired = std::mem::take(&mut self.traps.state().fired);
+        for (host, effect) in fired {
+            let beats = self.dice.within(1, 40);
+            match effect {
+                Effect::Restart => {
+                    self.restart(host, beats / 4);
+                    let folder = &self.pods[&host].folder;
+                    let _ = std::fs::remove_dir_all(folder);
+                    std::fs::rename(image_of(folder), folder).expect("the point has made a copy");
+                }
+                Effect::Replace => {
+                    self.remove(host, End::Kill);
+                    self.add();
+                }
+                Effect::Pause => self.pause(host, beats),
+                Effect::Isolate => {
+                    let others: Vec<_> =
+                        self.hosts().into_iter().filter(|it| *it != host).collect();
+                    self.cut(&[host], &others);
+                }
+            }
+        }
+    }
+
+    /// Resumes a replica whose time has come, and handles the end of its process.
+    fn supervise(&mut self, host: HostId) {
+        let now = self.now;
+        let pod = self.pod(host);
+        if pod.resumes.take_if(|at| *at <= now).is_some() {
+            pod.host.paused = false;
+            if pod.host.runtime.is_none() {
+                let folder = pod.folder.clone();
+                return self.start(host, folder);
+            }
+        }
+        let failure = pod.with(|it| (!it.health().is_alive).then(|| format!("{:?}", it.health())));
+        let (ended, is_copy) = (pod.seen.lock().unwrap().ended.take(), pod.is_copy);
+        match ended {
+            None => {
+                if let Some(health) = failure.flatten() {
+                    self.book.violation(format!("failure: h{host} has failed: {health}"));
+                }
+            }
+            Some(Ok(())) => self.remove(host, End::Kill),
+            Some(Err(error)) => match error.reason() {
+                Reason::BadMembers { .. } if is_copy => self.remove(host, End::Kill),
+                Reason::Unreachable { .. } if !pod.is_leaving => self.restart(host, 0),
+                _ => self.book.violation(format!("failure: h{host} has ended with: {error}")),
+            },
+        }
+    }
+}
+
+/// Observations.
+impl Fleet {
+    pub fn hosts(&self) -> Vec<HostId> {
+        self.pods.keys().copied().collect()
+    }
+
+    pub fn acks(&self) -> Vec<Ack> {
+        self.shared().acks.clone()
+    }
+
+    /// The groups that have acknowledged writes which began at `since` or later.
+    pub fn groups(&self, since: Moment) -> BTreeSet<u128> {
+        self.shared().acks.iter().filter(|it| it.start >= since).map(|it| it.group).collect()
+    }
+
+    /// Whether each replica is ready, and has written since then.
+    pub fn all_write(&self, since: Moment) -> bool {
+        let is_ready = |pod: &Pod| pod.with(|it| it.health().is_ready) == Some(true);
+        self.pods.values().all(|pod| pod.status(since).is_some() && is_ready(pod))
+    }
+
+    /// Whether each replica has seen three voters since then, all of which run.
+    pub fn has_voters(&self, since: Moment) -> bool {
+        let ids: Vec<_> =
+            self.pods.values().filter_map(|it| it.with(Replica::member_id)?).collect();
+        let has_three =
+            |it: Status| it.voters.len() == 3 && it.voters.iter().all(|id| ids.contains(id));
+        self.pods.values().all(|pod| pod.status(since).is_some_and(has_three))
+    }
+
+    pub fn has_alarm(&self) -> bool {
+        let mut statuses = self.pods.values().filter_map(|pod| pod.status(Moment::ZERO));
+        statuses.any(|it| it.alarms.contains(&Alarm::TwoGroups))
+    }
+
+    pub fn reports_lost_majority(&self) -> bool {
+        let problems = self.pods.values().filter_map(|pod| pod.with(|it| it.health().problems));
+        problems.flatten().any(|it| matches!(it, Problem::MajorityLost { .. }))
+    }
+
+    /// Checks that the group of the first replica has each write that it has acknowledged.
+    pub fn read_back(&mut self) {
+        let Some(pod) = self.pods.values().next() else { return };
+        let (Some(client), Some(status), Some(runtime)) =
+            (pod.with(Replica::client), pod.status(Moment::ZERO), &pod.host.runtime)
+        else {
+            return;
+        };
+        let read = |ack: Ack| {
+            let (client, book) = (client.clone(), self.book.clone());
+            async move {
+                loop {
+                    match client.get(&ack.key).await {
+                        Ok(Some(_)) => return,
+                        Ok(None) => return book.violation(format!("lost writes: {ack:?}")),
+                        Err(_) => tokio::time::sleep(HEARTBEAT).await,
+                    }
+                }
+            }
+        };
+        let acks = self.acks().into_iter().filter(|it| it.group == status.group);
+        let reads = runtime.spawn(join_all(acks.map(read)));
+        self.require(100, "the writes cannot be read", |_| reads.is_finished());
+    }
+}

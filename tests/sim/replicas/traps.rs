@@ -1,0 +1,100 @@
+//! Faults at the named points of founding and replacement.
+//!
+//! A process that is killed at a point still runs until the end of the step. Its network is cut at the point, and its
+//! folder is copied there, so that nothing counts that it does later.
+
+use crate::book::Book;
+use crate::net::{HostId, Net};
+use crate::points::{ENDED, STALLED, enabled_bugs};
+use quorate::sim::{Bug, Hook, Point};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// What happens to the replica that reaches a point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// It is killed, and starts again with its folder.
+    Restart,
+    /// It is killed, and a replica with an empty folder starts.
+    Replace,
+    Pause,
+    /// It is cut off from all others.
+    Isolate,
+}
+
+/// The armed points of a run. Clones share them.
+#[derive(Clone)]
+pub struct Traps {
+    net: Net,
+    book: Book,
+    bugs: Vec<Bug>,
+    state: Arc<Mutex<TrapState>>,
+}
+
+#[derive(Default)]
+pub struct TrapState {
+    pub armed: Vec<(Point, Effect)>,
+    pub fired: BTreeMap<HostId, Effect>,
+    pub folders: BTreeMap<HostId, PathBuf>,
+    pub counts: BTreeMap<String, u64>,
+}
+
+impl Traps {
+    pub fn new(net: Net, book: Book) -> Self {
+        Self { net, book, bugs: enabled_bugs(), state: Arc::default() }
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, TrapState> {
+        self.state.lock().unwrap()
+    }
+
+    pub fn arm(&self, point: Point, effect: Effect) {
+        self.state().armed.push((point, effect));
+    }
+}
+
+impl Hook for Traps {
+    fn point(&self, point: Point) {
+        let mut state = self.state();
+        let Some(index) = state.armed.iter().position(|it| it.0 == point) else { return };
+        let host = self.net.running();
+        if state.fired.contains_key(&host) {
+            return;
+        }
+        let (_, effect) = state.armed.remove(index);
+        state.fired.insert(host, effect);
+        self.book.say(|| format!("h{host}: {effect:?} at {point:?}"));
+        let is_killed = matches!(effect, Effect::Restart | Effect::Replace);
+        let how = if is_killed { ENDED } else { STALLED };
+        *state.counts.entry(format!("{how}: {point:?}")).or_default() += 1;
+        if effect == Effect::Restart {
+            copy_folder(&state.folders[&host], &image_of(&state.folders[&host]));
+        }
+        if is_killed {
+            self.net.power_off(host);
+            self.book.fall(host);
+        }
+    }
+
+    fn bug(&self, bug: Bug) -> bool {
+        self.bugs.contains(&bug)
+    }
+}
+
+/// The place of the copy that is made of `folder` at a point.
+pub fn image_of(folder: &Path) -> PathBuf {
+    folder.with_extension("image")
+}
+
+pub fn copy_folder(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).expect("a folder can be made");
+    for entry in std::fs::read_dir(from).into_iter().flatten().flatten() {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() {
+            copy_folder(&from, &to);
+        } else {
+            std::fs::copy(from, to).expect("a file can be copied");
+        }
+    }
+}

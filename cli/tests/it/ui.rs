@@ -148,7 +148,7 @@ fn a_group_that_starts_later_appears_and_so_does_its_successor() {
     group.kill(0);
     let ui = Ui::start(&group);
     let state = ui.verdict("No member answers");
-    ui.state_with("the lost endpoint", |it| it["strays"][0]["address"] == group.members[0].address);
+    assert_eq!(state["strays"][0]["address"], group.members[0].address);
 
     group.restart(0);
     let first = ui.verdict("healthy");

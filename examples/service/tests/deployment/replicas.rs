@@ -47,7 +47,7 @@ async fn the_counter_goes_on_after_a_rolling_update_with_new_addresses_and_empty
     for pod in &old {
         pod.becomes_ready().await;
     }
-    let client = Client::connect(&peers[..3]).await.unwrap();
+    let client = Client::connect(&peers).await.unwrap();
     client.put("kept", "yes").await.unwrap();
 
     for (old, new) in old.iter_mut().zip(&mut new) {

@@ -6,6 +6,7 @@
 //!
 //! `make replicas` starts this program with the argument `worker`, which runs [`worker`] instead.
 
+#![allow(clippy::disallowed_methods, reason = "the tasks end with the process, and times are real")]
 #![allow(clippy::print_stdout)] // an example prints what it does
 
 #[path = "replicas/worker.rs"]

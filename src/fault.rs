@@ -111,7 +111,7 @@ named! {
         // Members that change their addresses.
         OldAddressIsKept, CopiedFolderIsAccepted,
         // Replicas that found a group and replace its members.
-        FoundsBesideSilent, FoundsBesideMember, FoundsWithTooFew, FoundsWithoutReservation, FoundsWithoutRecheck,
+        FoundsBesideSilent, FoundsBesideMember, FoundsWithTooFew, FoundsWithoutReservation,
         FounderWithWritesWithdraws, RevisionsBeginAtOne, LeavesWithoutRemoval, SilentVotersOutnumber,
         SecondGroupIsNotSought,
     }

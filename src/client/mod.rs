@@ -74,14 +74,16 @@ pub use members::{MemberList, PromoteMember, RemoveMember, ReplaceMember};
 pub use operator::{MoveLeader, RecentEvents};
 pub use reads::{Get, RangeRead, StatusRead};
 pub use remote::ClientBuilder;
+#[cfg(feature = "node")]
+pub(crate) use remote::connect_router;
+#[cfg(feature = "node")]
+pub(crate) use router::Lookup;
 pub(crate) use sender::SharedWrites;
 pub use session::Session;
 pub use session::keys::KeySuffix;
 pub use value::Codec;
 pub use watch::{Watch, WatchBuilder};
 pub use writes::{Compact, Delete, DeleteIf, DeletePrev, Put, PutIf, PutPrev, Txn};
-#[cfg(feature = "node")]
-pub(crate) use {remote::connect_router, router::Lookup};
 
 use crate::error::Result;
 use futures::{FutureExt, select_biased};

@@ -31,14 +31,15 @@ mod direct_writes;
 mod endpoints;
 mod failures;
 mod search;
+mod search_state;
 
 pub(super) use self::failures::describe_failures;
-pub(crate) use self::search::Lookup;
+pub(crate) use self::search_state::Lookup;
 
 use self::direct_writes::{DirectWrites, Route};
-use self::endpoints::{Endpoints, KnownEndpoint, Leaderless};
+use self::endpoints::{AVOIDED_FOR, Endpoints, KnownEndpoint, Leaderless, REFRESH_TIMEOUT};
 use self::failures::{is_endpoint_failure, may_need_more_time};
-use self::search::Search;
+use self::search_state::Search;
 use super::backoff::{jitter, random};
 use super::outage::{Diagnosis, unreached};
 use crate::api::{Call, Query, Request, Response};
@@ -59,15 +60,11 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-/// The timeout of status requests and quorum checks of the background task.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// An unanswered request counts as a failure of the endpoint only if its timeout was at least this long. The exception
 /// is a lease renewal, which counts with any timeout.
 const FAIR_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum number of endpoints that the router takes from one list of members.
 const MEMBERS_MAX: usize = 64;
-/// How long the router avoids a failed endpoint, provided that other endpoints are available.
-const AVOIDED_FOR: Duration = Duration::from_secs(5);
 /// The approximate interval at which the background task refreshes the member list. A failed request also triggers it.
 const REFRESH_EVERY: Duration = Duration::from_secs(10);
 /// How long the background task waits if no endpoint has a quorum.
@@ -95,7 +92,7 @@ struct Inner {
     failed: Arc<Notify>,
     direct_writes: Arc<DirectWrites>,
     search: Arc<Search>,
-    /// The tasks that run [`refresh`], [`search::run`], [`find_routes`] and [`notice_proxy`].
+    /// The tasks that run [`refresh`], [`Inner::run_searches`], [`find_routes`] and [`notice_proxy`].
     task: Mutex<JoinSet<()>>,
 }
 
@@ -139,7 +136,7 @@ impl Router {
         }
         let refresh = refresh(Arc::downgrade(&router.0), Arc::clone(&router.0.failed));
         router.0.task.lock().ignore_poison().spawn_on(refresh, runtime);
-        let search = search::run(Arc::downgrade(&router.0), Arc::clone(&router.0.search));
+        let search = Inner::run_searches(Arc::downgrade(&router.0), Arc::clone(&router.0.search));
         router.0.task.lock().ignore_poison().spawn_on(search, runtime);
         if uses_members {
             let routes = find_routes(Arc::downgrade(&router.0), router.0.direct_writes.clone());

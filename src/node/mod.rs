@@ -385,7 +385,7 @@ impl Drop for Node {
             return;
         }
         if self.running.is_some() {
-            sessions::end_sessions_blocking(&self.client_runtime, &self.runtime);
+            self.runtime.end_sessions_blocking(&self.client_runtime);
         }
         self.client_runtime.end();
         drop(self.running.as_ref().map(|it| ReleaseState(Arc::clone(&it.member.context.state))));

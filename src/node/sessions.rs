@@ -50,21 +50,23 @@ impl Node {
     }
 }
 
-/// For a destructor: ends the sessions of `clients`, and blocks until the group has confirmed that. The wait is needed
-/// because the process may exit right after the destructor.
-pub(super) fn end_sessions_blocking(clients: &RuntimeHandle, runtime: &PrivateRuntime) {
-    // In a simulation the node has no threads of its own, so nothing could end the sessions while this call blocks.
-    if runtime.own.is_none() || !clients.has_sessions_or_cleanups() {
-        return;
+impl PrivateRuntime {
+    /// For a destructor: ends the sessions of `clients`, and blocks until the group has confirmed that. The wait is needed
+    /// because the process may exit right after the destructor.
+    pub(super) fn end_sessions_blocking(&self, clients: &RuntimeHandle) {
+        // In a simulation the node has no threads of its own, so nothing could end the sessions while this call blocks.
+        let Some(runtime) = self.own.as_ref().filter(|_| clients.has_sessions_or_cleanups()) else {
+            return;
+        };
+        let (done, is_done) = std::sync::mpsc::channel::<()>();
+        let (clients, mut task) = (clients.clone(), JoinSet::new());
+        let end = async move {
+            clients.end_sessions(DROP_WAIT_MAX).await;
+            drop(done);
+        };
+        task.spawn_on(end, runtime.handle());
+        let _ = is_done.recv_timeout(DROP_WAIT_MAX);
     }
-    let (done, is_done) = std::sync::mpsc::channel::<()>();
-    let (clients, mut task) = (clients.clone(), JoinSet::new());
-    let end = async move {
-        clients.end_sessions(DROP_WAIT_MAX).await;
-        drop(done);
-    };
-    task.spawn_on(end, &runtime.handle());
-    let _ = is_done.recv_timeout(DROP_WAIT_MAX);
 }
 
 /// While this process has sessions with `detect_exits`, connects to all members whenever the leader could suspect that

@@ -176,6 +176,7 @@ mod tests {
     use crate::wire::preamble::PREAMBLE_BYTES;
 
     /// Opens a port that answers each preamble with `status`.
+    #[expect(clippy::disallowed_methods, reason = "the task ends with the runtime of the test")]
     async fn answering(status: PreambleStatus) -> SocketAddr {
         let port = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = port.local_addr().unwrap();

@@ -326,9 +326,10 @@ async fn joins_with_wrong_settings_or_addresses_are_refused() {
     assert!(matches!(silent.reason(), Reason::Unreachable { .. }), "{silent}");
 
     let solo = tempfile::tempdir().unwrap();
-    let solo = Node::builder(solo.path()).listen("127.0.0.1:0").heartbeat(HEARTBEAT);
+    let solo = Node::builder(solo.path()).listen("0.0.0.0:0").plaintext().heartbeat(HEARTBEAT);
     let solo = solo.solo().await.unwrap();
-    let seed = solo.local_address().unwrap().to_string();
+    // This member does not know at which of its addresses others reach it.
+    let seed = format!("127.0.0.1:{}", solo.local_address().unwrap().port());
     let refused = newcomer.builder().join([seed]).await.unwrap_err();
     assert!(matches!(refused.reason(), Reason::FoundersDiffer { .. }), "{refused}");
     solo.shutdown().await.unwrap();

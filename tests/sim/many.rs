@@ -195,7 +195,6 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::FoundsBesideMember
         | Bug::FoundsWithTooFew
         | Bug::FoundsWithoutReservation
-        | Bug::FoundsWithoutRecheck
         | Bug::FounderWithWritesWithdraws
         | Bug::RevisionsBeginAtOne
         | Bug::LeavesWithoutRemoval

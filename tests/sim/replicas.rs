@@ -85,6 +85,7 @@ struct Run {
     may_found_again: bool,
 }
 
+#[allow(clippy::needless_pass_by_value, reason = "all scenarios are started alike")]
 pub fn run(seed: u64, root: &Path, book: Book) -> Report {
     let (name, condition, plot) = PLOTS[seed as usize % PLOTS.len()];
     let (dice, summary) = (Dice::new(seed), format!("{name}, condition {condition:?}"));

@@ -23,7 +23,7 @@ fn seconds(time: Duration) -> i64 {
     time.as_secs().cast_signed()
 }
 
-/// Grants a lease. Like etcd, raises a time to live that is too short for the heartbeat. With the id 0, the group chooses
+/// Grants a lease. Like etcd, raises a time to live that is too short for the heartbeat. With the id 0, the client chooses
 /// one.
 pub(super) async fn grant_at_least(
     client: &Client,

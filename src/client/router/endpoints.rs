@@ -9,6 +9,10 @@ use std::fmt;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// The timeout of status requests and quorum checks of the background task.
+pub(super) const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the router avoids a failed endpoint, provided that other endpoints are available.
+pub(super) const AVOIDED_FOR: Duration = Duration::from_secs(5);
 /// For how long the failure of an endpoint is reported in errors.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
 /// For how long request errors report "no leader" after a member has said so. During an outage the router's background

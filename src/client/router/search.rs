@@ -4,89 +4,53 @@
 //! whose addresses may drop all packets. If requests tried these in turn, each would use up its timeout. So a
 //! background task asks the endpoints for their status, and the router switches to the first that answers.
 
+use super::Inner;
+use super::endpoints::{AVOIDED_FOR, REFRESH_TIMEOUT};
 use super::failures::is_permanent;
-use super::{AVOIDED_FOR, Inner, REFRESH_TIMEOUT};
+use super::search_state::Search;
 use crate::api::{Call, Request, Response};
 use crate::client::backoff::Backoff;
-use crate::error::Reason;
 use crate::types::Status;
-use futures::future::{BoxFuture, ready};
+use futures::future::ready;
 use futures::stream::{self, FuturesUnordered, Stream, StreamExt};
 use futures::{FutureExt, select_biased};
 use std::collections::BTreeSet;
-use std::fmt;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 /// How long the search waits for an endpoint before it also asks the next one.
 const HEAD_START: Duration = Duration::from_millis(50);
 
-/// Lists addresses at which members may listen now.
-pub(crate) type Lookup = Arc<dyn Fn() -> BoxFuture<'static, Vec<String>> + Send + Sync>;
-
-/// The state that the router shares with the task that runs [`run`].
-#[derive(Default)]
-pub(super) struct Search {
-    pub(super) lookup: OnceLock<Lookup>,
-    wanted: Notify,
-    /// True from the loss of an endpoint until a search has found a member.
-    is_pending: AtomicBool,
-    /// The endpoint that the latest search has found.
-    found: watch::Sender<String>,
-}
-
-impl fmt::Debug for Search {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Search").field("is_pending", &self.is_pending).finish_non_exhaustive()
-    }
-}
-
-impl Search {
-    /// Starts a search if `reason` shows that no member serves the current endpoint any more.
-    pub(super) fn start_if_gone(&self, reason: &Reason) {
-        if matches!(reason, Reason::Unreachable { .. } | Reason::ConnectionLost | Reason::Starting)
-            || is_permanent(reason)
-        {
-            self.is_pending.store(true, Ordering::SeqCst);
-            self.wanted.notify_one();
+impl Inner {
+    /// Runs a search whenever one is wanted, without keeping the router alive.
+    pub(super) async fn run_searches(router: Weak<Self>, search: Arc<Search>) {
+        let mut backoff = Backoff::outage();
+        loop {
+            search.wanted.notified().await;
+            search.is_pending.store(true, Ordering::SeqCst);
+            let Some((likely, older)) = router.upgrade().map(|it| it.candidates()) else { return };
+            let looked_up = async {
+                let Some(lookup) = search.lookup.get() else { return Vec::new() };
+                timeout(REFRESH_TIMEOUT, lookup()).await.unwrap_or_default()
+            };
+            let mut asked = BTreeSet::new();
+            let candidates = stream::iter(likely)
+                .chain(stream::once(looked_up).flat_map(stream::iter))
+                .chain(stream::iter(older))
+                .filter(move |address| ready(asked.insert(address.clone())));
+            let Some((address, status)) = first_to_answer(&router, candidates).await else {
+                sleep(backoff.next()).await;
+                continue;
+            };
+            backoff.reset();
+            let Some(inner) = router.upgrade() else { return };
+            inner.adopt(&address, &status);
+            search.is_pending.store(false, Ordering::SeqCst);
+            search.found.send_replace(address);
         }
-    }
-
-    /// If a search is pending, returns a receiver of its result.
-    pub(super) fn pending(&self) -> Option<watch::Receiver<String>> {
-        self.is_pending.load(Ordering::SeqCst).then(|| self.found.subscribe())
-    }
-}
-
-/// Runs a search whenever one is wanted, without keeping the router alive.
-pub(super) async fn run(router: Weak<Inner>, search: Arc<Search>) {
-    let mut backoff = Backoff::outage();
-    loop {
-        search.wanted.notified().await;
-        search.is_pending.store(true, Ordering::SeqCst);
-        let Some((likely, older)) = router.upgrade().map(|it| it.candidates()) else { return };
-        let looked_up = async {
-            let Some(lookup) = search.lookup.get() else { return Vec::new() };
-            timeout(REFRESH_TIMEOUT, lookup()).await.unwrap_or_default()
-        };
-        let mut asked = BTreeSet::new();
-        let candidates = stream::iter(likely)
-            .chain(stream::once(looked_up).flat_map(stream::iter))
-            .chain(stream::iter(older))
-            .filter(move |address| ready(asked.insert(address.clone())));
-        let Some((address, status)) = first_to_answer(&router, candidates).await else {
-            sleep(backoff.next()).await;
-            continue;
-        };
-        backoff.reset();
-        let Some(inner) = router.upgrade() else { return };
-        inner.adopt(&address, &status);
-        search.is_pending.store(false, Ordering::SeqCst);
-        search.found.send_replace(address);
     }
 }
 

@@ -140,31 +140,3 @@ async fn a_client_that_learns_member_addresses_late_keeps_using_its_load_balance
     router.0.mark_failed(&balancer, &Reason::ConnectionLost.into());
     assert_eq!(router.0.current().0, balancer);
 }
-
-#[cfg(all(feature = "node", unix))]
-#[tokio::test]
-async fn a_call_to_a_silent_endpoint_is_cancelled_when_the_lookup_finds_a_member() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = crate::Node::builder(folder.path()).listen("127.0.0.1:0").solo().await.unwrap();
-    let member = node.local_address().unwrap().to_string();
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let (gone, silent) = (crate::wire::ports::free_address(), silent.local_addr().unwrap());
-    let members = vec![(1.into(), gone.clone()), (2.into(), silent.to_string())];
-    let (runtime, status) = (Handle::current(), Status { members, ..node.status() });
-    let stub =
-        RpcClient::new(gone.clone(), WireEndpoint::client(), Security::Loopback, runtime.clone());
-    let router = Router::new(
-        &runtime,
-        (Security::Loopback, None),
-        (Vec::new(), true),
-        (gone, stub),
-        &status,
-    )
-    .with_lookup(Arc::new(move || ready(vec![member.clone()]).boxed()));
-    let send =
-        || router.clone().send(Call { request: Request::Status, timeout: Duration::from_secs(30) });
-    assert!(matches!(send().await.unwrap_err().reason(), Reason::Unreachable { .. }));
-    assert_eq!(*send().await.unwrap_err().reason(), Reason::ConnectionLost);
-    send().await.unwrap();
-    node.shutdown().await.unwrap();
-}

@@ -27,7 +27,6 @@ pub use options::Autopilot;
 
 use super::builder::NodeBuilder;
 use super::events::GroupEvents;
-use super::sessions::end_sessions_blocking;
 use super::waiting::StartReporter;
 use super::{PrivateRuntime, TIMEOUT};
 use crate::api::address;
@@ -314,7 +313,7 @@ impl fmt::Debug for Replica {
 
 impl Drop for ReplicaParts {
     fn drop(&mut self) {
-        end_sessions_blocking(&self.clients, &self.runtime);
+        self.runtime.end_sessions_blocking(&self.clients);
         self.clients.end();
         self.shared.events.close();
     }

@@ -208,7 +208,7 @@ impl Autopilot {
             match &self.peers {
                 Peers::Function(list) => vec![list().await.and_then(|found| parse(&found))],
                 Peers::Names(names) => {
-                    let names = parse(&[names.clone()]).unwrap_or_default();
+                    let names = parse(std::slice::from_ref(names)).unwrap_or_default();
                     join_all(names.iter().map(|name| resolve(name, listen))).await
                 }
             }

@@ -513,6 +513,11 @@ impl Pilot {
 
     /// Opens the port as a replica that is not a member.
     async fn vacate(&mut self) -> Result<()> {
+        // A start that has failed ends its runtime, and so closes its port. A simulation has no such runtime.
+        #[cfg(feature = "sim")]
+        if crate::sim::world().is_some() {
+            sleep(Duration::from_millis(1)).await;
+        }
         self.roster.own().restored = self.restored.map_or(0, |base| base.revision);
         self.vacancy = Some(Vacancy::open(&self.builder, &self.roster).await?);
         Ok(())

@@ -120,12 +120,34 @@ fn each_metric_moves_with_its_cause_and_is_on_the_page() {
         nodes.push(learner.join([seed]).await.unwrap());
         snapshots_and_leases(&values, &nodes, &remote).await;
         outages(&values, nodes, folder.path()).await;
+        replicas(&values, folder.path()).await;
     });
     let described = values.described.lock().unwrap().clone();
     let names: BTreeSet<String> = described.keys().cloned().collect();
     assert_eq!(*values.checked.lock().unwrap(), names, "each metric needs a check above");
     let keys: Vec<Key> = values.series.lock().unwrap().keys().cloned().collect();
     compare_with_the_page(&described, &keys);
+}
+
+/// A replica founds a group, promotes a second one, and loses the majority with it.
+async fn replicas(values: &Values, folder: &std::path::Path) {
+    let list = free_addresses(2);
+    let start = |index: usize| {
+        let builder = Node::builder(folder.join(format!("replica-{index}"))).listen(&list[index]);
+        let autopilot = crate::node::Autopilot::dns(list[..=index].join(","), 1);
+        builder.group_name("tested").heartbeat(HEARTBEAT * 2).autopilot(autopilot)
+    };
+    let (first, second) = (start(0).await.unwrap(), start(1).await.unwrap());
+    let id = first.member_id().unwrap();
+    values.reaches(id, "autopilot_decisions_total", 1).await;
+    until("the leader reports its aim", || {
+        let ids = [id].into_iter().chain(second.member_id());
+        ids.map(|id| values.sum(id, "autopilot_voters_wanted")).sum::<u64>() == 3
+    })
+    .await;
+    values.becomes(id, "autopilot_clients", 0).await;
+    drop(second);
+    values.becomes(id, "majority_lost", 1).await;
 }
 
 /// The sum of a metric over all members. Use it for metrics that only the leader records, because on a busy machine the

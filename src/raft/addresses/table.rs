@@ -48,9 +48,7 @@ impl Addresses {
     }
 
     pub(crate) fn set_own(&self, address: Option<String>) {
-        self.0.send_if_modified(|table| {
-            std::mem::replace(&mut table.own, address.clone()) != address
-        });
+        self.0.send_if_modified(|table| std::mem::replace(&mut table.own, address) != table.own);
     }
 
     /// The address at which to dial a member.

@@ -141,7 +141,7 @@ fn check_own_address(local: &LocalMember, members: &Membership) -> Result<(), Er
 /// This member's entry with its present address, if `members` has another address for it.
 pub(crate) fn own_entry(local: &LocalMember, members: &Membership) -> Option<Peer> {
     let (address, recorded) = (local.addresses.own()?, members.get_node(&local.identity.node)?);
-    (!address::is_same(&address, &recorded.address)).then(|| Peer { address, ..*recorded })
+    (!address::is_same(&address, &recorded.address)).then_some(Peer { address, ..*recorded })
 }
 
 /// Returns the id of the joining node if it is a member already. A node repeats its request if the answer was lost.

@@ -54,9 +54,8 @@ async fn a_folder_can_be_opened_after_its_node_was_dropped() {
     let kept = Kept::write(&node.client(), "k").await;
     drop(node);
     for _ in 0..3 {
-        // The start fails after everything was opened, because the folder belongs to a solo node.
-        let address = &crate::kit::addresses(1)[0];
-        let started = builder(folder.path()).listen(address).form([address]).await;
+        // The start fails after everything was opened, because the group has another name.
+        let started = builder(folder.path()).group_name("other").solo().await;
         refused(started, ErrorKind::WrongGroup, "");
         let node = builder(folder.path()).solo().await.unwrap();
         kept.is_there(&node.client()).await;
@@ -138,10 +137,9 @@ async fn a_read_only_folder_is_refused_and_not_changed() {
     node.shutdown().await.unwrap();
 }
 
-/// If the folders of two members are swapped, both refuse to start and name the node ids. After the folders are swapped
-/// back the group continues.
+/// If the folders of two members are swapped, each member has moved to the other's address.
 #[tokio::test]
-async fn a_node_refuses_to_start_with_the_data_folder_of_another_member() {
+async fn members_whose_data_folders_are_exchanged_keep_the_ids_of_the_folders() {
     let mut trio = Trio::start().await;
     let kept = Kept::write(&trio.client(0), "k").await;
     let group = trio.group();
@@ -154,34 +152,24 @@ async fn a_node_refuses_to_start_with_the_data_folder_of_another_member() {
         fs::rename(&aside, trio.data(2)).unwrap();
     };
     swap();
-    for (member, actual, expected) in [(1, 3, 2), (2, 2, 3)] {
-        let text = format!("the data folder, is node {actual}, not node {expected}");
-        let error = refused(trio.try_start(member).await, ErrorKind::WrongGroup, &text);
-        let (actual, expected) = (NodeId::from(actual), NodeId::from(expected));
-        assert_eq!(*error.reason(), Reason::NodeMismatch { actual, expected });
-    }
-    swap();
     trio.start_all().await;
     assert_eq!(trio.group(), group);
+    assert_eq!([1, 2].map(|member| trio.node(member).id()), [3, 2].map(NodeId::from));
     for member in 0..3 {
         kept.check(&trio.client(member)).await;
     }
     trio.shutdown().await;
 }
 
-/// The folder of a solo node cannot start with `form()`, and the folder of a group member cannot start with `solo()`.
+/// The folder of a solo node can start with `form()`, but the folder of a group member cannot start with `solo()`.
 #[tokio::test]
-async fn a_solo_data_folder_is_refused_by_form_and_a_group_data_folder_is_refused_by_solo() {
+async fn a_solo_data_folder_is_accepted_by_form_and_a_group_data_folder_is_refused_by_solo() {
     let folder = tempfile::tempdir().unwrap();
     let node = builder(folder.path()).solo().await.unwrap();
     let kept = Kept::write(&node.client(), "k").await;
     node.shutdown().await.unwrap();
     let address = &crate::kit::addresses(1)[0];
-    let form = || builder(folder.path()).listen(address).form([address]);
-    let text = format!("a group of one, which was started with solo(), not with {address}");
-    let error = refused(form().await, ErrorKind::WrongGroup, &text);
-    assert!(matches!(error.reason(), Reason::FoundersDiffer { .. }));
-    let node = builder(folder.path()).solo().await.unwrap();
+    let node = builder(folder.path()).listen(address).form([address]).await.unwrap();
     kept.check(&node.client()).await;
     node.shutdown().await.unwrap();
 
@@ -199,20 +187,10 @@ async fn a_solo_data_folder_is_refused_by_form_and_a_group_data_folder_is_refuse
 
 /// The node checks this in its own folder, before it contacts another member.
 #[tokio::test]
-async fn a_restart_with_a_different_founder_list_or_group_name_is_refused() {
+async fn a_restart_with_a_different_group_name_is_refused() {
     let mut trio = Trio::start().await;
     let kept = Kept::write(&trio.client(0), "k").await;
     trio.stop(1).await;
-    let others = crate::kit::addresses(2);
-    let list = [&trio.addresses[1], &others[0], &others[1]];
-    let known = trio.addresses.join(", ");
-    let error = refused(
-        trio.builder(1).form(list).await,
-        ErrorKind::WrongGroup,
-        &format!("the group was founded by {known}, not by "),
-    );
-    assert!(matches!(error.reason(), Reason::FoundersDiffer { .. }));
-    assert!(error.to_string().ends_with("pass the same addresses on every start"));
     let named = trio.builder(1).group_name("other").form(trio.addresses.clone()).await;
     let error = refused(named, ErrorKind::WrongGroup, r#"the group is named "", not "other""#);
     assert!(matches!(error.reason(), Reason::FoundersDiffer { .. }));

@@ -10,6 +10,7 @@ use quorate::sim::{Bug, Hook, Point};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 /// What happens to the replica that reaches a point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +76,11 @@ impl Hook for Traps {
             self.net.power_off(host);
             self.book.fall(host);
         }
+    }
+
+    /// Constant defragmentation would take much of the time of a run.
+    fn defragmentation_pause(&self) -> Option<Duration> {
+        Some(Duration::from_secs(3600))
     }
 
     fn bug(&self, bug: Bug) -> bool {

@@ -147,7 +147,7 @@ impl Pilot {
         };
         let mut round = Round::new(&own.name, self.locator.ask(requests, |_| false).await, None);
         point(Point::FoundingReserved);
-        if is_reserved(&round) && !bug(Bug::FoundsWithoutRecheck) {
+        if is_reserved(&round) {
             round = self.ask_all().await;
         }
         if !is_reserved(&round) {

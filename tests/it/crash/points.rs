@@ -31,6 +31,14 @@ const BOOTSTRAP_POINTS: [Point; 3] =
 /// Only the first leader of a group reaches this one, once. So it has a group of its own, in which no other point fires
 /// first.
 const LEADER_POINT: Point = Point::LevelRaised;
+/// Only replicas reach these points, and this test runs none.
+const OF_REPLICAS: [Point; 5] = [
+    Point::FoundingReserved,
+    Point::FoundingChecked,
+    Point::FoundingStored,
+    Point::AutopilotSteps,
+    Point::RefoundingRetired,
+];
 /// The number of rounds after which a point counts as never reached.
 const ROUNDS: usize = 12;
 /// Longer than the sender of a snapshot waits for the reply to a chunk, in milliseconds.
@@ -53,7 +61,7 @@ fn pausing_or_killing_a_member_at_each_fault_injection_point_loses_no_data() {
     let [stopped, killed] = [Action::Stop, Action::Kill].map(all_points);
     let mut never = Vec::new();
     println!("{:<24} {:>10} {:>10}", "point", "stopped at", "killed at");
-    for point in Point::ALL {
+    for point in Point::ALL.iter().filter(|point| !OF_REPLICAS.contains(point)) {
         let count = |fired: &BTreeMap<Point, u64>| fired.get(point).copied().unwrap_or(0);
         let (stops, kills) = (count(&stopped), count(&killed));
         println!("{:<24} {stops:>10} {kills:>10}", format!("{point:?}"));
@@ -101,7 +109,8 @@ impl Run {
         let mut group = Group::new(3);
         group.snapshot_every = SNAPSHOT_EVERY;
         group.shrinks_early = true;
-        let left = Point::ALL.iter().copied().filter(|point| *point != LEADER_POINT).collect();
+        let is_dealt = |point: &Point| *point != LEADER_POINT && !OF_REPLICAS.contains(point);
+        let left = Point::ALL.iter().copied().filter(is_dealt).collect();
         let member = Member::starting();
         let (dealt, fired, members) = (BTreeMap::new(), BTreeMap::new(), [member; 3]);
         Self { group, action, dice, left, dealt, fired, long_pauses: 0, holds_work: false, members }

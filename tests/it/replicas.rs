@@ -179,6 +179,29 @@ async fn with_the_option_the_survivor_refounds_when_enough_replicas_are_back() {
 }
 
 #[tokio::test]
+async fn a_leader_that_has_only_a_learner_left_reports_the_lost_majority_and_is_refounded() {
+    let service = Service::new(|it| it);
+    let mut pods = service.start(3).await;
+    pods.extend(service.start(1).await);
+    let client = pods[3].replica.client();
+    client.put("key/1", "").await.unwrap();
+    let status = client.status().await.unwrap();
+    let is_lost = |pod: &Pod| {
+        let id = pod.replica.member_id();
+        id != status.leader && id.is_some_and(|id| status.voters.contains(&id))
+    };
+    let (lost, left): (Vec<_>, Vec<_>) = pods.into_iter().partition(is_lost);
+    lost.into_iter().for_each(|pod| drop(service.kill(pod)));
+    let reports = |pod: &Pod| {
+        pod.replica.health().problems.iter().any(|it| matches!(it, Problem::MajorityLost { .. }))
+    };
+    until("both report the loss", async || left.iter().all(reports)).await;
+    left[0].replica.client().refound().await.unwrap();
+    try_join_all(left.iter().map(|pod| pod.replica.ready())).await.unwrap();
+    assert_eq!(count(&left[1].replica.client()).await, 1);
+}
+
+#[tokio::test]
 async fn two_groups_that_meet_raise_an_alarm() {
     let services = [Service::new(|it| it), Service::new(|it| it)];
     let groups = join_all(services.iter().map(|service| service.start(3))).await;

@@ -18,6 +18,7 @@ use crate::node::Node;
 use crate::node::builder::{Entrance, NodeBuilder, ReplicaStart, Start};
 use crate::node::start::{Opened, lock_folder};
 use crate::raft::addresses::locator::Locator;
+use crate::raft::autopilot::manager::replica_presence;
 use crate::raft::autopilot::roster::{REPORT_HEARTBEATS, Roster, SEARCH_HEARTBEATS};
 use crate::raft::backup::in_place;
 use crate::raft::bootstrap::identity::{Base, BootstrapRecord, random_incarnation};
@@ -182,7 +183,7 @@ impl Pilot {
     }
 
     fn presence(&self) -> Presence {
-        self.context().map_or_else(|| self.roster.presence(), |context| context.presence())
+        self.context().map_or_else(|| self.roster.presence(), |context| replica_presence(&context))
     }
 
     fn group(&self) -> Option<GroupOrigin> {

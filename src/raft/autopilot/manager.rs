@@ -107,6 +107,16 @@ fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Typ
     }
 }
 
+/// What the member of a replica says about itself. It names no leader that has lost its majority: such a leader still
+/// sends heartbeats now and then, which would keep the replicas from reporting the loss.
+pub(crate) fn replica_presence(context: &MemberContext) -> Presence {
+    let mut presence = context.presence();
+    if let Some(member) = presence.member.as_mut().filter(|_| context.known_leader().is_none()) {
+        member.leader = None;
+    }
+    presence
+}
+
 /// Answers `Locate`. If this member is a replica, records the caller's report and adds the leader's instruction.
 pub(crate) async fn answer_locate(
     context: &MemberContext,
@@ -114,6 +124,7 @@ pub(crate) async fn answer_locate(
 ) -> Result<Response, Error> {
     let mut located = context.locate(&locate.caller).await?;
     if let Some(roster) = &context.roster {
+        located.callee = replica_presence(context);
         roster.look_for_two_groups(&locate.caller);
         if located.callee.leads() && located.founding.is_none() {
             located.instruction = instruct(context, roster, &locate.caller);

@@ -16,6 +16,6 @@
 //! The roster is only in memory. A new leader has it again a round trip after its election, because each member reports
 //! when the leader changes.
 
-pub(super) mod manager;
+pub(crate) mod manager;
 mod plan;
 pub(crate) mod roster;

@@ -143,7 +143,7 @@ impl BootstrapRecord {
         self.members().find(|(_, peer)| peer.incarnation == incarnation).map(|(id, _)| id)
     }
 
-    /// Logs that this group was founded. An operator who expected an existing group learns here that its data is gone.
+    /// Logs that this group was founded. If a group was expected to exist, the record shows that its data is gone.
     pub(crate) fn log_founded(&self) {
         let (group, name) = (format!("{:032x}", self.group), &self.name);
         let revision = self.base.map_or(1, |base| base.revision);

@@ -37,7 +37,7 @@ pub(crate) struct Located {
 pub(crate) enum Instruction {
     /// Become a member.
     Join,
-    /// Do not report readiness yet: too few members have the group's data, so no further replica should be stopped.
+    /// Do not complete the start yet: the group has too few voters or copies, so no further replica should be stopped.
     Wait,
     /// Leave the group and go on as a client: the group has too many members.
     Leave,
@@ -198,6 +198,7 @@ layout!(struct ReplicaOptions { heartbeat, expect, voters, learners, zone, leave
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::layout::Layout;
 
     #[test]
     fn only_a_later_descendant_replaces_a_group() {
@@ -207,5 +208,63 @@ mod tests {
         assert!(second.replaces(first) && third.replaces(first) && third.replaces(second));
         assert!(!first.replaces(second) && !first.replaces(first));
         assert!(!GroupOrigin { id: 7 << 64 | 8, revision: 400 }.replaces(first));
+    }
+
+    #[test]
+    fn the_request_and_its_answer_keep_their_byte_encoding() {
+        let millis = Duration::from_millis;
+        let options = ReplicaOptions {
+            heartbeat: millis(10),
+            expect: 11,
+            voters: 12,
+            learners: 13,
+            zone: "z".into(),
+            leave_within: millis(14),
+            refound_after: Some(millis(15)),
+        };
+        let node = Presence {
+            process: 1,
+            name: "n".into(),
+            address: "a".into(),
+            incarnation: 2,
+            group: Some(GroupOrigin { id: 3, revision: 4 }),
+            member: Some(MemberPresence {
+                id: 5,
+                leader: Some((6, "l".into())),
+                last_entry: Some(LastEntry { term: 7, leader: 6, index: 8 }),
+                voters: vec![vec![9]],
+                is_blank: true,
+                has_failed: false,
+            }),
+            replica: Some(ReplicaPresence {
+                options,
+                clock: 16,
+                restored: 17,
+                leaving_for: Some(millis(18)),
+                leaderless_for: millis(19),
+                sees_two_groups: false,
+                is_told_to_refound: true,
+            }),
+        };
+        let (long, short) = (|n: u64| n.to_be_bytes().to_vec(), |n: u32| n.to_be_bytes().to_vec());
+        let (text, some) = (|letter: u8| vec![0, 0, 0, 1, letter], || vec![1]);
+        let presence = [
+            [long(1), text(b'n'), text(b'a'), long(2), some(), long(0), long(3), long(4)].concat(),
+            [some(), long(5), some(), long(6), text(b'l')].concat(),
+            [some(), long(7), long(6), long(8), short(1), short(1), long(9), vec![1, 0]].concat(),
+            [some(), long(10), short(11), short(12), short(13), text(b'z'), long(14)].concat(),
+            [some(), long(15), long(16), long(17), some(), long(18), long(19), vec![0, 1]].concat(),
+        ]
+        .concat();
+        let request = Locate { caller: node.clone(), reserve: Some((20, 21)) };
+        assert_eq!(request.to_bytes(), [presence.clone(), some(), long(20), long(21)].concat());
+        let answer = Located {
+            callee: node,
+            members: vec![(22, "m".into())],
+            founding: Some("f".into()),
+            instruction: Some(Instruction::Stop),
+        };
+        let rest = [short(1), long(22), text(b'm'), some(), text(b'f'), vec![1, 4]].concat();
+        assert_eq!(answer.to_bytes(), [presence, rest].concat());
     }
 }

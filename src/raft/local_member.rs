@@ -55,6 +55,8 @@ pub(crate) struct LocalMember {
     pub(crate) read_index: ReadIndexQueue,
     /// The fault that has stopped this member.
     pub(crate) failed: watch::Receiver<Option<Error>>,
+    /// Whether requests have stopped waiting, see [`Self::end_waits`].
+    pub(super) waits_ended: watch::Sender<bool>,
     /// The panic of openraft, if there was one.
     pub(crate) panic: Panic,
 }
@@ -105,7 +107,13 @@ impl LocalMember {
         self.reached(|progress| progress.applied >= Some(index)).await
     }
 
-    /// Waits until `has_reached` returns true for this member's applied index and revision, or until the member fails.
+    /// Fails the requests that wait for a leader or for entries, now and later. Call this when no further entry will
+    /// arrive: such requests would delay the shutdown until their deadlines, and their clients could ask another member.
+    pub(crate) fn end_waits(&self) {
+        self.waits_ended.send_replace(true);
+    }
+
+    /// Waits until `has_reached` returns true for this member's applied index and revision, or until the member ends.
     pub(crate) async fn reached(
         &self,
         mut has_reached: impl FnMut(&StateProgress) -> bool,
@@ -114,11 +122,13 @@ impl LocalMember {
             return Ok(());
         }
         let (mut progress, mut failed) = (self.state.progress_changes(), self.failed.clone());
+        let mut waits_ended = self.waits_ended.subscribe();
         select_biased! {
             reached = progress.wait_for(has_reached).fuse() => {
                 reached.map(drop).map_err(|_| Reason::Closed.into())
             }
             _ = failed.wait_for(Option::is_some).fuse() => Err(self.stopped()),
+            _ = waits_ended.wait_for(|it| *it).fuse() => Err(self.stopped()),
         }
     }
 

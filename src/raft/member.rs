@@ -187,6 +187,7 @@ impl RaftMember {
             leader,
             read_index,
             failed: failures,
+            waits_ended: watch::Sender::new(false),
             panic,
         });
         let mut announcer = Announcer::new(Arc::clone(&local), seeds);

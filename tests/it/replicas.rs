@@ -99,9 +99,11 @@ async fn a_rolling_update_and_a_kill_lose_no_write_and_a_remote_client_follows()
         pods.extend(service.start(1).await);
         remote.put(format!("key/{step}"), "").await.unwrap();
     }
-    until_three_vote(&pods).await;
-    service.kill(pods.remove(0));
-    pods.extend(service.start(1).await);
+    // The start of a replica returns only when the group can lose another one.
+    for _ in 0..2 {
+        service.kill(pods.remove(0));
+        pods.extend(service.start(1).await);
+    }
     until_three_vote(&pods).await;
     assert_eq!(count(&pods[2].replica.client()).await, 4);
 }

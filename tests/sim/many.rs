@@ -199,6 +199,8 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::RevisionsBeginAtOne
         | Bug::LeavesWithoutRemoval
         | Bug::SilentVotersOutnumber
+        | Bug::ReadyWithoutVote
+        | Bug::InterruptedRefoundingIsEmpty
         | Bug::SecondGroupIsNotSought => "replicas",
         _ => "",
     }

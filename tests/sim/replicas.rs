@@ -68,7 +68,7 @@ const PLOTS: [(&str, Condition, Plot); 20] = [
     ("lost majority", Condition::A, Run::lost_majority),
     ("new addresses", Condition::A, Run::moving),
     ("copied folder", Condition::A, Run::copying),
-    ("faults during the founding", Condition::A, Run::founding),
+    ("rolling update without shutdowns", Condition::A, Run::killing),
     ("faults during the founding", Condition::B, Run::founding),
     ("faults during the founding", Condition::B, Run::founding),
     ("faults during replacements", Condition::Neither, Run::replacing),
@@ -83,6 +83,8 @@ struct Run {
     may_lose_majority: bool,
     /// Whether the faults allow a later group, which lacks the writes of the first one.
     may_found_again: bool,
+    /// The writes that a later group must have too, because it is founded from a copy that has them.
+    kept: Vec<Ack>,
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "all scenarios are started alike")]
@@ -92,7 +94,8 @@ pub fn run(seed: u64, root: &Path, book: Book) -> Report {
     book.say(|| summary.clone());
     let (fleet, dice) = (Fleet::new(&dice, root, book.clone()), dice.fork("plot"));
     let may_found_again = condition == Condition::Neither;
-    let mut run = Run { fleet, dice, condition, may_lose_majority: false, may_found_again };
+    let (may_lose_majority, kept) = (false, Vec::new());
+    let mut run = Run { fleet, dice, condition, may_lose_majority, may_found_again, kept };
     plot(&mut run);
     let outcome = run.recover();
     run.check_groups();
@@ -172,6 +175,15 @@ impl Run {
         }
     }
 
+    /// Kills each replica as soon as the start of the previous replacement has returned.
+    fn killing(&mut self) {
+        for old in self.found(3) {
+            self.fleet.remove(old, *self.dice.pick(&[End::Kill, End::PowerLoss]));
+            self.add(1);
+            self.fleet.require(READY_BEATS, "a start does not return", Fleet::all_have_started);
+        }
+    }
+
     /// Leaves one of three voters. In half of the runs one of the other two is dead when the second one leaves.
     fn shrinking(&mut self) {
         let mut hosts = self.found(3);
@@ -199,16 +211,19 @@ impl Run {
         self.fleet.refounds = self.dice.percent(50);
         let mut hosts = self.found(3);
         self.await_voters();
+        self.kept = self.fleet.acks();
         self.wait(3, 6);
         self.dice.shuffle(&mut hosts);
         hosts[..2].iter().for_each(|host| self.fleet.remove(*host, End::Kill));
+        if self.fleet.refounds && self.dice.percent(50) {
+            self.fleet.traps.arm(Point::RefoundingRetired, traps::Effect::Restart);
+            // A replica that still met the old leader would be a client of the old group, and could refound it empty.
+            self.wait(25, 30);
+        }
         let count = self.dice.within(2, 3) as usize;
         self.add(count);
         (self.may_found_again, self.may_lose_majority) =
             (self.fleet.refounds, !self.fleet.refounds);
-        if self.fleet.refounds && self.dice.percent(50) {
-            self.fleet.traps.arm(Point::RefoundingRetired, traps::Effect::Restart);
-        }
         self.wait(70, 90);
     }
 
@@ -360,7 +375,7 @@ impl Run {
         if !self.fleet.all_write(since) {
             return "a lost majority is reported";
         }
-        self.fleet.read_back();
+        self.fleet.read_back(&self.kept);
         "ready"
     }
 

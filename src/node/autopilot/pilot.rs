@@ -14,14 +14,14 @@ use crate::client::{Lookup, connect_router};
 use crate::error::{Error, ErrorKind, Fault, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::logging::{Awaited, LoggedCondition};
-use crate::node::Node;
 use crate::node::builder::{Entrance, NodeBuilder, ReplicaStart, Start};
 use crate::node::start::{Opened, lock_folder};
+use crate::node::{Node, map_size};
 use crate::raft::addresses::locator::Locator;
 use crate::raft::autopilot::manager::replica_presence;
 use crate::raft::autopilot::roster::{REPORT_HEARTBEATS, Roster, SEARCH_HEARTBEATS};
 use crate::raft::backup::in_place;
-use crate::raft::bootstrap::identity::{Base, BootstrapRecord, random_incarnation};
+use crate::raft::bootstrap::identity::{Base, BootstrapRecord, random_incarnation, wall_clock};
 use crate::raft::context::MemberContext;
 use crate::raft::folders::retire::{self, Disposal};
 use crate::raft::observation::event_log::EventLog;
@@ -81,6 +81,8 @@ pub(super) struct Pilot {
     members: Vec<String>,
     /// The address of the leader according to the latest round.
     leader: Option<String>,
+    /// Whether the leader's latest instruction keeps the start from returning.
+    is_told_to_wait: bool,
     /// When this replica, as the leader, has last asked all listed replicas.
     searched: Option<Instant>,
     /// The processes of the latest rounds, if those were complete and equal, and when the first of them ended.
@@ -114,6 +116,7 @@ impl Pilot {
             listed: Vec::new(),
             members: Vec::new(),
             leader: None,
+            is_told_to_wait: false,
             searched: None,
             unchanged: None,
             foreign_since: None,
@@ -165,11 +168,12 @@ impl Pilot {
     async fn open(&mut self) -> Result<()> {
         let (data, log_dir) = (self.builder.folder.clone(), self.builder.log_dir.clone());
         let lock = lock_folder(&data).await?;
+        let map_bytes = map_size::to_reserve(self.builder.map_bytes);
         let cleared = run_blocking(move || {
-            let _lock = lock;
             retire::complete(&data, log_dir.as_deref())?;
-            in_place::clear_up(&data)?;
-            retire::is_empty(&data)
+            drop(lock);
+            in_place::clear_up(&data, map_bytes, wall_clock())?;
+            Ok::<_, Error>(retire::is_empty(&data)?)
         });
         if cleared.await?? {
             return self.vacate().await;
@@ -326,7 +330,8 @@ impl Pilot {
             self.follow(address, located).await?;
         }
         let is_staying = self.roster.own().leaving_since.is_none();
-        if self.context().is_some_and(|it| is_staying && it.health().is_ready) {
+        let may_start = !self.is_told_to_wait || own.leads() || *self.shared.has_started.borrow();
+        if self.context().is_some_and(|it| is_staying && may_start && it.health().is_ready) {
             self.serve_by_member();
         }
         Ok(())
@@ -356,6 +361,8 @@ impl Pilot {
             }
             self.set_group(leader.callee.group);
         }
+        self.is_told_to_wait =
+            matches!(leader.instruction, Some(Instruction::Join | Instruction::Wait));
         let attempt = match (leader.instruction, self.node.is_some()) {
             // Delete the files only after a majority has answered. That majority has every acknowledged write.
             (Some(Instruction::Stop), true) => match self.connect(address, leader).await {
@@ -388,7 +395,9 @@ impl Pilot {
                         "its own address to appear in {}. Without that, set advertise",
                         self.autopilot.source()
                     ),
-                    false => "other new replicas to get the data of the group".to_owned(),
+                    false => {
+                        "the group to have its voters, and enough copies of its data".to_owned()
+                    }
                 });
                 Ok(())
             }
@@ -484,6 +493,8 @@ impl Pilot {
             self.shared.route.send_replace(CallRoute::None);
         }
         self.shared.member.send_replace(None);
+        // The group has usually removed the member, so its waiting requests could not succeed.
+        node.shared().end_waits();
         let closed = node.shutdown().await;
         let _ = timeout(self.builder.timing.patience(), self.forwarding.join_next()).await;
         for alarm in self.shared.events.alarms() {

@@ -84,6 +84,7 @@ fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Typ
         id,
         is_voter: voters.contains(&id),
         silent_for: lag(own, metrics, id).1.unwrap_or(known_for),
+        known_for,
         has_caught_up: follows(own, metrics, id),
         report: if id == own {
             Some(own_report.clone())
@@ -102,6 +103,7 @@ fn situation(context: &MemberContext, roster: &Roster, metrics: &RaftMetrics<Typ
         leader: own,
         heartbeat: context.timing.heartbeat,
         seats,
+        is_changing: settled(metrics).is_err(),
         clients: reports.clients.len(),
         invited: reports.invited.values().map(|(zone, _)| zone.clone()).collect(),
     }
@@ -145,20 +147,22 @@ fn instruct(context: &MemberContext, roster: &Roster, caller: &Presence) -> Opti
         }
         roster.reports().clients.remove(&caller.process);
         roster.note_member(id, report);
-        return (situation().surplus() == Some(id)).then_some(Instruction::Leave);
+        return situation().instruct_member(id);
     }
     // A replica that cannot join must not take the place of one that can.
     if caller.address.is_empty() || report.options.heartbeat != context.timing.heartbeat {
         return Some(Instruction::Wait);
     }
-    let zone = || (report.options.zone.clone(), Instant::now());
-    roster.reports().clients.insert(caller.process, zone());
+    let known_for = roster.reports().note_client(caller.process);
     if roster.reports().invited.contains_key(&caller.incarnation) {
         return Some(Instruction::Join);
     }
-    let instruction = situation().instruct_client(&report.options.zone);
+    let instruction = situation().instruct_client(&report.options.zone, known_for);
     if instruction == Some(Instruction::Join) {
-        roster.reports().invited.insert(caller.incarnation, zone());
+        roster
+            .reports()
+            .invited
+            .insert(caller.incarnation, (report.options.zone.clone(), Instant::now()));
     }
     instruction
 }

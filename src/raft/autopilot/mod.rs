@@ -13,8 +13,8 @@
 //! | [`plan`] | the rules: which change comes next, and which replica joins or leaves |
 //! | [`manager`] | the leader's task that applies the rules, and its answers to replicas and operators |
 //!
-//! The roster is only in memory. A new leader has it again a round trip after its election, because each member reports
-//! when the leader changes.
+//! The roster is only in memory. A new leader has the members' reports a round trip after its election, because each
+//! member reports when the leader changes. The reports of client replicas arrive within five heartbeats.
 
 pub(crate) mod manager;
 mod plan;

@@ -18,6 +18,7 @@
 //! - A member that was started with `form` or `join` is never promoted. If it is silent, the rules apply to it too:
 //!   a new leader cannot tell it from a dead replica.
 
+use super::roster::REPORT_HEARTBEATS;
 use crate::api::locate::{Instruction, ReplicaPresence};
 use crate::fault::{Bug, bug};
 use std::cmp::Reverse;
@@ -40,6 +41,8 @@ pub(super) struct Seat {
     pub(super) id: u64,
     pub(super) is_voter: bool,
     pub(super) silent_for: Duration,
+    /// For how long this leader has known the member.
+    pub(super) known_for: Duration,
     pub(super) has_caught_up: bool,
     /// `None` if the member has not reported to this leader: it is silent, or is not a replica.
     pub(super) report: Option<ReplicaPresence>,
@@ -51,6 +54,8 @@ pub(super) struct Situation {
     pub(super) leader: u64,
     pub(super) heartbeat: Duration,
     pub(super) seats: Vec<Seat>,
+    /// Whether a change of the members has begun and is not committed to its end. The old voters still count then.
+    pub(super) is_changing: bool,
     /// The number of replicas that are not members.
     pub(super) clients: usize,
     /// The zones of the replicas that were told to join and are not members yet.
@@ -194,8 +199,10 @@ impl Situation {
     }
 
     fn shrink(&self) -> Option<(Step, String)> {
-        // A learner counts without a report, because it may not have reported to a new leader yet.
+        // A new leader may not have the reports of the client replicas yet, nor that of a learner.
+        let all_report = self.heartbeat * (REPORT_HEARTBEATS + 1);
         let is_successor_near = self.clients > 0
+            || self.seats.iter().any(|seat| seat.id == self.leader && seat.known_for < all_report)
             || !self.invited.is_empty()
             || self.seats.iter().any(|seat| !seat.is_voter && self.stays(seat, SILENT_HEARTBEATS));
         let goes = |seat: &&Seat| {
@@ -255,8 +262,9 @@ impl Situation {
             .chain(self.invited.iter().map(String::as_str))
     }
 
-    /// The instruction for a replica in `zone` that is not a member.
-    pub(super) fn instruct_client(&self, zone: &str) -> Option<Instruction> {
+    /// The instruction for a replica in `zone` that is not a member, and that the leader has known for `known_for`.
+    /// It waits for the reason that [`Self::instruct_member`] gives.
+    pub(super) fn instruct_client(&self, zone: &str, known_for: Duration) -> Option<Instruction> {
         let ((voters, learners), occupied) = (self.wanted(), self.occupied());
         let zones: BTreeSet<&str> = occupied.clone().collect();
         let working = self.seats.iter().filter(|seat| self.stays(seat, SILENT_HEARTBEATS)).count();
@@ -267,11 +275,31 @@ impl Situation {
             return Some(Instruction::Join);
         }
         let fit = self.seats.iter().filter(|seat| self.is_fit(seat)).count();
-        (fit < voters).then_some(Instruction::Wait)
+        let may_be_dead =
+            |it: &Seat| it.silent_for > known_for && self.stays(it, ABSENT_HEARTBEATS);
+        let waits = fit < voters || self.is_changing || self.voters().any(may_be_dead);
+        (waits && !bug(Bug::ReadyWithoutVote)).then_some(Instruction::Wait)
+    }
+
+    /// The instruction for the member `id`.
+    ///
+    /// An orchestrator ends the next replica as soon as a new one is ready. So a learner waits while the group may need
+    /// it as a voter. Only voters that have answered since the learner joined count, because it may replace one that
+    /// was killed a moment before.
+    pub(super) fn instruct_member(&self, id: u64) -> Option<Instruction> {
+        if self.surplus() == Some(id) {
+            return Some(Instruction::Leave);
+        }
+        let is_needed = |learner: &Seat| {
+            let answers = |it: &&Seat| !it.is_leaving() && it.silent_for <= learner.known_for;
+            self.voters().filter(answers).count() < self.wanted().0
+        };
+        let waits = self.is_changing || self.learners().any(|it| it.id == id && is_needed(it));
+        (waits && !bug(Bug::ReadyWithoutVote)).then_some(Instruction::Wait)
     }
 
     /// The learner that should become a client, if the group has too many members.
-    pub(super) fn surplus(&self) -> Option<u64> {
+    fn surplus(&self) -> Option<u64> {
         let (voters, learners) = self.wanted();
         let staying = self.seats.iter().filter(|seat| {
             (seat.is_voter || seat.report.is_some()) && self.stays(seat, SILENT_HEARTBEATS)

@@ -58,8 +58,8 @@ pub(crate) struct OwnState {
 pub(super) struct Reports {
     /// By member id.
     pub(super) members: BTreeMap<u64, ReplicaPresence>,
-    /// The replicas that are not members, by process, with their zones and the times of their reports.
-    pub(super) clients: BTreeMap<u64, (String, Instant)>,
+    /// The replicas that are not members, by process, with the times of their first and their latest report.
+    pub(super) clients: BTreeMap<u64, (Instant, Instant)>,
     /// The replicas that were told to join and are not members yet, by incarnation, with their zones and the times of
     /// the instructions.
     pub(super) invited: BTreeMap<u64, (String, Instant)>,
@@ -69,6 +69,14 @@ pub(super) struct Reports {
 }
 
 impl Reports {
+    /// Records the report of a client replica. Returns the time since its first report.
+    pub(super) fn note_client(&mut self, process: u64) -> Duration {
+        let now = Instant::now();
+        let (first, latest) = self.clients.entry(process).or_insert((now, now));
+        *latest = now;
+        now - *first
+    }
+
     /// Forgets the reports of former members. Returns for how long the leader of `term` has known each of `members`.
     pub(super) fn follow(
         &mut self,

@@ -339,6 +339,10 @@ impl Fleet {
         self.shared().acks.iter().filter(|it| it.start >= since).map(|it| it.group).collect()
     }
 
+    pub fn all_have_started(&self) -> bool {
+        self.pods.values().all(|pod| pod.with(|_| ()).is_some())
+    }
+
     /// Whether each replica is ready, and has written since then.
     pub fn all_write(&self, since: Moment) -> bool {
         let is_ready = |pod: &Pod| pod.with(|it| it.health().is_ready) == Some(true);
@@ -364,8 +368,8 @@ impl Fleet {
         problems.flatten().any(|it| matches!(it, Problem::MajorityLost { .. }))
     }
 
-    /// Checks that the group of the first replica has each write that it has acknowledged.
-    pub fn read_back(&mut self) {
+    /// Checks that the group of the first replica has each write that it has acknowledged, and the writes `kept`.
+    pub fn read_back(&mut self, kept: &[Ack]) {
         let Some(pod) = self.pods.values().next() else { return };
         let (Some(client), Some(status), Some(runtime)) =
             (pod.with(Replica::client), pod.status(Moment::ZERO), &pod.host.runtime)
@@ -385,7 +389,7 @@ impl Fleet {
             }
         };
         let acks = self.acks().into_iter().filter(|it| it.group == status.group);
-        let reads = runtime.spawn(join_all(acks.map(read)));
+        let reads = runtime.spawn(join_all(acks.chain(kept.iter().cloned()).map(read)));
         self.require(100, "the writes cannot be read", |_| reads.is_finished());
     }
 }

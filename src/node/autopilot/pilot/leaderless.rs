@@ -47,8 +47,8 @@ impl Pilot {
             self.unchanged.as_ref().is_some_and(|(_, since)| since.elapsed() >= settled);
         let is_enough = round.answers.len() >= self.roster.options.expect as usize
             || bug(Bug::FoundsWithTooFew);
+        self.shared.awaited.set(self.awaited(round));
         let Some(group) = self.group() else {
-            self.shared.awaited.set(self.awaited(round));
             self.check_name(round)?;
             if is_settled && round.is_empty() {
                 round.check_options(&self.roster.options)?;
@@ -97,7 +97,8 @@ impl Pilot {
     fn awaited(&self, round: &Round) -> String {
         let (source, expect, count) =
             (self.autopilot.source(), self.roster.options.expect, round.answers.len());
-        if let Some(node) = round.nodes().find(|node| node.group.is_some()) {
+        let in_group = round.nodes().filter(|node| node.group.is_some());
+        if let Some(node) = in_group.max_by_key(|node| node.member.is_some()) {
             let copies = node.group.and_then(|group| round.lost_majority(group));
             let advice =
                 copies.map_or(Problem::NoLeader, |copies| Problem::MajorityLost { copies });

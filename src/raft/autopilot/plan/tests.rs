@@ -1,5 +1,6 @@
 //! Tests of the rules. A member is written as its role (`v` or `l`), its zone, and flags: `-` leaving, `!` leaving for
-//! long, `?` silent, `x` silent for an hour, `<` behind. The ids count from 1, and member 1 leads.
+//! long, `?` silent, `x` silent for an hour, `<` behind, `+` just known to the leader. The ids count from 1,
+//! and member 1 leads.
 
 use super::*;
 use crate::api::locate::ReplicaOptions;
@@ -16,6 +17,7 @@ fn group(members: &str) -> Situation {
             id,
             is_voter: text.starts_with('v'),
             silent_for: flag('?', 2).or(flag('x', 3600)).unwrap_or_default(),
+            known_for: Duration::from_millis(if text.contains('+') { 0 } else { 1500 }),
             has_caught_up: !text.contains('<'),
             report: Some(ReplicaPresence { options, leaving_for, ..Default::default() }),
         }
@@ -38,6 +40,7 @@ fn each_situation_leads_to_its_change() {
         ("vA vA vA- lA<", None),
         ("vA vA vA! lA<", voters(&[1, 2])),
         ("vA vA vA-", voters(&[1, 2])),
+        ("vA+ vA+ vA-+", None),
         ("vA vA? vA-", voters(&[1])),
         ("vA- vA vA", Some(Step::HandOver(3))),
         ("vA- lA", voters(&[1, 2])),
@@ -62,8 +65,10 @@ fn a_client_joins_only_if_a_member_or_its_zone_is_missing() {
         ("vA vA vA lA-", "A", Some(Instruction::Join)),
         ("vA vA vA? lA?", "A", Some(Instruction::Join)),
         ("vA lA< lA< lA<", "A", Some(Instruction::Wait)),
+        ("vA vA vA? lA", "A", Some(Instruction::Wait)),
     ] {
-        assert_eq!(group(members).instruct_client(zone), expected, "{members} and {zone}");
+        let instruction = group(members).instruct_client(zone, Duration::from_secs(1));
+        assert_eq!(instruction, expected, "{members} and {zone}");
     }
 }
 
@@ -72,4 +77,19 @@ fn a_surplus_learner_of_the_fullest_zone_leaves_while_all_voters_work() {
     assert_eq!(group("vA vA vA lA").surplus(), None);
     assert_eq!(group("vA vA vA lA lB").surplus(), Some(4));
     assert_eq!(group("vA vA vA? lA lA lA").surplus(), None);
+}
+
+#[test]
+fn a_learner_is_not_ready_while_the_group_needs_it_as_a_voter() {
+    let wait = Some(Instruction::Wait);
+    for (members, expected) in [
+        ("vA vA vA lA", None),
+        ("vA vA vA? lA", wait),
+        ("vA vA vA- lA", wait),
+        ("vA vA lA< lA", wait),
+        ("vA vA? vA? vA", None),
+    ] {
+        assert_eq!(group(members).instruct_member(4), expected, "{members}");
+    }
+    assert_eq!(Situation { is_changing: true, ..group("vA vA vA") }.instruct_member(3), wait);
 }

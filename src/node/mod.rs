@@ -408,6 +408,7 @@ impl RunningNode {
         hand_over::before_shutdown(&member.context, &member.context.admission).await;
         drop(session_tasks);
         handler.close();
+        member.context.end_waits();
         member.context.client_exits.turn_off();
         // End the watches first. Otherwise remote watches would wait for events, and delay the server's shutdown by
         // `GRACE`.

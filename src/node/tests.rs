@@ -18,14 +18,15 @@ mod tracing_writes;
 use self::free_space::{is_leader, three, until};
 use self::group::Group;
 use super::*;
-use crate::api::{Call, Command, Request, Response};
+use crate::api::{Call, Command, Query, Request, Response};
 use crate::client::Session;
 use crate::error::ErrorKind;
 use crate::raft::bootstrap::identity::Identity;
 use crate::raft::log::tests::seam::{self, Disk};
 use crate::raft::replication::peer_server::PeerServer;
-use crate::types::{Consistency, KeyRange, Op, Revision};
+use crate::types::{Consistency, KeyRange, Op, Revision, TxnOp};
 use crate::wire::ports::{free_address, free_addresses};
+use crate::wire::{Endpoint, RpcClient, Security};
 use bytes::Bytes;
 use futures::FutureExt;
 use tokio::task::JoinSet;
@@ -91,6 +92,33 @@ async fn a_disk_failure_fails_the_current_write_the_node_and_all_later_writes() 
     };
     timeout(LONG, refused).await.expect("it never says so");
     assert!(is_the_disk(&node.ready().await.unwrap_err()));
+}
+
+/// If the requests kept waiting, the server would cut their connection after `GRACE`.
+#[tokio::test]
+async fn a_shutdown_answers_the_remote_requests_that_wait_for_entries_or_for_a_leader() {
+    let mut group = Group::start(2, HEARTBEAT).await;
+    let follower = 1 - group.leader().await;
+    group.stop(1 - follower).await;
+    let (address, runtime) = (group.addresses[follower].clone(), Handle::current());
+    let stub = RpcClient::new(address, Endpoint::client(), Security::Loopback, runtime);
+    let call = |request| stub.call(Call { request, timeout: LONG });
+    let revision_min = Some(Revision::from(1000));
+    let read =
+        Query { txn: TxnOp::default(), consistency: Consistency::Serializable, revision_min };
+    let stop = async {
+        // The calls share a connection, so the other two have arrived when this one is answered.
+        call(Request::Status).await.unwrap();
+        group.stop(follower).await;
+    };
+    call(Request::Status).await.unwrap();
+    let (read, members, ()) = futures::join!(
+        call(Request::Query(read)),
+        call(Request::Members { forwarded: false }),
+        stop
+    );
+    assert_eq!(*read.unwrap_err().reason(), Reason::Closed);
+    assert_ne!(*members.unwrap_err().reason(), Reason::ConnectionLost);
 }
 
 /// The group stores a limited number of client ids. A program that creates a client per request must not use them up.

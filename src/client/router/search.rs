@@ -23,6 +23,9 @@ use tokio::time::{sleep, timeout};
 
 /// How long the search waits for an endpoint before it also asks the next one.
 const HEAD_START: Duration = Duration::from_millis(50);
+/// How long the answer of a member that is not ready is held back. A member that has just joined would make requests
+/// wait until it has the data. But no member is ready while the group elects a leader.
+const UNREADY_DELAY: Duration = Duration::from_millis(400);
 
 impl Inner {
     /// Runs a search whenever one is wanted, without keeping the router alive.
@@ -86,10 +89,12 @@ async fn first_to_answer(
 /// Requests the status over a temporary connection.
 async fn ask(router: &Weak<Inner>, address: String) -> Option<(String, Box<Status>)> {
     let stub = router.upgrade().filter(|it| !it.has_failed(&address))?.endpoint(&address).stub;
-    match stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT }).await {
-        Ok(Response::Status(status)) => Some((address, status)),
-        _ => None,
+    let answer = stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT }).await;
+    let Ok(Response::Status(status)) = answer else { return None };
+    if status.health.as_ref().is_some_and(|health| !health.is_ready) {
+        sleep(UNREADY_DELAY).await;
     }
+    Some((address, status))
 }
 
 impl Inner {

@@ -503,7 +503,7 @@ impl Gateway {
     }
 
     /// Waits before the retry of a request that has not reached a leader: until the leader changes, or for a short
-    /// pause. Returns whether there is time left for the retry.
+    /// pause. Returns whether to retry: not after the deadline, nor during a shutdown.
     pub(super) async fn wait_for_change(&self, before: &LeadershipTerm, deadline: Instant) -> bool {
         self.context.leader.request_probe();
         let deadline = deadline.checked_sub(self.answer_ahead).unwrap_or(deadline);
@@ -514,7 +514,7 @@ impl Gateway {
         let retry_at = (Instant::now() + pause).min(deadline);
         let changed = changes.wait_for(|now| now != before && now.leader.is_some());
         let _ = timeout_at(retry_at, changed).await;
-        Instant::now() < deadline
+        Instant::now() < deadline && !*self.context.waits_ended.borrow()
     }
 
     // -------------------------------------------------------------------------------- requests that only the leader answers

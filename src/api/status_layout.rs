@@ -182,11 +182,38 @@ mod tests {
     }
 
     #[test]
+    fn a_caller_at_level_2_gets_no_alarm_problem_or_event_of_replicas() {
+        let problems = vec![Problem::NoLeader, Problem::MajorityLost { copies: 1 }];
+        let health =
+            Health { is_alive: true, is_ready: false, has_leader: false, behind: None, problems };
+        let alarms = vec![Alarm::TwoGroups, Alarm::NoSpace, Alarm::OptionsDiffer];
+        let status = Status { alarms, health: Some(health), ..Status::of_first_version() };
+        let Response::Status(old) = Response::Status(Box::new(status)).at_level(Level::new(2))
+        else {
+            panic!("the answer is a status");
+        };
+        assert_eq!(old.alarms, [Alarm::NoSpace]);
+        assert_eq!(old.health.unwrap().problems, [Problem::NoLeader]);
+
+        let recent = |event| RecentEvent { number: 1, age: std::time::Duration::ZERO, event };
+        let promoted = recent(GroupEvent::MemberPromoted { member: 1.into() });
+        let events = vec![
+            recent(GroupEvent::Refounded { group: 1 }),
+            recent(GroupEvent::AlarmRaised { alarm: Alarm::TwoGroups }),
+            promoted.clone(),
+        ];
+        let old = Response::Events(events).at_level(Level::new(2));
+        assert_eq!(old.to_bytes(), Response::Events(vec![promoted]).to_bytes());
+    }
+
+    #[test]
     fn operator_requests_and_their_answers_keep_their_byte_encoding() {
         let move_leader = Request::MoveLeader { to: 3.into(), forwarded: true };
         assert_encoding(&move_leader, 15, &[&number(3)[..], &[1]].concat());
         assert_encoding(&Request::Events, 16, &[]);
         assert_encoding(&Request::GroupName, 19, &[]);
+        assert_encoding(&Request::Autopilot { forwarded: true }, 21, &[1]);
+        assert_encoding(&Request::Refound, 22, &[]);
         assert_eq!(Response::GroupName("n".into()).to_bytes()[..], [21, 0, 0, 0, 1, b'n']);
         let backup = Request::Backup { transfer: 4, offset: 5 };
         assert_encoding(&backup, 17, &[number(4), number(5)].concat());

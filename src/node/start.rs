@@ -164,7 +164,7 @@ impl NodeBuilder {
         }
         let handler = NodeHandler::new(records.incarnation);
         let server = listener.map(|it| wire::serve(it, Arc::new(handler.clone())));
-        let solo = matches!(start, Start::Solo);
+        let (solo, forms) = (matches!(start, Start::Solo), matches!(start, Start::Form(_)));
         let (mut seeds, mut roster, addresses) = (Vec::new(), None, Addresses::default());
         // With port 0 the system has chosen the port.
         let bound = server.as_ref().map(|server| server.local_address().to_string());
@@ -279,8 +279,11 @@ impl NodeBuilder {
         if bootstrap.initializes() {
             member.initialize(bootstrap.members()).await?;
         }
+        let members = member.context.membership();
+        if forms && members.nodes().count() == 1 {
+            bootstrap.check_alone()?;
+        }
         if solo {
-            let members = member.context.membership();
             if members.nodes().nth(1).is_some() && server.is_none() {
                 let detail = "other members have joined this group, and must reach this one: start it with listen()";
                 return Err(Reason::FoundersDiffer { detail: detail.to_owned() }.into());

@@ -2,7 +2,8 @@
 
 use crate::kit::{HEARTBEAT, PATIENCE, addresses, damage, free_address};
 use futures::future::try_join_all;
-use quorate::{Node, NodeBuilder, Reason};
+use quorate::{Client, Node, NodeBuilder, Reason};
+use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
 
@@ -71,6 +72,8 @@ async fn a_solo_group_grows_and_its_first_member_still_starts_with_solo() {
     first.client().put("old", "value").await.unwrap();
     first.shutdown().await.unwrap();
 
+    let error = builder(folder.path(), 0, &list[0]).form(list.clone()).await.unwrap_err();
+    assert!(error.to_string().contains("add members with join()"), "{error}");
     let first = builder(folder.path(), 0, &list[0]).solo().await.unwrap();
     let second = builder(folder.path(), 1, &list[1]).join([&list[0]]).await.unwrap();
     second.ready().await.unwrap();
@@ -100,4 +103,17 @@ async fn a_group_that_begins_at_the_clock_exceeds_the_revisions_of_a_lost_one() 
         assert_eq!(joined.client().get("key").await.unwrap().unwrap().mod_revision.get(), revision);
         try_join_all(nodes.into_iter().chain([joined]).map(Node::shutdown)).await.unwrap();
     }
+}
+
+/// The addresses of former members may drop all packets. Tried in turn, three of them would use up the timeout.
+#[tokio::test]
+async fn a_client_whose_member_is_gone_finds_another_one_among_many_silent_endpoints() {
+    let (folder, list) = (tempfile::tempdir().unwrap(), addresses(3));
+    let mut nodes = form(folder.path(), &list).await;
+    let silent: Vec<_> = (0..40).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+    let endpoints = silent.iter().map(|it| it.local_addr().unwrap().to_string());
+    let client = Client::connect(endpoints.chain([list[2].clone()])).await.unwrap();
+    client.put("before", "").await.unwrap();
+    nodes.pop().unwrap().shutdown().await.unwrap();
+    client.put("after", "").await.unwrap();
 }

@@ -318,6 +318,14 @@ impl BootstrapState {
         self.identity().map_or_else(|| founding.identity(own, records.incarnation), Ok).map(Some)
     }
 
+    /// For the only member of a group: fails if it has founded the group alone, and is now given other founders. They
+    /// would never become members, and the application would believe that it has several copies.
+    pub(crate) fn check_alone(&self) -> Result<(), Error> {
+        let Founders { name, addresses, .. } = &self.founders;
+        let founding = self.founding().filter(|it| it.founders.len() == 1 && !self.has_joined());
+        founding.filter(|_| addresses.len() > 1).map_or(Ok(()), |it| it.check(name, addresses))
+    }
+
     /// The identity that the records give this member, whatever its address is.
     pub(crate) fn identity(&self) -> Option<Identity> {
         let Records { incarnation, founding, joined } = self.records();

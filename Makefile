@@ -102,6 +102,7 @@ sim-long:
 	SEEDS=10000 SCENARIO=takeover $(LONG)
 	SEEDS=2000 SCENARIO=exits $(LONG)
 	SEEDS=5000 SCENARIO=versions $(LONG)
+	SEEDS=10000 SCENARIO=replicas $(LONG)
 
 # TTL is the time to live of the sessions, in seconds. `tests/network/run --help` explains FAULTS and OPTIONS.
 TTL ?= 5
@@ -135,13 +136,13 @@ takeover:
 		compare --quick --workloads failover --peers none --heartbeat-ms 200 --rounds $(ROUNDS)
 
 # `tests/replicas/run --help` explains the scenarios. The number after a colon is the number of rounds.
-UPDATES ?= 17
+UPDATES ?= 100
 REPLICAS ?= $(foreach size,3 10,$(foreach surge,0 25 100,roll-$(size)-$(surge):$(UPDATES))) \
 	ready:5 kill:10 stop:10 scale:2 exchange:10 lost:100
 ## Update, scale and kill real replicas under writes and an election (needs root, iproute2 and Python)
 replicas:
-	cargo build --locked --quiet --example replicas
-	tests/replicas/run $(or $(CARGO_TARGET_DIR),target)/debug/examples/replicas $(REPLICAS)
+	cargo build --locked --quiet --release --example replicas
+	tests/replicas/run $(or $(CARGO_TARGET_DIR),target)/release/examples/replicas $(REPLICAS)
 
 # The test records the disk writes of real members. An image is the content of their disks at one moment of a recording.
 IMAGES ?= 5000

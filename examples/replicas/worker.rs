@@ -11,6 +11,8 @@
 //! | `members ADDRESS,IS_VOTER,SILENT_SECONDS …` | the reply to `members` on stdin |
 //! | `versions KEY,VERSION …` | the reply to `versions` on stdin |
 //!
+//! With `WORKER_CONNECT=NAME:PORT` the process is no replica, but a remote client that knows only this name, and only writes.
+//!
 //! The library's log goes to stderr. The process ends when its stdin closes.
 
 use super::Result;
@@ -35,13 +37,20 @@ pub(crate) async fn run() -> Result {
     let (terminated, commands) = (sigterm()?, commands());
     let key = format!("writes/{}", std::env::var("WORKER_NAME")?);
     let pause = std::env::var("WORKER_PAUSE_MS").ok().map(|it| it.parse()).transpose()?;
-    let replica = NodeOptions::from_env()?.start_replica().await?;
-    report("ready");
-    tokio::spawn(answer(replica.client(), commands));
-    tokio::spawn(campaign(replica.client(), key.clone()));
     let pause = pause.map_or(TICK, Duration::from_millis);
+    let work = async |client: Client| {
+        report("ready");
+        tokio::spawn(answer(client.clone(), commands));
+        write(client, &key, pause, terminated).await;
+    };
+    if let Ok(name) = std::env::var("WORKER_CONNECT") {
+        work(Client::connect([name]).await?).await;
+        return Ok(());
+    }
+    let replica = NodeOptions::from_env()?.start_replica().await?;
+    tokio::spawn(campaign(replica.client(), key.clone()));
     tokio::select! {
-        () = write(replica.client(), &key, pause, terminated) => {}
+        () = work(replica.client()) => {}
         error = replica.failed() => return Err(error.into()),
     }
     Ok(replica.shutdown().await?)

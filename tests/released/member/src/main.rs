@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! member NAME SEEN FOLDER ADDRESS OTHERS…   a member, which writes and watches through its own node
+//! replica NAME SEEN FOLDER ADDRESS OTHERS…  the same as a replica, in the current version
 //! client NAME SEEN ADDRESSES…               a remote client, which does the same
 //! write FOLDER                              makes the data that later versions have to open
 //!
@@ -35,6 +36,10 @@ async fn main() {
     let done = match arguments[..] {
         ["member", name, seen, folder, address, ..] => {
             run_member(name, seen, folder, address, &arguments[4..]).await
+        }
+        #[cfg(feature = "levels")]
+        ["replica", name, seen, folder, address, ..] => {
+            run_replica(name, seen, folder, address, &arguments[4..]).await
         }
         ["client", name, seen, ..] => run_client(name, seen, &arguments[3..]).await,
         ["write", folder] => write::write(Path::new(folder)).await,
@@ -80,6 +85,28 @@ async fn run_member(
         never = say_level(&node) => match never {},
     }
     Ok(node.shutdown().await?)
+}
+
+#[cfg(feature = "levels")]
+async fn run_replica(
+    name: &str,
+    seen: &str,
+    folder: &str,
+    address: &str,
+    replicas: &[&str],
+) -> Result<(), Box<dyn Error>> {
+    let listed: Vec<String> = replicas.iter().map(ToString::to_string).collect();
+    let list = move || std::future::ready(Ok::<_, String>(listed.clone()));
+    let autopilot = quorate::Autopilot::from_fn(list, 3).durable_folder();
+    let builder = Node::builder(folder).listen(address).group_name("converted");
+    let replica = builder.autopilot(autopilot).await?;
+    replica.ready().await?;
+    let client = replica.client();
+    tokio::select! {
+        done = serve(&client, name, seen) => done?,
+        cause = replica.failed() => return Err(cause.into()),
+    }
+    Ok(replica.shutdown().await?)
 }
 
 async fn run_client(name: &str, seen: &str, addresses: &[&str]) -> Result<(), Box<dyn Error>> {

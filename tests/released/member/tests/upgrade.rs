@@ -78,6 +78,23 @@ fn all_members_can_be_downgraded_if_one_has_kept_the_format_level_from_rising() 
     }
 }
 
+#[test]
+fn a_rolling_restart_converts_the_group_into_replicas_that_replace_wiped_members() {
+    for stop in [Stop::Shutdown, Stop::Kill] {
+        let steps = [0, 1, 2].map(|member| (member, Version::Replica));
+        let mut group = roll("converted into replicas", stop, &steps);
+        // A group that did not replace its voters would lose its majority with the second folder.
+        for member in 0..3 {
+            group.stop(member, stop);
+            std::fs::remove_dir_all(group.folder(member)).unwrap();
+            group.start_member(member, Version::Replica);
+            group.all_write();
+        }
+        println!("all folders wiped in turn, {stop:?}: {}", group.summary());
+        group.finish();
+    }
+}
+
 /// All files in a folder, with their bytes.
 fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();

@@ -22,6 +22,8 @@ pub enum Version {
     New,
     /// The new version, told not to let the group switch to new formats.
     NewThatHolds,
+    /// The new version, started with `autopilot`.
+    Replica,
 }
 
 /// How a member is stopped.
@@ -63,7 +65,7 @@ impl Version {
     fn program(self) -> PathBuf {
         match self {
             Self::Old => std::env::var_os("OLD_MEMBER").expect("`make upgrade` runs this").into(),
-            Self::New | Self::NewThatHolds => env!("CARGO_BIN_EXE_released-member").into(),
+            _ => env!("CARGO_BIN_EXE_released-member").into(),
         }
     }
 }
@@ -93,7 +95,8 @@ impl Group {
     fn spawn_member(&mut self, member: usize, version: Version) {
         let seen = self.processes[member].seen.max(1).to_string();
         let mut command = Command::new(version.program());
-        command.args(["member", NAMES[member], &seen]).arg(self.folder(member));
+        let mode = if version == Version::Replica { "replica" } else { "member" };
+        command.args([mode, NAMES[member], &seen]).arg(self.folder(member));
         command.arg(&self.addresses[member]);
         command.args(self.addresses.iter().filter(|it| **it != self.addresses[member]));
         if version == Version::NewThatHolds {

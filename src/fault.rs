@@ -113,7 +113,7 @@ named! {
         // Replicas that found a group and replace its members.
         FoundsBesideSilent, FoundsBesideMember, FoundsWithTooFew, FoundsWithoutReservation,
         FounderWithWritesWithdraws, RevisionsBeginAtOne, LeavesWithoutRemoval, SilentVotersOutnumber,
-        SecondGroupIsNotSought, ReadyWithoutVote, InterruptedRefoundingIsEmpty,
+        SecondGroupIsNotSought, ReadyWithoutVote, InterruptedRefoundingIsEmpty, SurvivorIsForgotten,
     }
 }
 

@@ -34,8 +34,8 @@ impl Client {
         }
     }
 
-    /// Returns how a group of replicas manages itself, as its leader reports it. Returns `None` if the leader is not a
-    /// replica.
+    /// Returns the leader's view of a group that changes its members by itself: how many voters it wants, and what it is
+    /// waiting for. Returns `None` unless the leader was started with `NodeBuilder::autopilot`.
     ///
     /// # Errors
     ///

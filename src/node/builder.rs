@@ -54,8 +54,8 @@ pub(super) enum Entrance {
 
 /// The options of a node, made by [`Node::builder`].
 ///
-/// The node starts with [`solo`](Self::solo), [`form`](Self::form) or [`join`](Self::join). Identical replicas start
-/// with [`autopilot`](Self::autopilot).
+/// The node starts with [`solo`](Self::solo), [`form`](Self::form) or [`join`](Self::join). Processes that all have the
+/// same options and no fixed addresses, such as the pods of a Deployment, start with [`autopilot`](Self::autopilot).
 ///
 /// ```
 /// # #[tokio::main]
@@ -77,7 +77,7 @@ pub(super) enum Entrance {
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "a builder does nothing before `solo`, `form` or `join`"]
+#[must_use = "a builder does nothing before `solo`, `form`, `join` or `autopilot`"]
 pub struct NodeBuilder {
     pub(super) folder: PathBuf,
     pub(super) log_dir: Option<PathBuf>,

@@ -117,7 +117,8 @@ async fn a_shutdown_answers_the_remote_requests_that_wait_for_entries_or_for_a_l
         call(Request::Members { forwarded: false }),
         stop
     );
-    assert_eq!(*read.unwrap_err().reason(), Reason::Closed);
+    let error = read.unwrap_err();
+    assert!(error.to_string().contains("the node was shut down"), "{error}");
     assert_ne!(*members.unwrap_err().reason(), Reason::ConnectionLost);
 }
 

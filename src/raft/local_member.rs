@@ -43,7 +43,7 @@ pub(crate) struct LocalMember {
     pub(crate) process: u64,
     pub(crate) bootstrap: BootstrapState,
     pub(crate) addresses: Addresses,
-    /// `None` unless this member belongs to a replica.
+    /// What this process knows about the other processes of its service. `None` unless it was started with `autopilot`.
     pub(crate) roster: Option<Arc<Roster>>,
     pub(crate) timing: Timing,
     pub(crate) level: GroupLevel,

@@ -100,7 +100,7 @@ pub(crate) struct MemberParts {
     pub(crate) addresses: Addresses,
     /// The addresses of other members that the application has passed, or that a replica has looked up.
     pub(crate) seeds: Vec<String>,
-    /// `None` unless the member belongs to a replica.
+    /// What this process knows about the other processes of its service. `None` unless it was started with `autopilot`.
     pub(crate) roster: Option<Arc<Roster>>,
     pub(crate) security: Security,
     pub(crate) level: LevelOption,

@@ -204,6 +204,27 @@ async fn a_leader_that_has_only_a_learner_left_reports_the_lost_majority_and_is_
 }
 
 #[tokio::test]
+async fn a_client_replica_finds_the_next_leader_and_joins_while_its_lookups_fail() {
+    let service = Service::new(|it| it.learners(0));
+    let mut pods = service.start(3).await;
+    pods.extend(service.start(1).await);
+    service.list.lock().unwrap().clear();
+    let leader = pods[0].replica.client().status().await.unwrap().leader;
+    pods.retain(|pod| pod.replica.member_id() != leader);
+    until_three_vote(&pods).await;
+}
+
+#[tokio::test]
+async fn a_replica_with_an_empty_folder_refuses_the_log_folder_of_another_one() {
+    let service = Service::new(|it| it);
+    let log_dir = service.folder.path().join("log");
+    let node = service.place().0.log_dir(&log_dir).solo().await.unwrap();
+    node.shutdown().await.unwrap();
+    let error = service.place().0.log_dir(&log_dir).autopilot(service.autopilot(3)).await;
+    assert!(matches!(error.unwrap_err().reason(), Reason::BadOption { .. }));
+}
+
+#[tokio::test]
 async fn two_groups_that_meet_raise_an_alarm() {
     let services = [Service::new(|it| it), Service::new(|it| it)];
     let groups = join_all(services.iter().map(|service| service.start(3))).await;

@@ -200,6 +200,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::LeavesWithoutRemoval
         | Bug::SilentVotersOutnumber
         | Bug::ReadyWithoutVote
+        | Bug::SurvivorIsForgotten
         | Bug::InterruptedRefoundingIsEmpty
         | Bug::SecondGroupIsNotSought => "replicas",
         _ => "",

@@ -70,7 +70,7 @@ const PLOTS: [(&str, Condition, Plot); 20] = [
     ("copied folder", Condition::A, Run::copying),
     ("rolling update without shutdowns", Condition::A, Run::killing),
     ("faults during the founding", Condition::B, Run::founding),
-    ("faults during the founding", Condition::B, Run::founding),
+    ("slow refounding", Condition::A, Run::refounding),
     ("faults during replacements", Condition::Neither, Run::replacing),
     ("overlapping lists", Condition::B, Run::overlapping),
 ];
@@ -217,14 +217,37 @@ impl Run {
         hosts[..2].iter().for_each(|host| self.fleet.remove(*host, End::Kill));
         if self.fleet.refounds && self.dice.percent(50) {
             self.fleet.traps.arm(Point::RefoundingRetired, traps::Effect::Restart);
-            // A replica that still met the old leader would be a client of the old group, and could refound it empty.
-            self.wait(25, 30);
         }
         let count = self.dice.within(2, 3) as usize;
         self.add(count);
         (self.may_found_again, self.may_lose_majority) =
             (self.fleet.refounds, !self.fleet.refounds);
         self.wait(70, 90);
+    }
+
+    /// An operator asks both survivors to refound the group. The one that does so is silent for a while, as it would be
+    /// while it copies a large state.
+    fn refounding(&mut self) {
+        self.fleet.learners = 1;
+        let hosts = self.found(4);
+        self.await_voters();
+        let voters: Vec<_> = hosts.into_iter().filter(|it| self.fleet.is_voter(*it)).collect();
+        self.kept = self.fleet.acks();
+        self.wait(3, 6);
+        voters.iter().take(2).for_each(|host| self.fleet.remove(*host, End::Kill));
+        self.fleet.require(
+            READY_BEATS,
+            "no lost majority is reported",
+            Fleet::reports_lost_majority,
+        );
+        self.wait(15, 20);
+        self.fleet.traps.arm(Point::RefoundingRetired, traps::Effect::Pause);
+        self.fleet.hosts().into_iter().for_each(|host| self.fleet.refound(host));
+        self.may_found_again = true;
+        self.wait(50, 60);
+        if self.fleet.hosts().iter().any(|host| self.fleet.retired_folders(*host) > 1) {
+            self.fleet.violation("two groups: the group was refounded twice");
+        }
     }
 
     /// All replicas restart with their folders, at new or at exchanged addresses.

@@ -1,13 +1,14 @@
-//! The task of a replica: asks the others in rounds, and follows the leader's instructions. [`leaderless`] has what it
-//! does without a leader.
+//! The task of a replica: asks the others in rounds ([`asking`]), and follows the leader's instructions. [`leaderless`]
+//! has what it does without a leader.
 
+mod asking;
 mod leaderless;
 
 use super::options::Autopilot;
 use super::round::Round;
 use super::route::CallRoute;
 use super::vacancy::Vacancy;
-use crate::api::locate::{GroupOrigin, Instruction, Locate, Located, Presence};
+use crate::api::locate::{GroupOrigin, Instruction, LastEntry, Located, Presence};
 use crate::api::{Call, Query, Request};
 use crate::client::runtime::RuntimeHandle;
 use crate::client::{Lookup, connect_router};
@@ -19,10 +20,11 @@ use crate::node::start::{Opened, lock_folder};
 use crate::node::{Node, map_size};
 use crate::raft::addresses::locator::Locator;
 use crate::raft::autopilot::manager::replica_presence;
-use crate::raft::autopilot::roster::{REPORT_HEARTBEATS, Roster, SEARCH_HEARTBEATS};
+use crate::raft::autopilot::roster::Roster;
 use crate::raft::backup::in_place;
 use crate::raft::bootstrap::identity::{Base, BootstrapRecord, random_incarnation, wall_clock};
 use crate::raft::context::MemberContext;
+use crate::raft::folders::MemberFolders;
 use crate::raft::folders::retire::{self, Disposal};
 use crate::raft::observation::event_log::EventLog;
 use crate::raft::requests::gateway::Gateway;
@@ -41,8 +43,9 @@ use tower::ServiceExt;
 
 /// A replica that is leaving, or whose member is catching up, asks the leader this many times per heartbeat.
 const URGENT_ROUNDS: u32 = 8;
-/// Without a leader, a replica sends at most about this many requests per heartbeat.
-const REQUESTS_PER_HEARTBEAT: usize = 5;
+/// A change of the leader interrupts at most this many rounds in a row. A leader that has lost its majority appears and
+/// disappears again and again, and a slow round would otherwise never end.
+const INTERRUPTIONS_MAX: u32 = 3;
 /// The time limit for joining and for connecting, in heartbeats. A later round tries again.
 const ATTEMPT_HEARTBEATS: u32 = 25;
 
@@ -83,10 +86,12 @@ pub(super) struct Pilot {
     leader: Option<String>,
     /// Whether the leader's latest instruction keeps the start from returning.
     is_told_to_wait: bool,
-    /// When this replica, as the leader, has last asked all listed replicas.
+    /// When this replica has last asked all listed replicas.
     searched: Option<Instant>,
     /// The processes of the latest rounds, if those were complete and equal, and when the first of them ended.
     unchanged: Option<(BTreeSet<u64>, Instant)>,
+    /// The last entry and the process of the best survivor in recent rounds without a leader, and when it last answered.
+    best_survivor: Option<((Option<LastEntry>, u64), Instant)>,
     /// Since when only nodes of other groups have answered.
     foreign_since: Option<Instant>,
     majority_lost: LoggedCondition,
@@ -119,6 +124,7 @@ impl Pilot {
             is_told_to_wait: false,
             searched: None,
             unchanged: None,
+            best_survivor: None,
             foreign_since: None,
             majority_lost: LoggedCondition::new(Duration::ZERO),
             two_groups: LoggedCondition::new(Duration::ZERO),
@@ -136,10 +142,11 @@ impl Pilot {
 
     async fn serve(&mut self) -> Result<()> {
         self.open().await?;
-        let mut stops = self.shared.stops.subscribe();
+        let (mut stops, mut interruptions) = (self.shared.stops.subscribe(), 0);
         while !*stops.borrow_and_update() {
             // A new leader needs this member's report at once.
-            let mut leadership = self.context().map(|context| context.leader.changes());
+            let context = self.context().filter(|_| interruptions < INTERRUPTIONS_MAX);
+            let mut leadership = context.map(|context| context.leader.changes());
             let mut interruption = async || {
                 let leadership = async {
                     match &mut leadership {
@@ -151,8 +158,12 @@ impl Pilot {
             };
             let round = select_biased! {
                 round = self.ask().fuse() => round,
-                () = interruption().fuse() => continue,
+                () = interruption().fuse() => {
+                    interruptions += 1;
+                    continue;
+                }
             };
+            interruptions = 0;
             self.act(&round).await?;
             select_biased! {
                 () = interruption().fuse() => {}
@@ -172,6 +183,7 @@ impl Pilot {
         let cleared = run_blocking(move || {
             retire::complete(&data, log_dir.as_deref())?;
             drop(lock);
+            MemberFolders::new(&data, log_dir.as_deref())?.check()?;
             in_place::clear_up(&data, map_bytes, wall_clock())?;
             Ok::<_, Error>(retire::is_empty(&data)?)
         });
@@ -194,7 +206,8 @@ impl Pilot {
         self.roster.own().group
     }
 
-    fn set_group(&self, group: Option<GroupOrigin>) {
+    fn set_group(&mut self, group: Option<GroupOrigin>) {
+        self.best_survivor = None;
         group.iter().for_each(|group| self.clients.set_group(group.id));
         let mut own = self.roster.own();
         (own.group, own.majority_lost, own.told_to_refound) = (group, None, None);
@@ -202,86 +215,6 @@ impl Pilot {
 
     fn is_served_by_member(&self) -> bool {
         matches!(*self.shared.route.borrow(), CallRoute::Member(_))
-    }
-
-    fn pause(&self) -> Duration {
-        let heartbeat = self.builder.timing.heartbeat;
-        let is_leaderless = self.roster.own().leaderless_since.is_some();
-        if is_leaderless && self.leader.is_some() {
-            heartbeat
-        } else if is_leaderless {
-            heartbeat * self.listed.len().div_ceil(REQUESTS_PER_HEARTBEAT).max(1) as u32
-        } else if self.node.is_some() && !self.is_served_by_member() {
-            heartbeat / URGENT_ROUNDS
-        } else if !*self.shared.has_started.borrow() {
-            heartbeat
-        } else {
-            heartbeat * REPORT_HEARTBEATS
-        }
-    }
-
-    async fn look_up(&self) -> (Vec<String>, Option<String>) {
-        let listed =
-            self.autopilot.look_up(self.builder.listen.as_deref().unwrap_or_default()).await;
-        (listed.addresses.into_iter().collect(), listed.failure)
-    }
-
-    /// Asks only the leader if it is known and answers, and otherwise all listed replicas. The leader itself asks them
-    /// now and then, to notice a second group.
-    async fn ask(&mut self) -> Round {
-        let own = self.presence();
-        let leader =
-            own.leader().map(|(_, address)| address.clone()).or_else(|| self.leader.clone());
-        if own.leads() && !own.address.is_empty() {
-            let every = self.roster.heartbeats(SEARCH_HEARTBEATS);
-            if self.searched.is_some_and(|at| at.elapsed() < every)
-                || bug(Bug::SecondGroupIsNotSought)
-            {
-                return Round::default();
-            }
-            self.searched = Some(Instant::now());
-        } else if let Some(leader) = leader.filter(|_| !own.address.is_empty()) {
-            let asked = self.locator.ask([(leader, Locate::of(own.clone()))], |_| false).await;
-            let round = Round::new(&own.name, asked, Some("only the leader was asked".to_owned()));
-            if round.nodes().any(|node| is_leader_for(&own, node)) {
-                return round;
-            }
-        }
-        self.ask_all().await
-    }
-
-    /// Looks the replicas up, and asks all of them. Ends early at the answer of this replica's leader, or if
-    /// this replica is not a member, at any answer that names the leader.
-    async fn ask_all(&mut self) -> Round {
-        let (own, context, failure);
-        (self.listed, failure) = self.look_up().await;
-        (own, context) = (self.presence(), self.context());
-        // Ask the members first, and the others in an order that differs between replicas.
-        let first = self.roster.process as usize % self.listed.len().max(1);
-        self.listed.rotate_left(first);
-        self.listed.sort_by_key(|address| !self.members.contains(address));
-        let hint = self.leader.clone();
-        let requests = self.listed.iter().map(|address| (address.clone(), Locate::of(own.clone())));
-        let asked = self.locator.ask(requests, |Located { callee, .. }| {
-            context.iter().for_each(|context| context.note_address(callee));
-            let is_news = |(_, address): &(u64, String)| hint.as_ref() != Some(address);
-            let names_leader = own.member.is_none()
-                && is_of_group(&own, callee)
-                && callee.leader().is_some_and(is_news);
-            !own.address.is_empty() && !own.leads() && (names_leader || is_leader_for(&own, callee))
-        });
-        let asked = asked.await;
-        let cut =
-            (asked.len() < self.listed.len()).then(|| "the leader was not reached yet".to_owned());
-        let round = Round::new(&own.name, asked, failure.or(cut));
-        // A replica that listens on all addresses of its host finds its own address where it answers itself.
-        if let Some((address, _)) =
-            round.answers.get(&own.process).filter(|_| own.address.is_empty())
-        {
-            self.roster.own().address = Some(address.clone());
-            context.iter().for_each(|context| context.addresses.set_own(Some(address.clone())));
-        }
-        round
     }
 
     async fn act(&mut self, round: &Round) -> Result<()> {
@@ -324,7 +257,7 @@ impl Pilot {
             let mut own = self.roster.own();
             (own.leaderless_since, own.majority_lost, own.told_to_refound) = (None, None, None);
         }
-        (self.unchanged, self.foreign_since) = (None, None);
+        (self.unchanged, self.best_survivor, self.foreign_since) = (None, None, None);
         self.majority_lost.ends();
         if let Some((address, located)) = leader.filter(|_| !own.leads()) {
             self.follow(address, located).await?;
@@ -514,6 +447,10 @@ impl Pilot {
             (lock_folder(&data).await?, if has_data { disposal } else { Disposal::Delete });
         let kept = run_blocking(move || {
             let _lock = lock;
+            if !has_data {
+                // Another replica may have taken the log folder since this one started.
+                MemberFolders::new(&data, log_dir.as_deref())?.check()?;
+            }
             retire::retire(&data, log_dir.as_deref(), disposal)
         });
         log_kept(kept.await??);

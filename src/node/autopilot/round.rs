@@ -1,6 +1,8 @@
 //! One round of `Locate` requests, and what a replica may conclude from it if it has found no leader.
 
-use crate::api::locate::{GroupOrigin, Located, Presence, ReplicaOptions, ReplicaPresence};
+use crate::api::locate::{
+    GroupOrigin, LastEntry, Located, Presence, ReplicaOptions, ReplicaPresence,
+};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::raft::addresses::locator::Asked;
@@ -115,10 +117,17 @@ impl Round {
         clocks.get(clocks.len() / 2).copied()
     }
 
-    /// The replica of `group` with the most recent log. It is a client if no member has answered.
-    pub(super) fn survivor(&self, group: GroupOrigin) -> Option<&Presence> {
+    /// The last entry and the process of the replica of `group` with the most recent log. That replica is a client if no
+    /// member has answered.
+    pub(super) fn survivor(&self, group: GroupOrigin) -> Option<(Option<LastEntry>, u64)> {
         let ours = self.nodes().filter(|node| node.is_in(group.id) && node.replica.is_some());
-        ours.max_by_key(|node| (node.member.as_ref().and_then(|it| it.last_entry), node.process))
+        ours.map(|node| (node.member.as_ref().and_then(|it| it.last_entry), node.process)).max()
+    }
+
+    /// Whether a replica without a group has a restored backup that begins after the first revision of `group`.
+    pub(super) fn has_backup_after(&self, group: GroupOrigin) -> bool {
+        let vacant = self.nodes().filter(|node| node.group.is_none());
+        vacant.filter_map(|node| node.replica.as_ref()).any(|it| it.restored > group.revision)
     }
 
     /// If no majority of the voters of `group` has answered, the number of its members that have a copy of the data.
@@ -140,7 +149,8 @@ impl Round {
         ours.filter_map(|node| node.replica.as_ref()).any(|it| it.is_told_to_refound)
     }
 
-    /// Whether all replicas allow a refounding, and all that belong to a group have lacked a leader for long enough.
+    /// Whether each node that has answered has the option `refound_after`, and, if it belongs to a group, has lacked a
+    /// leader for that time.
     pub(super) fn is_due_for_refounding(&self) -> bool {
         self.nodes().all(|node| {
             let Some(it) = &node.replica else { return false };

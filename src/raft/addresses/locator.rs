@@ -18,10 +18,14 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(400);
 /// The limit of requests in flight. A round that ends early then does not connect to all replicas of a large service.
 const CALLS_AT_ONCE: usize = 8;
 
+/// The limit of connections that stay open after a round. A large service would otherwise use up the descriptors of
+/// its processes.
+const KEPT_MAX: usize = 32;
+
 /// The address that was asked, and its answer.
 pub(crate) type Asked = (String, Result<Located, Error>);
 
-/// Keeps the connections to the addresses that have answered its latest round of requests.
+/// Keeps the connections to the first addresses that have answered its latest round of requests.
 #[derive(Debug)]
 pub(crate) struct Locator {
     security: Security,
@@ -67,7 +71,7 @@ impl Locator {
             let is_enough = answer.as_ref().is_ok_and(&mut arrived);
             // Drop a client that has failed. It would delay its next attempt, and would refuse a node of another group
             // that has taken over the address.
-            if answer.is_ok() {
+            if answer.is_ok() && self.clients.len() < KEPT_MAX {
                 self.clients.insert(address.clone(), client);
             }
             results.push((address, answer));

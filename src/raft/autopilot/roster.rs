@@ -18,7 +18,7 @@ const CLIENT_HEARTBEATS: u32 = 3 * REPORT_HEARTBEATS;
 /// The leader keeps a place for a replica that it has told to join, for this many heartbeats.
 const INVITED_HEARTBEATS: u32 = 25;
 /// A sign of another group, and an operator's request to refound, count for this many heartbeats.
-const REMEMBERED_HEARTBEATS: u32 = 3 * SEARCH_HEARTBEATS;
+pub(crate) const REMEMBERED_HEARTBEATS: u32 = 3 * SEARCH_HEARTBEATS;
 
 /// The options and the state of this replica, and the latest reports of the others.
 #[derive(Debug)]
@@ -114,8 +114,11 @@ impl Roster {
     /// The reports, without the outdated ones.
     pub(super) fn reports(&self) -> MutexGuard<'_, Reports> {
         let mut reports = self.others.lock().ignore_poison();
-        reports.clients.retain(|_, (_, at)| at.elapsed() < self.heartbeats(CLIENT_HEARTBEATS));
-        reports.invited.retain(|_, (_, at)| at.elapsed() < self.heartbeats(INVITED_HEARTBEATS));
+        let now = Instant::now();
+        let [client, invited] =
+            [CLIENT_HEARTBEATS, INVITED_HEARTBEATS].map(|it| self.heartbeats(it));
+        reports.clients.retain(|_, (_, at)| now - *at < client);
+        reports.invited.retain(|_, (_, at)| now - *at < invited);
         reports
     }
 

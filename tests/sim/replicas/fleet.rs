@@ -46,12 +46,12 @@ pub struct Fleet {
     pub traps: Traps,
     /// Whether the replicas have `refound_after`.
     pub refounds: bool,
+    pub learners: usize,
     /// The number of replicas that have ended for good, or were told to.
     pub lost_folders: usize,
     dice: Dice,
     root: PathBuf,
     step: Duration,
-    learners: usize,
     pods: BTreeMap<HostId, Pod>,
     last_host: HostId,
     shared: Arc<Mutex<Shared>>,
@@ -207,6 +207,14 @@ impl Fleet {
         self.lost_folders += 1;
     }
 
+    /// Sends an operator's request to refound the group. A refusal shows as a group that does not become ready.
+    pub fn refound(&self, host: HostId) {
+        let pod = &self.pods[&host];
+        if let Some((client, runtime)) = pod.with(Replica::client).zip(pod.host.runtime.as_ref()) {
+            runtime.spawn(async move { client.refound().await });
+        }
+    }
+
     pub fn cut(&self, one: &[HostId], other: &[HostId]) {
         self.book.say(|| format!("{one:?} are cut off from {other:?}"));
         for (from, to) in one.iter().flat_map(|from| other.iter().map(move |to| (*from, *to))) {
@@ -337,6 +345,17 @@ impl Fleet {
     /// The groups that have acknowledged writes which began at `since` or later.
     pub fn groups(&self, since: Moment) -> BTreeSet<u128> {
         self.shared().acks.iter().filter(|it| it.start >= since).map(|it| it.group).collect()
+    }
+
+    pub fn is_voter(&self, host: HostId) -> bool {
+        let pod = &self.pods[&host];
+        let known = pod.status(Moment::ZERO).zip(pod.with(Replica::member_id).flatten());
+        known.is_some_and(|(status, id)| status.voters.contains(&id))
+    }
+
+    pub fn retired_folders(&self, host: HostId) -> usize {
+        let entries = std::fs::read_dir(&self.pods[&host].folder).into_iter().flatten().flatten();
+        entries.filter(|it| it.file_name().to_string_lossy().starts_with("retired-")).count()
     }
 
     pub fn all_have_started(&self) -> bool {

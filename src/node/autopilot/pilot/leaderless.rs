@@ -21,6 +21,7 @@ use crate::node::autopilot::round::Round;
 use crate::node::autopilot::route::CallRoute;
 use crate::node::builder::Entrance;
 use crate::node::map_size;
+use crate::raft::autopilot::roster::REMEMBERED_HEARTBEATS;
 use crate::raft::backup::in_place;
 use crate::raft::bootstrap::identity::{
     Base, BootstrapRecord, Founder, random_incarnation, random_u64, random_u128, wall_clock,
@@ -34,6 +35,9 @@ use tokio::time::Instant;
 /// For how many heartbeats the answers have to be the same before a replica acts on them: 5 s by default. A name that
 /// has just changed is up to date by then, and a group that has a majority has elected a leader.
 const SETTLED_HEARTBEATS: u32 = 25;
+/// For how many heartbeats a replica leaves the refounding to a better survivor that no longer answers. An operator's
+/// request expires before that.
+const SURVIVOR_HEARTBEATS: u32 = 2 * REMEMBERED_HEARTBEATS;
 
 impl Pilot {
     pub(super) async fn act_without_leader(&mut self, round: &Round) -> Result<()> {
@@ -86,11 +90,33 @@ impl Pilot {
             tracing::error!(group = self.roster.name, "{}", Problem::MajorityLost { copies });
         }
         let is_due = is_settled && is_enough && known.is_due_for_refounding();
-        let is_survivor = known.survivor(group).is_some_and(|it| it.process == self.roster.process);
-        if is_survivor && !has_leader && (is_due || known.is_told_to_refound(group)) {
+        let is_survivor = self.is_survivor(&known, group);
+        if has_leader || !(is_due || known.is_told_to_refound(group)) {
+            return Ok(());
+        }
+        if copies == 0 && known.has_backup_after(group) {
+            // Give up the old group, so that the replica with the backup founds the next one, and not an empty one.
+            self.shared.route.send_replace(CallRoute::None);
+            self.retire(Disposal::Keep).await?;
+            self.leader = None;
+            self.set_group(None);
+            return self.vacate().await;
+        }
+        if is_survivor {
             return self.refound(group, known.clock().unwrap_or_else(wall_clock)).await;
         }
         Ok(())
+    }
+
+    /// Whether this replica has the most recent log of `group`, also compared with replicas that have stopped answering
+    /// a short time ago. The survivor closes its port while it refounds, and another replica must not refound meanwhile.
+    fn is_survivor(&mut self, round: &Round, group: GroupOrigin) -> bool {
+        let remembered = self.roster.heartbeats(SURVIVOR_HEARTBEATS);
+        let is_recent =
+            |(_, at): &(_, Instant)| at.elapsed() < remembered && !bug(Bug::SurvivorIsForgotten);
+        let now = round.survivor(group).map(|rank| (rank, Instant::now()));
+        self.best_survivor = self.best_survivor.filter(is_recent).max(now);
+        self.best_survivor.is_some_and(|((_, process), _)| process == self.roster.process)
     }
 
     /// Completes "the start waits for …".

@@ -111,7 +111,7 @@ named! {
         // Members that change their addresses.
         OldAddressIsKept, CopiedFolderIsAccepted,
         // Replicas that found a group and replace its members.
-        FoundsBesideSilent, FoundsBesideMember, FoundsWithTooFew, FoundsWithoutReservation,
+        FoundsBesideSilent, FoundsBesideMember, FoundsWithTooFew, FoundsWithoutReservation, FoundsWithoutRecheck,
         FounderWithWritesWithdraws, RevisionsBeginAtOne, LeavesWithoutRemoval, SilentVotersOutnumber,
         SecondGroupIsNotSought, ReadyWithoutVote, InterruptedRefoundingIsEmpty, SurvivorIsForgotten,
     }

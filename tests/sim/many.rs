@@ -199,6 +199,7 @@ fn scenario_for(bug: Bug) -> &'static str {
         | Bug::RevisionsBeginAtOne
         | Bug::LeavesWithoutRemoval
         | Bug::SilentVotersOutnumber
+        | Bug::FoundsWithoutRecheck
         | Bug::ReadyWithoutVote
         | Bug::SurvivorIsForgotten
         | Bug::InterruptedRefoundingIsEmpty

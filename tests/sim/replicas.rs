@@ -72,7 +72,7 @@ const PLOTS: [(&str, Condition, Plot); 20] = [
     ("faults during the founding", Condition::B, Run::founding),
     ("slow refounding", Condition::A, Run::refounding),
     ("faults during replacements", Condition::Neither, Run::replacing),
-    ("overlapping lists", Condition::B, Run::overlapping),
+    ("late lists", Condition::A, Run::late_lists),
 ];
 
 struct Run {
@@ -152,6 +152,16 @@ impl Run {
         self.fleet.hide(b, &[c, d]);
         self.fleet.hide(c, &[a, b]);
         self.wait(20, 40);
+    }
+
+    /// The lookups of three replicas take so long that further replicas found a group before the answers arrive.
+    fn late_lists(&mut self) {
+        let first = self.add(EXPECT);
+        self.wait(10, 20);
+        self.fleet.delay_lookups(&first, self.dice.within(38, 48));
+        self.wait(2, 2);
+        self.add(EXPECT + 1);
+        self.wait(60, 70);
     }
 
     /// Replaces each replica, by an orderly shutdown or by a kill that the group has time to repair.

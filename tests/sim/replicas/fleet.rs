@@ -84,6 +84,7 @@ impl Fleet {
             existing: BTreeSet::new(),
             stale: BTreeMap::new(),
             hidden: BTreeMap::new(),
+            delayed: BTreeMap::new(),
             slow: *dice.pick(&[0, 0, 2, 5]),
             acks: Vec::new(),
         };
@@ -226,6 +227,13 @@ impl Fleet {
     pub fn hide(&self, from: HostId, hidden: &[HostId]) {
         self.book.say(|| format!("the list of h{from} omits {hidden:?}"));
         self.shared().hidden.insert(from, hidden.to_vec());
+    }
+
+    /// Holds back the answer to the next lookup of each of `hosts`, until `beats` heartbeats from now.
+    pub fn delay_lookups(&self, hosts: &[HostId], beats: u64) {
+        self.book.say(|| format!("the next lookups of {hosts:?} take {beats} heartbeats"));
+        let until = self.now + HEARTBEAT * beats as u32;
+        self.shared().delayed.extend(hosts.iter().map(|host| (*host, until)));
     }
 
     pub fn heal(&mut self) {

@@ -33,6 +33,8 @@ pub struct Shared {
     pub stale: BTreeMap<HostId, Moment>,
     /// The hosts that the list of a host omits.
     pub hidden: BTreeMap<HostId, Vec<HostId>>,
+    /// When the next lookup of a host is answered.
+    pub delayed: BTreeMap<HostId, Moment>,
     /// The percentage of lookups that are slow. A tenth as many fail.
     pub slow: u64,
     /// In the order of their ends.
@@ -120,7 +122,8 @@ impl Process {
             let listed: Vec<_> = listed.map(|host| address(*host)).collect();
             let is_slow = shared.dice.percent(shared.slow);
             let delay = is_slow.then(|| HEARTBEAT * shared.dice.within(1, 30) as u32 / 10);
-            (listed, delay, is_slow && shared.dice.percent(10))
+            let held = shared.delayed.remove(&self.host).map(|until| until.saturating_sub(now));
+            (listed, held.or(delay), is_slow && shared.dice.percent(10))
         };
         if let Some(delay) = delay {
             sleep(delay).await;

@@ -174,7 +174,8 @@ impl Pilot {
         };
         let mut round = Round::new(&own.name, self.locator.ask(requests, |_| false).await, None);
         point(Point::FoundingReserved);
-        if is_reserved(&round) {
+        // The list of the first round may be several seconds old, and lack replicas that have founded a group since.
+        if is_reserved(&round) && !bug(Bug::FoundsWithoutRecheck) {
             round = self.ask_all().await;
         }
         if !is_reserved(&round) {

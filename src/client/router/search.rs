@@ -2,7 +2,7 @@
 //!
 //! Replicas can be replaced faster than the router refreshes its member list. Most endpoints are then former members,
 //! whose addresses may drop all packets. If requests tried these in turn, each would use up its timeout. So a
-//! background task asks the endpoints for their status, and the router switches to the first that answers.
+//! background task asks the endpoints for their status, and the router switches to the first that is ready.
 
 use super::Inner;
 use super::endpoints::{AVOIDED_FOR, REFRESH_TIMEOUT};
@@ -19,13 +19,17 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// How long the search waits for an endpoint before it also asks the next one.
 const HEAD_START: Duration = Duration::from_millis(50);
-/// How long the answer of a member that is not ready is held back. A member that has just joined would make requests
-/// wait until it has the data. But no member is ready while the group elects a leader.
-const UNREADY_DELAY: Duration = Duration::from_millis(400);
+/// How long the search goes on for a member that is ready, after one has answered that is not. A member that has just
+/// joined would make requests wait until it has the data. But no member is ready while the group elects a leader.
+const READY_PATIENCE: Duration = Duration::from_millis(200);
+
+/// The address of a member, and its status.
+type Found = (String, Box<Status>);
 
 impl Inner {
     /// Runs a search whenever one is wanted, without keeping the router alive.
@@ -44,7 +48,7 @@ impl Inner {
                 .chain(stream::once(looked_up).flat_map(stream::iter))
                 .chain(stream::iter(older))
                 .filter(move |address| ready(asked.insert(address.clone())));
-            let Some((address, status)) = first_to_answer(&router, candidates).await else {
+            let Some((address, status)) = best_to_answer(&router, candidates).await else {
                 sleep(backoff.next()).await;
                 continue;
             };
@@ -57,10 +61,33 @@ impl Inner {
     }
 }
 
-async fn first_to_answer(
+/// Returns the first member that is ready. Otherwise returns the first that has answered at all.
+async fn best_to_answer(
     router: &Weak<Inner>,
     candidates: impl Stream<Item = String>,
-) -> Option<(String, Box<Status>)> {
+) -> Option<Found> {
+    let (unready, mut answered) = watch::channel(None);
+    let unready = &unready;
+    let ask_if_ready = |address| async move {
+        let found = ask(router, address).await?;
+        if found.1.health.as_ref().is_none_or(|health| health.is_ready) {
+            return Some(found);
+        }
+        unready.send_modify(|first| _ = first.get_or_insert(found));
+        None
+    };
+    let patience = answered.changed().then(|_| sleep(READY_PATIENCE));
+    let found = select_biased! {
+        found = first_to_answer(candidates, ask_if_ready).fuse() => found,
+        () = patience.fuse() => None,
+    };
+    found.or_else(|| unready.send_replace(None))
+}
+
+async fn first_to_answer<F: Future<Output = Option<Found>>>(
+    candidates: impl Stream<Item = String>,
+    ask: impl Fn(String) -> F,
+) -> Option<Found> {
     let (mut candidates, mut answers) = (pin!(candidates), FuturesUnordered::new());
     let mut has_head_start = false;
     loop {
@@ -81,19 +108,16 @@ async fn first_to_answer(
             },
         };
         has_head_start = next.is_some();
-        answers.extend(next.map(|address| ask(router, address)));
+        answers.extend(next.map(&ask));
     }
     answers.filter_map(ready).next().await
 }
 
 /// Requests the status over a temporary connection.
-async fn ask(router: &Weak<Inner>, address: String) -> Option<(String, Box<Status>)> {
+async fn ask(router: &Weak<Inner>, address: String) -> Option<Found> {
     let stub = router.upgrade().filter(|it| !it.has_failed(&address))?.endpoint(&address).stub;
     let answer = stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT }).await;
     let Ok(Response::Status(status)) = answer else { return None };
-    if status.health.as_ref().is_some_and(|health| !health.is_ready) {
-        sleep(UNREADY_DELAY).await;
-    }
     Some((address, status))
 }
 

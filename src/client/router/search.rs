@@ -10,6 +10,7 @@ use super::failures::is_permanent;
 use super::search_state::Search;
 use crate::api::{Call, Request, Response};
 use crate::client::backoff::Backoff;
+use crate::error::Reason;
 use crate::types::Status;
 use futures::future::ready;
 use futures::stream::{self, FuturesUnordered, Stream, StreamExt};
@@ -61,7 +62,7 @@ impl Inner {
     }
 }
 
-/// Returns the first member that is ready. Otherwise returns the first that has answered at all.
+/// Returns the first member that is ready. Otherwise returns the first that has answered and has not failed.
 async fn best_to_answer(
     router: &Weak<Inner>,
     candidates: impl Stream<Item = String>,
@@ -70,10 +71,13 @@ async fn best_to_answer(
     let unready = &unready;
     let ask_if_ready = |address| async move {
         let found = ask(router, address).await?;
-        if found.1.health.as_ref().is_none_or(|health| health.is_ready) {
-            return Some(found);
+        match found.1.health.as_ref().filter(|health| !health.is_ready) {
+            None => return Some(found),
+            Some(health) if health.is_alive => {
+                unready.send_modify(|it| _ = it.get_or_insert(found))
+            }
+            Some(_) => {}
         }
-        unready.send_modify(|first| _ = first.get_or_insert(found));
         None
     };
     let patience = answered.changed().then(|_| sleep(READY_PATIENCE));
@@ -134,11 +138,13 @@ impl Inner {
     }
 
     /// Whether the endpoint has recently failed for a permanent reason. A member with a failed disk still sends its
-    /// status, so the search would otherwise return to that member.
-    fn has_failed(&self, address: &str) -> bool {
+    /// status, so the search would otherwise return to that member. A removal does not count: the endpoint may be the
+    /// name of all replicas, and lead to another member next time.
+    pub(super) fn has_failed(&self, address: &str) -> bool {
         let endpoints = self.endpoints();
         let failed = endpoints.all.iter().find(|it| it.address == address);
         let failed = failed.and_then(|it| it.failed.as_ref());
+        let failed = failed.filter(|(_, it)| !matches!(it.reason(), Reason::MemberRemoved { .. }));
         failed.is_some_and(|(at, error)| at.elapsed() < AVOIDED_FOR && is_permanent(error.reason()))
     }
 

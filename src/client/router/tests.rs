@@ -21,6 +21,15 @@ async fn an_error_from_a_removed_member_is_retryable_if_other_endpoints_remain()
     assert!(matches!(error.reason(), Reason::Unreachable { .. }), "{error}");
 }
 
+#[tokio::test]
+async fn the_search_asks_a_name_again_that_has_led_to_a_removed_member() {
+    let configured = ["127.0.0.1:1".to_owned(), "localhost:2".to_owned()];
+    let router = router_of(&configured);
+    router.0.mark_failed(&configured[0], &Reason::DiskFailed { detail: String::new() }.into());
+    router.0.mark_failed(&configured[1], &Reason::MemberRemoved { node: 9.into() }.into());
+    assert_eq!(configured.map(|it| router.0.has_failed(&it)), [true, false]);
+}
+
 /// A member stops at a log entry that only a newer version can read. Other members may run that version and still work.
 #[test]
 fn an_unreadable_format_error_counts_as_a_failure_of_the_endpoint() {

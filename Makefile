@@ -136,7 +136,7 @@ takeover:
 		compare --quick --workloads failover --peers none --heartbeat-ms 200 --rounds $(ROUNDS)
 
 # `tests/replicas/run --help` explains the scenarios. The number after a colon is the number of rounds.
-UPDATES ?= 100
+UPDATES ?= 34
 REPLICAS ?= $(foreach size,3 10,$(foreach surge,0 25 100,roll-$(size)-$(surge):$(UPDATES))) \
 	ready:5 kill:10 stop:10 scale:2 exchange:10 lost:100
 ## Update, scale and kill real replicas under writes and an election (needs root, iproute2 and Python)

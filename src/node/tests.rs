@@ -99,7 +99,8 @@ async fn a_disk_failure_fails_the_current_write_the_node_and_all_later_writes() 
 async fn a_shutdown_answers_the_remote_requests_that_wait_for_entries_or_for_a_leader() {
     let mut group = Group::start(2, HEARTBEAT).await;
     let follower = 1 - group.leader().await;
-    group.stop(1 - follower).await;
+    // A shutdown would hand the leadership to the follower.
+    group.nodes[1 - follower] = None;
     let (address, runtime) = (group.addresses[follower].clone(), Handle::current());
     let stub = RpcClient::new(address, Endpoint::client(), Security::Loopback, runtime);
     let call = |request| stub.call(Call { request, timeout: LONG });

@@ -17,10 +17,13 @@
 
 pub(crate) mod address;
 mod applied;
+pub(crate) mod auth;
+mod auth_rules;
 mod command;
 mod command_rules;
 mod encoded;
 mod key;
+pub(crate) mod key_set;
 mod layout;
 pub(crate) mod level;
 pub(crate) mod locate;
@@ -29,6 +32,7 @@ mod rules;
 mod status_layout;
 
 pub(crate) use applied::Applied;
+pub(crate) use auth_rules::{canonical_certificate_name, check_keys};
 pub(crate) use command::{CLIENT_TICKS, Command, HISTORY_TICKS, Proposal, RequestOrigin};
 pub(crate) use command_rules::{check_command, check_range, check_txn};
 pub(crate) use encoded::{CommandKind, EncodedProposal};
@@ -40,6 +44,7 @@ use crate::types::{
     AutopilotStatus, BackupInfo, Changes, Consistency, GetOp, KeyRange, LeaseId, LeaseStatus,
     Member, MemberProfile, NodeId, Op, OpKind, RecentEvent, Revision, Status, TxnOp, TxnOutcome,
 };
+use auth::{AuthRequest, AuthResponse};
 use bytes::Bytes;
 use level::Level;
 use locate::{Locate, Located};
@@ -116,6 +121,8 @@ pub(crate) enum Request {
     Autopilot { forwarded: bool },
     /// Tell the receiving replica that its group should be founded again.
     Refound,
+    /// Log in, read the policy, or handle a password or a token.
+    Auth(Box<AuthRequest>),
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -158,6 +165,7 @@ pub(crate) enum Response {
     /// `None` if the leader is not a replica.
     Autopilot(Option<Box<AutopilotStatus>>),
     Refound,
+    Auth(Box<AuthResponse>),
     EndSessions,
     RenewSessions {
         renewed: Vec<Result<Duration, Reason>>,
@@ -255,15 +263,19 @@ pub(crate) enum CursorUpdate {
     /// Events, oldest first, and the new position of the cursor. If `fragment` is set, the last revision is incomplete,
     /// and continues in the next answer.
     Changes { changes: Vec<Changes>, next: Position, fragment: bool },
-    /// The cursor has ended, because history was compacted past it. The node has removed it.
+    /// The cursor has ended, because history was compacted past it, or the caller may not read its range. The node has
+    /// removed it.
     Ended(Reason),
 }
 
 impl Response {
     /// Converts the response to a form that a caller with this format level (protocol version) can decode.
-    pub(crate) fn at_level(self, level: Level) -> Self {
+    pub(crate) fn at_level(mut self, level: Level) -> Self {
+        if level > Level::new(2) {
+            return self;
+        }
+        self.convert_errors(level);
         match self {
-            _ if level > Level::new(2) => self,
             Self::Events(mut events) => {
                 events.retain(status_layout::is_event_of_level_2);
                 Self::Events(events)
@@ -282,6 +294,53 @@ impl Response {
             _ => self,
         }
     }
+
+    /// Converts the errors in the response with [`Error::at_level`].
+    fn convert_errors(&mut self, level: Level) {
+        fn convert<T>(outcomes: &mut [Result<T, Error>], level: Level) {
+            for error in outcomes.iter_mut().filter_map(|it| it.as_mut().err()) {
+                *error = error.clone().at_level(level);
+            }
+        }
+        match self {
+            Self::Propose(outcomes) => convert(outcomes, level),
+            Self::Queries(outcomes) => convert(outcomes, level),
+            Self::KeepAlive(renewed) | Self::RenewSessions { renewed, .. } => {
+                renewed.iter_mut().filter_map(|it| it.as_mut().err()).for_each(to_level_2);
+            }
+            Self::Watch(WatchResponse::Step { updates, .. })
+            | Self::StaleWatch(WatchResponse::Step { updates, .. }) => {
+                for (_, update) in updates {
+                    if let CursorUpdate::Ended(reason) = update {
+                        to_level_2(reason);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Error {
+    /// Converts the error to one that a caller with this format level handles correctly.
+    pub(crate) fn at_level(self, level: Level) -> Self {
+        if level > Level::new(2) {
+            return self;
+        }
+        let mut reason = self.reason().clone();
+        to_level_2(&mut reason);
+        self.for_reason(reason)
+    }
+}
+
+/// Replaces a reason that level 3 has added. An older client would take a denial for an outage, and retry until its
+/// timeout.
+fn to_level_2(reason: &mut Reason) {
+    if reason.is_denial() {
+        *reason = Reason::BadOption { detail: reason.to_string() };
+    } else if *reason == Reason::CallerMissing {
+        *reason = Reason::LeaderChanged;
+    }
 }
 
 impl Position {
@@ -295,7 +354,10 @@ impl Request {
     /// Whether the request may change the replicated state. Such a request may have taken effect even if it returns an
     /// error.
     pub(crate) fn is_write(&self) -> bool {
-        matches!(self, Self::Propose { .. } | Self::ChangeMembers { .. })
+        match self {
+            Self::Auth(request) => matches!(**request, AuthRequest::ChangePassword { .. }),
+            _ => matches!(self, Self::Propose { .. } | Self::ChangeMembers { .. }),
+        }
     }
 
     /// Whether the request and its answer are small enough to be batched with other requests in one call. That is true
@@ -349,6 +411,7 @@ impl Request {
             Self::Locate(_) => "locate",
             Self::Autopilot { .. } => "autopilot",
             Self::Refound => "refound",
+            Self::Auth(_) => "auth",
         }
     }
 
@@ -362,6 +425,9 @@ impl Request {
 
     /// Whether only a member, or a node that is about to become one, may send the request.
     pub(crate) fn is_members_only(&self) -> bool {
+        if let Self::Auth(request) = self {
+            return **request == AuthRequest::Login(auth::LoginRequest::Replica);
+        }
         matches!(
             self,
             Self::Bootstrap(_)

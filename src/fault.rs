@@ -102,6 +102,8 @@ named! {
         RefusedMayHaveHappened, DuplicateApplied, SeenRevisionNotSent,
         // Members that run different versions of quorate.
         LevelRaisedTooEarly,
+        // Users and roles.
+        PlainPutUnchecked, CallerLostInBatch, ClientIdWithoutOwner, StalePolicyAfterSnapshot,
         // Detecting that the process of a member has ended.
         ExitWithoutProof, ExitWithoutGrace, NoSignOfLife, StartEndsOtherSessions, EarlierRenewalsIgnored,
         LeaderGivesNoSignOfLife, ExitsDetectedByDefault,

@@ -10,6 +10,7 @@
 //! - [`Session`] is a lease that the client keeps alive. Locks and elections need a session.
 //! - [`recipes`] has locks, leader election, mirrors, shared configuration and service discovery.
 #![cfg_attr(feature = "tls", doc = "- [`Tls`] has the certificates of members and clients.")]
+//! - [`auth`] has users, roles and permissions.
 //! - [`Status`], [`Health`] and [`GroupEvent`] show an operator the condition of a member and its group.
 //! - [`Backup`] inspects and restores the backups that [`Node::backup`] writes.
 //! - [`Error`] tells what to do after a failure, and its [`Reason`] tells what happened.
@@ -39,6 +40,7 @@ compile_error!(
 #[path = "manual.rs"]
 pub mod _docs;
 mod api;
+pub mod auth;
 #[cfg(feature = "bench")]
 #[doc(hidden)]
 #[path = "testing/bench.rs"]

@@ -16,16 +16,20 @@
 //! | `status` | the status of leases, members and nodes |
 //! | `health`, `group_events` | the health and the alarms of a member, and changes of the leader and of the members |
 //! | `backup` | the content of a backup, and the result of restoring one |
+//! | `policy`, `permission`, `credentials` | users and roles, what they allow, and how a client proves its user |
 
 mod autopilot;
 mod backup;
 mod compare;
+mod credentials;
 mod events;
 mod group_events;
 mod health;
 pub mod limits;
 mod numbers;
 mod ops;
+mod permission;
+mod policy;
 mod profile;
 mod range;
 mod reads;
@@ -37,12 +41,17 @@ pub use backup::BackupInfo;
 pub use backup::Restored;
 pub use compare::{Comparand, Compare};
 pub(crate) use compare::{Operand, Relation};
+pub use credentials::Credentials;
+pub(crate) use credentials::{CredentialsKind, Secret, SecretSource};
 pub use events::{Changes, Event, KeyValue};
 pub use group_events::{GroupEvent, LeaderLoss, RecentEvent};
 pub use health::{Alarm, Health, Problem};
 pub use numbers::{FencingToken, LeaseId, NodeId, Revision};
 pub(crate) use ops::{DeleteOp, GetOp, OpKind, PutOp, RangeOp, Shows, TxnOp};
 pub use ops::{Op, OpResult, TxnOutcome};
+pub(crate) use permission::recipe_prefix;
+pub use permission::{Access, BadPermission, Permission, RecipeUse};
+pub use policy::{AccessRole, AuthStatus, Issuer, Policy, ROOT, Subject, User};
 pub use profile::MemberProfile;
 pub use range::KeyRange;
 pub use reads::{Consistency, Page, SortBy};

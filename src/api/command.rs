@@ -1,5 +1,6 @@
 //! The commands in the log, and the ids that identify the writes of clients.
 
+use super::auth::{PolicyChange, TokenChange};
 use super::level::Level;
 use crate::types::{LeaseId, OpKind, Revision, TxnOp};
 use std::time::Duration;
@@ -84,6 +85,13 @@ pub(crate) enum Command {
     /// From this entry on, the group uses the log, storage and message formats of this [level](super::level). The
     /// leader proposes the command when all members support the level. A member never forwards this command.
     RaiseLevel { level: Level },
+    /// Change the users and roles, or switch authentication on or off.
+    Policy(Box<PolicyChange>),
+    /// Add a token, or note that tokens are in use.
+    Tokens(Box<TokenChange>),
+    /// A clock tick for ending idle tokens. It has no effect unless it enters the log in `deciding_term`, the term of
+    /// the proposing leader. A member never forwards this command.
+    TokenTick { deciding_term: u64 },
 }
 
 /// The number of `HistoryTick` commands that the leader proposes, evenly spaced, during the history's retention time.
@@ -93,7 +101,7 @@ pub(crate) const CLIENT_TICKS: u64 = 10;
 
 impl Command {
     /// Calls `visit` for each lease that the command would attach keys to, or would grant with a caller-chosen id.
-    pub(super) fn each_named_lease(&self, visit: &mut impl FnMut(LeaseId)) {
+    pub(crate) fn each_named_lease(&self, visit: &mut impl FnMut(LeaseId)) {
         fn of_txn(txn: &TxnOp, visit: &mut impl FnMut(LeaseId)) {
             for op in txn.operations() {
                 match &op.0 {
@@ -123,7 +131,10 @@ impl Command {
             | Self::HistoryTick { .. }
             | Self::ClientTick { .. }
             | Self::SpaceAlarm { .. }
-            | Self::RaiseLevel { .. } => false,
+            | Self::RaiseLevel { .. }
+            | Self::Policy(_)
+            | Self::Tokens(_)
+            | Self::TokenTick { .. } => false,
         }
     }
 }

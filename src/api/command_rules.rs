@@ -18,7 +18,10 @@ pub(crate) fn check_command(command: &Command) -> Result<(), Reason> {
                 Reason::TooManyOperations { actual, limit }
             })
         }
+        Command::Policy(change) => super::auth_rules::check_change(change),
         Command::Grant { .. }
+        | Command::Tokens(_)
+        | Command::TokenTick { .. }
         | Command::Revoke(_)
         | Command::Compact(_)
         | Command::Register

@@ -9,6 +9,7 @@
 //! to fill its [`Summary`]. The most frequent command is a *plain put*: a transaction that consists of one valid put
 //! without a lease and without options. It is recognized and read in place, without an allocation.
 
+use super::auth::Caller;
 use super::command::{Command, PROPOSAL_VERSION, Proposal, RequestOrigin};
 use super::command_rules::check_command;
 use super::key::check_key;
@@ -34,11 +35,17 @@ const ORIGIN_BYTES: usize = 3 * 8 + 1;
 const PLACEHOLDER: RequestOrigin =
     RequestOrigin { client: 0, sequence: 1, lowest_outstanding: 1, again: false };
 
+/// The first byte of a proposal that names its caller. The caller follows, and then the proposal with its version byte.
+const WITH_CALLER: u8 = 2;
+
 /// An encoded [`Proposal`]. Clones share the bytes.
 #[derive(Clone)]
 pub(crate) struct EncodedProposal {
     bytes: Bytes,
     pub(crate) summary: Summary,
+    /// The sender of the write, which the first member sets while authentication is on. It is not part of `bytes`, so
+    /// setting it copies nothing.
+    pub(crate) caller: Option<Caller>,
 }
 
 /// The properties of a command that are needed before it is applied.
@@ -71,6 +78,8 @@ pub(crate) enum CommandKind {
     Revoke,
     Compact,
     Register,
+    /// A change of the policy or of the tokens.
+    Auth,
     /// A command that only the leader itself may propose.
     OfLeader,
 }
@@ -92,9 +101,11 @@ impl Summary {
             Command::Revoke(_) => (CommandKind::Revoke, true, Some(0)),
             Command::Register => (CommandKind::Register, false, Some(0)),
             Command::Compact(_) => (CommandKind::Compact, false, None),
+            Command::Policy(_) | Command::Tokens(_) => (CommandKind::Auth, false, None),
             Command::Expire { .. } => (CommandKind::OfLeader, true, None),
             Command::HistoryTick { .. }
             | Command::ClientTick { .. }
+            | Command::TokenTick { .. }
             | Command::SpaceAlarm { .. }
             | Command::RaiseLevel { .. } => (CommandKind::OfLeader, false, None),
         };
@@ -141,7 +152,7 @@ impl EncodedProposal {
         key.write(&mut bytes);
         value.write(&mut bytes);
         bytes.extend_from_slice(&AFTER_PUT);
-        Some(Self { bytes: bytes.into(), summary: Summary::PLAIN_PUT })
+        Some(Self { bytes: bytes.into(), summary: Summary::PLAIN_PUT, caller: None })
     }
 
     /// Replaces the origin. The bytes are changed in place, unless a clone still refers to them.
@@ -233,7 +244,7 @@ impl From<Proposal> for EncodedProposal {
             Some(_) => Summary::PLAIN_PUT,
             None => Summary::of(&proposal.command),
         };
-        Self { bytes, summary }
+        Self { bytes, summary, caller: None }
     }
 }
 
@@ -243,17 +254,22 @@ impl From<Command> for EncodedProposal {
     }
 }
 
-/// The encoding is that of a [`Proposal`], and `read` rejects the same malformed input as `Proposal::read`.
+/// Without a caller, the encoding is that of a [`Proposal`], and `read` rejects the same malformed input.
 impl Layout for EncodedProposal {
     fn write(&self, out: &mut Vec<u8>) {
+        if let Some(caller) = self.caller {
+            (WITH_CALLER, caller).write(out);
+        }
         out.extend_from_slice(&self.bytes);
     }
 
     fn size_hint(&self) -> usize {
-        self.bytes.len()
+        self.bytes.len() + self.caller.map_or(0, |caller| 1 + caller.size_hint())
     }
 
     fn read(input: &mut Input) -> Result<Self, Malformed> {
+        let has_caller = input.peek().first() == Some(&WITH_CALLER);
+        let caller = has_caller.then(|| <(u8, Caller)>::read(input)).transpose()?.map(|it| it.1);
         let (length, summary) = match plain_put_length(input.peek()) {
             Some(length) => (length, Summary::PLAIN_PUT),
             None => {
@@ -262,13 +278,13 @@ impl Layout for EncodedProposal {
                 (input.remaining() - rest.remaining(), Summary::of(&command))
             }
         };
-        Ok(Self { bytes: input.take(length)?, summary })
+        Ok(Self { bytes: input.take(length)?, summary, caller })
     }
 }
 
 impl PartialEq for EncodedProposal {
     fn eq(&self, other: &Self) -> bool {
-        self.bytes == other.bytes
+        self.bytes == other.bytes && self.caller == other.caller
     }
 }
 

@@ -97,7 +97,8 @@ layout!(struct RequestOrigin { client, sequence, lowest_outstanding, again });
 layout!(enum Command {
     1 => Txn(txn), 2 => Grant { id, ttl }, 3 => Revoke(lease), 4 => Expire { deciding_term, leases },
     5 => Compact(revision), 6 => HistoryTick { deciding_term }, 7 => SpaceAlarm { is_raised }, 8 => Register,
-    9 => ClientTick { deciding_term }, 10 => RaiseLevel { level },
+    9 => ClientTick { deciding_term }, 10 => RaiseLevel { level }, 11 => Policy(change), 12 => Tokens(change),
+    13 => TokenTick { deciding_term },
 });
 layout!(struct Query { txn, consistency, revision_min });
 layout!(struct Position { revision, sub });
@@ -199,6 +200,7 @@ impl Request {
             Self::Locate(_) => 20,
             Self::Autopilot { .. } => 21,
             Self::Refound => 22,
+            Self::Auth(_) => 23,
         }
     }
 
@@ -243,6 +245,7 @@ impl Request {
             }
             Self::ReadIndex | Self::Status | Self::Events | Self::GroupName | Self::Refound => {}
             Self::Locate(locate) => locate.write(out),
+            Self::Auth(request) => request.write(out),
             Self::MoveLeader { to, forwarded } => (*to, *forwarded).write(out),
             Self::Backup { transfer, offset } => (*transfer, *offset).write(out),
             Self::Introduce(profile) => profile.write(out),
@@ -306,6 +309,7 @@ impl Request {
             20 => Self::Locate(Layout::read(input)?),
             21 => Self::Autopilot { forwarded: bool::read(input)? },
             22 => Self::Refound,
+            23 => Self::Auth(Layout::read(input)?),
             _ => return Err(Malformed),
         };
         if input.remaining() == 0 { Ok(request) } else { Err(Malformed) }
@@ -319,7 +323,7 @@ layout!(enum Response {
     12 => Queries(outcomes), 13 => EndSessions, 14 => RenewSessions { renewed, term },
     15 => StaleWatch(response), 16 => MoveLeader, 17 => Events(events), 18 => BackupChunk(chunk),
     19 => BackupEnd(info), 20 => Profiles(profiles), 21 => GroupName(name), 22 => Located(located),
-    23 => Autopilot(status), 24 => Refound,
+    23 => Autopilot(status), 24 => Refound, 25 => Auth(response),
 });
 
 /// An error is encoded as the flag `may_have_applied`, followed by the reason.
@@ -452,6 +456,10 @@ reasons! {
     66 => TooManyKeysRead { limit },
     67 => VersionsDiffer { detail },
     68 => WorkFailed,
+    69 => PermissionDenied { user, needs },
+    70 => Unauthenticated { cause },
+    71 => PolicyRefused { cause },
+    72 => CallerMissing,
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@
 //! |---|---|---|
 //! | 1 | 0.1.0 | |
 //! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, the second part of the status, `RenewSessions`, `EndSessions`, `LAST_LEADER`, `MoveLeader`, `Events`, `Backup`, `StaleWatch`, `Introduce`, values above 1 MiB |
-//! | 3 | 0.1.2 | `GroupName`, `Locate`, `Autopilot`, `Refound`, and the alarms, problems and events of replicas |
+//! | 3 | 0.1.2 | `GroupName`, `Locate`, `Autopilot`, `Refound`, the alarms, problems and events of replicas, and all of `api::auth`: the policy, tokens, callers, and the owners of leases and client ids |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
@@ -40,6 +40,8 @@ impl Level {
     pub(crate) const FIRST: Self = Self(1);
     /// The newest level that this version supports.
     pub(crate) const NEWEST: Self = Self(3);
+    /// The first level with users and roles.
+    pub(crate) const AUTH: Self = Self(3);
 
     pub(crate) const fn new(number: u16) -> Self {
         Self(number)

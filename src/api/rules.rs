@@ -40,6 +40,7 @@ pub(crate) fn check(request: &Request) -> Result<(), Reason> {
         Request::EndSessions { connections, .. } => check_batch(connections.len()),
         Request::Leases { only, .. } => check_batch(only.as_ref().map_or(0, Vec::len)),
         Request::Join { join, .. } => check_join(join),
+        Request::Auth(request) => super::auth_rules::check_request(request),
         Request::Locate(locate) => locate.check(),
         Request::Introduce(profile) => {
             profile.check().map_err(|detail| Reason::BadOption { detail })

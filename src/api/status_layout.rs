@@ -13,6 +13,7 @@ layout!(enum Role { 1 => Leader, 2 => Follower, 3 => Candidate, 4 => Learner });
 layout!(enum Alarm {
     1 => NoSpace, 2 => QuotaNearlyUsed { percent }, 3 => QuotasDiffer, 4 => DiskNearlyFull, 5 => SlowDisk,
     6 => StatesDiffer, 7 => Diverged { member }, 8 => Unreachable { member }, 9 => TwoGroups, 10 => OptionsDiffer,
+    11 => AuthWithoutTls,
 });
 layout!(enum Problem {
     1 => Failed { cause }, 2 => Blocked { lasted }, 3 => NoLeader, 4 => DiskStalled { lasted },
@@ -56,7 +57,7 @@ pub(super) fn is_event_of_level_2(recent: &RecentEvent) -> bool {
 }
 
 fn is_alarm_of_level_2(alarm: &Alarm) -> bool {
-    !matches!(alarm, Alarm::TwoGroups | Alarm::OptionsDiffer)
+    !matches!(alarm, Alarm::TwoGroups | Alarm::OptionsDiffer | Alarm::AuthWithoutTls)
 }
 
 /// Version 0.1.0 knows only the fields up to `states_differ_at`. So the encoding ends there if the status has no

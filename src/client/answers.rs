@@ -37,6 +37,7 @@ pub(crate) fn unexpected(response: &Response) -> Error {
         Response::Located(_) => "answer: unexpected presence of a node",
         Response::Autopilot(_) => "answer: unexpected status of the autopilot",
         Response::Refound => "answer: unexpected confirmation of a refounding",
+        Response::Auth(_) => "answer: unexpected answer about users and roles",
         Response::Profiles(_) => "answer: unexpected profiles of members",
         Response::EndSessions => "answer: unexpected confirmation of the end of sessions",
     })
@@ -76,6 +77,7 @@ pub(super) fn is_result_of_apply(error: &Error) -> bool {
         ErrorKind::NotFound
         | ErrorKind::Compacted
         | ErrorKind::LeaseExpired
+        | ErrorKind::PermissionDenied
         | ErrorKind::NoSpace => true,
         ErrorKind::Conflict => *error.reason() != Reason::AlreadyAnswered,
         ErrorKind::Overloaded

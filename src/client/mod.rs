@@ -40,6 +40,7 @@
 //!   the group recognizes a write by its request id. If a member fails, a remote client continues with another one.
 
 pub(crate) mod answers;
+pub(crate) mod auth;
 mod background;
 pub(crate) mod backoff;
 #[cfg(test)]
@@ -152,6 +153,12 @@ impl Client {
         Self::on(RequestSender::new(service, runtime, timeout, writes).explaining(diagnosis), None)
     }
 
+    /// Makes the writes of a new client of a node name this caller.
+    #[cfg(feature = "node")]
+    pub(crate) fn writing_as(&self, caller: crate::api::auth::Caller) -> Self {
+        Self::on(self.sender().writing_as(caller), None)
+    }
+
     /// Creates a client that sends its requests to remote members. It retries a request after a transient failure,
     /// because the next attempt may go to another member.
     fn remote(
@@ -181,7 +188,7 @@ impl Client {
     /// Reads, writes, watches, sessions and recipes of that client stay within the prefix. Locks and elections of the
     /// same name in two namespaces are independent of each other. Leases, members and compaction belong to the whole
     /// group. Namespaces can be nested. They share the background tasks of their client. A namespace separates the
-    /// parts of an application, but it does not provide access control.
+    /// parts of an application, and [permissions](crate::auth::Permission::within) keep a user inside it.
     ///
     /// - Revoking a lease deletes all its keys, also those outside of the namespace.
     /// - The key that equals `prefix` appears as an empty key. It can be listed, but not read or written by name.

@@ -12,7 +12,7 @@ use super::sender::{Service, TIMEOUT_DEFAULT};
 use crate::api::{Call, Request, Response, address};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
-use crate::types::{Status, limits};
+use crate::types::{Credentials, CredentialsKind, Status, limits};
 use crate::wire::{Endpoint, RenewalConnections, RpcClient, Security, check_runtime};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeSet;
@@ -95,6 +95,7 @@ pub struct ClientBuilder {
     group: u128,
     timeout: Duration,
     security: Security,
+    credentials: Option<Credentials>,
     detects_exits: bool,
     /// Whether the client also uses the addresses that the members advertise.
     uses_members: bool,
@@ -108,6 +109,7 @@ impl ClientBuilder {
             group: 0,
             timeout,
             security,
+            credentials: None,
             detects_exits: bug(Bug::ExitsDetectedByDefault),
             uses_members: true,
         }
@@ -192,6 +194,21 @@ impl ClientBuilder {
         self
     }
 
+    /// Logs in as a user, on each connection. A login lasts as long as its connection, even if its token expires. While
+    /// authentication is off, the client is served whether or not the credentials are right.
+    ///
+    /// **Without `tls`, the credentials cross the network unencrypted.**
+    ///
+    /// ```
+    /// let login = quorate::auth::Credentials::token_file("secrets/token");
+    /// let builder = quorate::Client::builder().endpoints(["127.0.0.1:7401"]).credentials(login);
+    /// # let _ = builder;
+    /// ```
+    pub fn credentials(mut self, credentials: Credentials) -> Self {
+        self.credentials = Some(credentials);
+        self
+    }
+
     /// Lets the group end the [sessions](Client::session) of this client 850 ms after its connection has closed. The
     /// members need `NodeBuilder::detect_exits(true)` too. The default is `false`.
     ///
@@ -237,7 +254,8 @@ impl ClientBuilder {
         self,
         keeps_endpoints: bool,
     ) -> Result<(Router, u128, Option<RenewalConnections>)> {
-        let Self { endpoints, group, timeout, security, detects_exits, uses_members } = self;
+        let Self { endpoints, group, timeout, security, credentials, detects_exits, uses_members } =
+            self;
         security.check()?;
         let runtime = Handle::try_current().map_err(|error| {
             let detail = "a client needs a tokio runtime to connect".to_owned();
@@ -246,6 +264,7 @@ impl ClientBuilder {
         let endpoints = checked(&endpoints)?;
         check_runtime()?;
         let renewals = detects_exits.then(|| RenewalConnections::new(security.clone()));
+        let security = (security, credentials);
         let mut asked: FuturesUnordered<_> = endpoints
             .iter()
             .map(|address| {
@@ -307,6 +326,7 @@ pub(crate) async fn connect_router(
         group,
         timeout,
         security,
+        credentials: Some(Credentials(CredentialsKind::Replica)),
         detects_exits: false,
         uses_members: true,
     };

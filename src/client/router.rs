@@ -45,7 +45,7 @@ use super::outage::{Diagnosis, unreached};
 use crate::api::{Call, Query, Request, Response};
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
-use crate::types::{Consistency, Status, TxnOp};
+use crate::types::{Consistency, Credentials, Status, TxnOp};
 use crate::wire::{
     Endpoint as WireEndpoint, RenewalConnections, RpcClient, Security, Service, propose_blocking,
 };
@@ -79,7 +79,7 @@ pub(crate) struct Router(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     runtime: Handle,
-    security: Security,
+    security: (Security, Option<Credentials>),
     renewals: Option<RenewalConnections>,
     group: u128,
     configured: Vec<String>,
@@ -100,7 +100,7 @@ impl Router {
     /// Creates a router that begins with one connected endpoint. `status` is the answer of that endpoint.
     pub(super) fn new(
         runtime: &Handle,
-        (security, renewals): (Security, Option<RenewalConnections>),
+        (security, renewals): ((Security, Option<Credentials>), Option<RenewalConnections>),
         (configured, uses_members): (Vec<String>, bool),
         (address, stub): (String, RpcClient),
         status: &Status,

@@ -38,6 +38,7 @@ use super::namespace::Namespace;
 use super::outage::{Diagnosis, explained};
 use super::request_ids::{RequestId, RequestIds};
 use super::runtime::RuntimeHandle;
+use crate::api::auth::Caller;
 use crate::api::{self, Applied, Call, Command, EncodedProposal, Request, RequestOrigin, Response};
 use crate::error::{Error, Reason, Result};
 use crate::types::{Consistency, OpKind, PutOp, Revision, TxnOp, TxnOutcome, limits};
@@ -100,6 +101,8 @@ pub(crate) struct RequestSender {
     permits: Option<Arc<Semaphore>>,
     retry_budget: Arc<TpsBudget>,
     diagnosis: Option<Diagnosis>,
+    /// Set if a node makes the requests for a user. Each write names it, because all clients of the node share batches.
+    caller: Option<Caller>,
 }
 
 /// The request ids and the write batcher. Each remote client has its own instance; all clients of a node share one.
@@ -171,12 +174,17 @@ impl RequestSender {
             permits: None,
             retry_budget: Arc::new(retry_budget),
             diagnosis: None,
+            caller: None,
         }
     }
 
     /// Marks the service as the stub of a remote member.
     pub(super) fn remote(self) -> Self {
         Self { is_remote: true, ..self }
+    }
+
+    pub(super) fn writing_as(&self, caller: Caller) -> Self {
+        Self { caller: Some(caller), ..self.clone() }
     }
 
     pub(super) fn explaining(self, diagnosis: Option<Diagnosis>) -> Self {
@@ -325,6 +333,7 @@ impl RequestSender {
         };
         let origin = write.id.as_ref().map(|id| id.origin(false));
         write.proposal = write.proposal.with_origin(origin);
+        write.proposal.caller = self.caller;
         // One write can make its whole batch fail. So batch only writes with a request id, which are safe to retry.
         let batcher = self.writes.batcher.as_ref();
         let batcher = batcher.filter(|_| origin.is_some() && write.proposal.is_small());

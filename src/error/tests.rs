@@ -1,6 +1,7 @@
 //! Tests of error texts and of the kinds of faults.
 
 use super::*;
+use std::time::Duration;
 
 #[test]
 fn an_error_message_states_the_reason_and_whether_the_write_may_have_been_applied() {

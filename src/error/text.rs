@@ -1,6 +1,7 @@
 //! The error message for each `Reason`: what happened, the relevant numbers, and what the user can do about it.
 
-use super::Reason;
+use super::auth::write_denial;
+use super::reason::Reason;
 use std::fmt;
 use std::time::Duration;
 
@@ -158,6 +159,12 @@ impl fmt::Display for Reason {
                 write!(f, "the group cannot remember more than {limit} clients")
             }
             Self::WorkFailed => f.write_str("the work has failed"),
+            Self::PermissionDenied { user, needs } => write_denial(f, user.as_deref(), needs),
+            Self::Unauthenticated { cause } => cause.fmt(f),
+            Self::PolicyRefused { cause } => cause.fmt(f),
+            Self::CallerMissing => {
+                f.write_str("authentication was switched on while the write was on its way: send it again")
+            }
             Self::Closed => f.write_str("shut down"),
             Self::Unrecognized { text } => f.write_str(text),
         }

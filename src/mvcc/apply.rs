@@ -20,10 +20,13 @@
 //!   map.
 //! - A command creates one revision if it changes a key, and none otherwise. An `Expire` command creates one revision
 //!   for each ended lease that has keys.
+//! - While authentication is on, a write is decided here and in this order: the owner of its client id, its kept answer,
+//!   its caller's rights, the command. So a retry of a write that was applied before a revocation gets its result.
 //! - A key changes at most once per revision.
 //! - A rejected command changes only the answers that are kept for its client.
 //! - After an `Err(Fault)` the changes of the failed call never become visible to readers and are never flushed.
 
+use super::auth::{AuthState, NO_OWNER, PolicyRecord, PolicyState, client_owner};
 use super::dedup::{Clients, Outcome};
 use super::head::Head;
 use super::memtable::{Memtable, MemtableChange, Memtables, RecentFlushes};
@@ -34,14 +37,16 @@ use super::records::{
 };
 use super::store::{Flush, StateVersion, Store};
 use super::tables::{self, Tables};
+use crate::api::auth::{Caller, PolicyChange};
 use crate::api::level::Level;
-use crate::api::{Applied, Command, EncodedProposal, Position, check_txn};
+use crate::api::{Applied, Command, CommandKind, EncodedProposal, Position, check_txn};
 use crate::codec::layout::layout;
-use crate::error::{Fault, Reason};
-use crate::fault::{Point, point};
+use crate::error::{Fault, PolicyRefusal, Reason};
+use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::ReadTxn;
 use crate::types::{DeleteOp, KeyRange, LeaseId, OpResult, PutOp, Revision, TxnOp, TxnOutcome};
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,6 +91,8 @@ pub(crate) struct Batch {
     pub(crate) compacted: Option<Revision>,
     /// The hash of the state after each entry whose index is a multiple of [`HASH_CHECKPOINT_INTERVAL`].
     pub(crate) checkpoints: Vec<HashCheckpoint>,
+    /// The changes of the policy, in log order.
+    pub(crate) policy_changes: Vec<PolicyRecord>,
 }
 
 impl Batch {
@@ -130,6 +137,9 @@ pub(crate) struct Core {
     lease_keys: LeaseKeyCounts,
     /// The value of `head` (the state's counters and settings) at the last call of [`Core::freeze`].
     frozen_at: Head,
+    auth: AuthState,
+    /// The value of `auth` at the last call of [`Core::freeze`].
+    frozen_auth: AuthState,
 }
 
 impl std::fmt::Debug for Core {
@@ -145,6 +155,10 @@ impl Core {
         let (head, membership) = store.read_head()?;
         let txn = store.writers_txn()?;
         let clients = Clients::read(store.tables.clients(&txn)?, &head)?;
+        let mut auth = AuthState::read(store.tables, &txn)?;
+        if bug(Bug::StalePolicyAfterSnapshot) {
+            auth.policy = Arc::new(PolicyState::new(auth.policy.row().clone().disabled()));
+        }
         drop(txn);
         Ok(Self {
             store,
@@ -156,6 +170,8 @@ impl Core {
             clients,
             lease_keys: LeaseKeyCounts::default(),
             frozen_at: head,
+            frozen_auth: auth.clone(),
+            auth,
         })
     }
 
@@ -176,6 +192,8 @@ impl Core {
             lease_keys: &mut self.lease_keys,
             head: &mut self.head,
             membership: &mut self.membership,
+            auth: &mut self.auth,
+            policy_changes: Vec::new(),
             changes: 0,
             leases: Vec::new(),
             compacted: None,
@@ -189,18 +207,19 @@ impl Core {
             checkpoints.extend(writer.checkpoint(entry.position.index));
         }
         assert_eq!(writer.changes, 0, "each command must end its revision");
-        let Writer { leases, compacted, .. } = writer;
+        let Writer { leases, compacted, policy_changes, .. } = writer;
         self.clients.settle(&mut self.head);
         let changes = (Arc::clone(&self.active), first_change..self.active.changes.len());
         let revision = self.head.revision;
-        Ok(Batch { outcomes, revision, changes, leases, compacted, checkpoints })
+        Ok(Batch { outcomes, revision, changes, leases, compacted, checkpoints, policy_changes })
     }
 
     /// Returns a read-only view of the state as of the last applied entry.
     pub(crate) fn state_version(&self) -> StateVersion {
         let (head, membership) = (self.head, self.membership.clone());
         let (frozen, recent) = (self.frozen.clone(), self.recent.clone());
-        StateVersion::new(self.store.clone(), head, membership, &self.active, frozen, recent)
+        let meta = (head, membership, self.auth.clone());
+        StateVersion::new(self.store.clone(), meta, &self.active, frozen, recent)
     }
 
     /// The approximate size of the active memtable.
@@ -233,7 +252,9 @@ impl Core {
         let (head, membership) = (self.head, self.membership.clone());
         let (store, recent) = (self.store.clone(), self.recent.clone());
         let clients = self.clients.take_changed();
-        Some(Flush { store, from, head, membership, memtable: frozen, clients, recent })
+        let from_auth = std::mem::replace(&mut self.frozen_auth, self.auth.clone());
+        let auth = (from_auth, self.auth.clone());
+        Some(Flush { store, from, head, membership, auth, memtable: frozen, clients, recent })
     }
 
     /// The tables to which the memtables are flushed.
@@ -276,6 +297,8 @@ pub(super) struct Writer<'core> {
     pub(super) lease_keys: &'core mut LeaseKeyCounts,
     pub(super) head: &'core mut Head,
     membership: &'core mut Option<MembershipRow>,
+    auth: &'core mut AuthState,
+    policy_changes: Vec<PolicyRecord>,
     /// The number of changes in the revision that is being created.
     changes: u32,
     pub(super) leases: Vec<LeaseChange>,
@@ -300,13 +323,19 @@ impl<'core> Writer<'core> {
 
     /// Applies a command. If the client's request was applied before, returns the stored result instead.
     fn command_once(&mut self, proposal: &EncodedProposal, term: u64) -> Result<Outcome, Fault> {
-        let Some(origin) = proposal.origin() else {
-            return split_rejection(self.command(proposal, term));
+        let caller = match proposal.caller {
+            _ if !self.auth.policy.is_enabled() => Caller::Member,
+            Some(caller) => caller,
+            None if proposal.summary.kind == CommandKind::OfLeader => Caller::Member,
+            None => return Ok(Err(Reason::CallerMissing)),
         };
-        if let Some(answer) = self.clients.known_answer(self.head, &origin)? {
+        let Some(origin) = proposal.origin() else {
+            return split_rejection(self.command(proposal, caller, term));
+        };
+        if let Some(answer) = self.clients.known_answer(self.head, &origin, client_owner(caller))? {
             return Ok(answer);
         }
-        let outcome = split_rejection(self.command(proposal, term))?;
+        let outcome = split_rejection(self.command(proposal, caller, term))?;
         self.clients.keep(self.head, &origin, &outcome);
         Ok(outcome)
     }
@@ -329,7 +358,40 @@ impl<'core> Writer<'core> {
         *self.membership = Some(new);
     }
 
-    fn command(&mut self, proposal: &EncodedProposal, term: u64) -> Result<Applied, OpError> {
+    /// Checks the caller's rights to a command. Returns the owner of a lease or a client id that the command creates.
+    fn authorize(&self, proposal: &EncodedProposal, caller: Caller) -> Result<u64, OpError> {
+        let rights = self.auth.policy.rights(caller)?;
+        rights.require_write(proposal)?;
+        let is_revoke = proposal.summary.kind == CommandKind::Revoke;
+        if !rights.is_root() && (is_revoke || proposal.summary.names_leases) {
+            let leases = match proposal.command() {
+                Ok(Command::Revoke(lease)) => BTreeSet::from([lease]),
+                Ok(Command::Txn(_)) => proposal.named_leases().into_iter().collect(),
+                _ => BTreeSet::new(),
+            };
+            for lease in leases {
+                rights.require_lease(&self.reader(), lease)??;
+            }
+        }
+        Ok(rights.owner)
+    }
+
+    fn change_policy(&mut self, caller: Caller, change: &PolicyChange) -> Result<(), Reason> {
+        let record = self.auth.change_policy(self.head, caller, change)?;
+        self.policy_changes.extend(record);
+        Ok(())
+    }
+
+    fn command(
+        &mut self,
+        proposal: &EncodedProposal,
+        caller: Caller,
+        term: u64,
+    ) -> Result<Applied, OpError> {
+        let owner = match self.auth.policy.is_enabled() {
+            true => self.authorize(proposal, caller)?,
+            false => NO_OWNER,
+        };
         // Use the replicated flag that the leader sets with a `SpaceAlarm` command, and not the free space of this
         // member's disk. Free space differs between members, but all of them must give the same answer.
         if self.head.is_short_of_room && proposal.summary.needs_space {
@@ -343,17 +405,37 @@ impl<'core> Writer<'core> {
         }
         match &proposal.command().map_err(|_| Fault::format("a command cannot be decoded"))? {
             Command::Txn(txn) => self.transaction(txn, proposal.summary.is_valid).map(Applied::Txn),
-            Command::Grant { id, ttl } => self.grant(*id, *ttl),
+            Command::Grant { id, ttl } => self.grant(*id, *ttl, owner),
             Command::Revoke(id) => self.revoke(*id),
             Command::Expire { deciding_term, leases } => self.expire(*deciding_term, term, leases),
             Command::Compact(revision) => self.compact(*revision),
             Command::HistoryTick { deciding_term } => self.history_tick(*deciding_term, term),
             Command::Register => {
-                let client = self.clients.register(self.head)?;
+                let client = self.clients.register(self.head, owner)?;
                 Ok(Applied::Registered { client, revision: self.head.revision })
             }
-            Command::ClientTick { deciding_term } if *deciding_term != term => {
+            Command::ClientTick { deciding_term } | Command::TokenTick { deciding_term }
+                if *deciding_term != term =>
+            {
                 Err(Reason::LeaderChanged.into())
+            }
+            // The first member has refused these before the log. Do not rely on that: see `transaction`.
+            Command::Policy(_) | Command::Tokens(_) | Command::TokenTick { .. }
+                if self.head.level < Level::AUTH || !proposal.summary.is_valid =>
+            {
+                Err(Reason::from(PolicyRefusal::Invalid).into())
+            }
+            Command::Policy(change) => {
+                self.change_policy(caller, change)?;
+                Ok(Applied::Acknowledged { revision: self.head.revision })
+            }
+            Command::Tokens(change) => {
+                self.auth.change_tokens(self.head, change)?;
+                Ok(Applied::Acknowledged { revision: self.head.revision })
+            }
+            Command::TokenTick { .. } => {
+                Arc::make_mut(&mut self.auth.tokens).tick(self.head);
+                Ok(Applied::Acknowledged { revision: self.head.revision })
             }
             Command::ClientTick { .. } => {
                 self.clients.tick(self.head);

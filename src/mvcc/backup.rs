@@ -24,6 +24,7 @@
 //! - The error for a damaged backup contains the byte offset of the damage, and the row if it is known.
 //! - A verifier holds only the current piece, the header and one row in memory.
 
+use super::auth::{PolicyRow, TokenRow};
 use super::dedup::ClientRow;
 use super::hash;
 use super::head::Head;
@@ -381,6 +382,12 @@ impl BackupTotals {
                 let membership = MembershipRow::decode(key, row)?;
                 self.rows_hash = self.rows_hash.wrapping_add(membership.hash());
                 self.membership = Some(membership);
+            }
+            PolicyRow::KEY => {
+                self.rows_hash = self.rows_hash.wrapping_add(PolicyRow::decode(key, row)?.hash());
+            }
+            TokenRow::KEY => {
+                self.rows_hash = self.rows_hash.wrapping_add(TokenRow::decode(key, row)?.hash());
             }
             _ => self.format = Some(Format::decode(key, row)?),
         }

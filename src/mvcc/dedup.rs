@@ -19,16 +19,20 @@
 //! - No client id is assigned twice. The state machine *forgets* (unregisters) a client only if it has not written for
 //!   [`limits::CLIENT_IDLE`], and then rejects its writes. This time is counted in `ClientTick` commands, which the
 //!   leader proposes at intervals.
+//! - While authentication is on, only the owner of a client id and the members can use it. Ids count from 1, so another
+//!   user could otherwise read the client's kept answers, and block its writes.
 //! - The size of the kept answers is limited, for each client and in total. If an answer is too large, only its
 //!   revision is kept.
 
 use super::hash;
 use super::head::Head;
-use super::records::{COUNT_MAX, HASHED_ANSWER, HASHED_CLIENT, Table, TableRow};
+use super::records::{
+    COUNT_MAX, HASHED_ANSWER, HASHED_CLIENT, Table, TableRow, read_owner, version_with, write_owner,
+};
 use crate::api::{Applied, CLIENT_TICKS, RequestOrigin};
 use crate::codec::buffers::with_scratch;
-use crate::codec::layout::{Layout, layout};
-use crate::error::{Fault, Reason};
+use crate::codec::layout::{Input, Layout, Malformed};
+use crate::error::{Fault, MissingRight, Reason};
 use crate::fault::{Bug, bug};
 use crate::types::limits;
 use bytes::Bytes;
@@ -59,18 +63,36 @@ pub(super) struct ClientRow {
     /// The value of [`Head::client_ticks`], the count of `ClientTick` commands, at the client's last write.
     pub(super) active_tick: u64,
     pub(super) answers: Vec<(u64, Bytes)>,
+    /// The id of the user that has registered the client, or one of the owners in `auth::rights`.
+    pub(super) owner: u64,
 }
-layout!(struct ClientRow { lowest_outstanding, active_tick, answers });
+
+impl Layout for ClientRow {
+    fn write(&self, out: &mut Vec<u8>) {
+        (self.lowest_outstanding, self.active_tick).write(out);
+        self.answers.write(out);
+        write_owner(self.owner, out);
+    }
+
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        let ((lowest_outstanding, active_tick), answers) = Layout::read(input)?;
+        Ok(Self { lowest_outstanding, active_tick, answers, owner: read_owner(input)? })
+    }
+}
 
 impl TableRow for ClientRow {
     const TABLE: Table = Table::Dedup;
+
+    fn version(&self) -> u8 {
+        version_with(self.owner)
+    }
 }
 
 impl ClientRow {
     /// Whether the row is plausible: its answers are sorted and not below `lowest_outstanding`, and all numbers are
     /// within their limits.
     pub(super) fn is_possible(&self) -> bool {
-        let Self { lowest_outstanding, active_tick, answers } = self;
+        let Self { lowest_outstanding, active_tick, answers, .. } = self;
         let is_order = answers.is_sorted_by(|(one, _), (next, _)| one < next);
         let are_above = answers.first().is_none_or(|(first, _)| first >= lowest_outstanding);
         let last = answers.last().map_or(*lowest_outstanding, |(last, _)| *last);
@@ -87,7 +109,7 @@ impl ClientRow {
     /// The amount that this client and its kept answers contribute to the state's hash, which is a sum over all rows.
     pub(super) fn hash(&self, client: u64) -> u128 {
         let answers = self.answers.iter().map(|(number, it)| answer_hash(client, *number, it));
-        let own = client_hash(client, self.lowest_outstanding, self.active_tick);
+        let own = client_hash(client, self.lowest_outstanding, self.active_tick, self.owner);
         answers.fold(own, u128::wrapping_add)
     }
 }
@@ -97,9 +119,12 @@ fn cost(answer: &[u8]) -> usize {
 }
 
 /// What a client adds to the hash of the state, not counting its kept answers.
-fn client_hash(id: u64, lowest_outstanding: u64, active_tick: u64) -> u128 {
+fn client_hash(id: u64, lowest_outstanding: u64, active_tick: u64, owner: u64) -> u128 {
     let numbers = [id, lowest_outstanding, active_tick];
-    hash::of_row(HASHED_CLIENT, |bytes| numbers.iter().for_each(|number| number.write(bytes)))
+    hash::of_row(HASHED_CLIENT, |bytes| {
+        numbers.iter().for_each(|number| number.write(bytes));
+        write_owner(owner, bytes);
+    })
 }
 
 /// What a kept answer adds to the hash of the state.
@@ -115,7 +140,8 @@ fn answer_hash(client: u64, number: u64, answer: &[u8]) -> u128 {
 struct Client {
     lowest_outstanding: u64,
     active_tick: u64,
-    /// The hash of the two fields above, as last added to the state's hash. [`Clients::settle`] brings it up to date.
+    owner: u64,
+    /// The hash of the fields above, as last added to the state's hash. [`Clients::settle`] brings it up to date.
     hash: u128,
     /// Sorted by number.
     answers: VecDeque<KeptAnswer>,
@@ -139,11 +165,15 @@ impl KeptAnswer {
 }
 
 impl Client {
-    fn of(id: u64, ClientRow { lowest_outstanding, active_tick, answers }: ClientRow) -> Self {
+    fn of(
+        id: u64,
+        ClientRow { lowest_outstanding, active_tick, answers, owner }: ClientRow,
+    ) -> Self {
         Self {
             lowest_outstanding,
             active_tick,
-            hash: client_hash(id, lowest_outstanding, active_tick),
+            owner,
+            hash: client_hash(id, lowest_outstanding, active_tick, owner),
             answers: answers
                 .iter()
                 .map(|(number, it)| KeptAnswer::new(id, *number, it[..].into()))
@@ -155,9 +185,9 @@ impl Client {
     fn row(&mut self) -> ClientRow {
         // Release the unused capacity that remains after a burst of writes.
         self.answers.shrink_to(2 * self.answers.len());
-        let Self { lowest_outstanding, active_tick, .. } = *self;
+        let Self { lowest_outstanding, active_tick, owner, .. } = *self;
         let answers = self.answers.iter().map(|it| (it.number, Bytes::copy_from_slice(&it.bytes)));
-        ClientRow { lowest_outstanding, active_tick, answers: answers.collect() }
+        ClientRow { lowest_outstanding, active_tick, answers: answers.collect(), owner }
     }
 
     /// The index in `answers` of the answer to write `number`, or else the index at which to insert that answer.
@@ -204,28 +234,32 @@ impl Clients {
     }
 
     /// Registers a client and returns its id.
-    pub(super) fn register(&mut self, head: &mut Head) -> Result<u64, Reason> {
+    pub(super) fn register(&mut self, head: &mut Head, owner: u64) -> Result<u64, Reason> {
         if self.all.len() >= limits::CLIENTS_MAX {
             return Err(Reason::TooManyClients { limit: limits::CLIENTS_MAX as u64 });
         }
         head.client_chosen += 1;
         head.clients += 1;
         let (id, active_tick) = (head.client_chosen, head.client_ticks);
-        self.all.insert(id, Client { lowest_outstanding: 1, active_tick, ..Client::default() });
+        self.all
+            .insert(id, Client { lowest_outstanding: 1, active_tick, owner, ..Client::default() });
         self.unsettled.push(id);
         Ok(id)
     }
 
     /// Returns the kept answer if the request is a retry, or a rejection if the request is not acceptable. `None` means
-    /// that the request is new and the caller must apply it.
+    /// that the request is new and the caller must apply it. If `owner` is given, the client id must belong to it.
     pub(super) fn known_answer(
         &mut self,
         head: &mut Head,
         origin: &RequestOrigin,
+        owner: Option<u64>,
     ) -> Result<Option<Outcome>, Fault> {
         let refused = |reason: Reason| Ok(Some(Err(reason)));
         let RequestOrigin { client: id, sequence, lowest_outstanding, .. } = *origin;
-        let Some(client) = self.all.get_mut(&id) else { return refused(Reason::ClientForgotten) };
+        // A client whose id is older than authentication gets the same answer, and registers again.
+        let client = self.all.get_mut(&id).filter(|it| owner.is_none_or(|owner| owner == it.owner));
+        let Some(client) = client else { return refused(Reason::ClientForgotten) };
         if !origin.is_possible() {
             return refused(Reason::Malformed { what: "number of a write".to_owned() });
         }
@@ -277,6 +311,9 @@ impl Clients {
             && (answer.bytes.len() > ANSWER_BYTES_MAX || !is_small && !fits)
         {
             answer = kept(origin, &Err(Reason::AnswerNotKept { revision: applied.revision() }));
+        } else if matches!(outcome, Err(Reason::PermissionDenied { .. })) && !is_small && !fits {
+            let short = Reason::PermissionDenied { user: None, needs: MissingRight::NotKept };
+            answer = kept(origin, &Err(short));
         }
         head.add(answer.hash);
         client.bytes += cost(&answer.bytes);
@@ -290,7 +327,8 @@ impl Clients {
         for id in self.unsettled.drain(..) {
             let Some(client) = self.all.get_mut(&id) else { continue };
             head.subtract(client.hash);
-            client.hash = client_hash(id, client.lowest_outstanding, client.active_tick);
+            client.hash =
+                client_hash(id, client.lowest_outstanding, client.active_tick, client.owner);
             head.add(client.hash);
             self.changed.insert(id);
         }

@@ -18,7 +18,7 @@
 //!   that its successor has renewed.
 
 use super::apply::{LeaseChange, Writer};
-use super::read::{Lease, OpError};
+use super::read::OpError;
 use super::records::{LeaseRow, Table};
 use super::tables;
 use crate::api::Applied;
@@ -32,7 +32,12 @@ use std::time::Duration;
 const ENDED_KEYS_MAX: u64 = if cfg!(test) { 1000 } else { limits::DELETED_KEYS_MAX };
 
 impl Writer<'_> {
-    pub(super) fn grant(&mut self, id: Option<LeaseId>, ttl: Duration) -> Result<Applied, OpError> {
+    pub(super) fn grant(
+        &mut self,
+        id: Option<LeaseId>,
+        ttl: Duration,
+        owner: u64,
+    ) -> Result<Applied, OpError> {
         point(Point::MvccLease);
         if ttl > limits::TTL_MAX {
             return Err(Reason::TtlTooLarge.into());
@@ -48,7 +53,7 @@ impl Writer<'_> {
             Some(id) => id,
             None => self.choose_lease()?,
         };
-        let lease = LeaseRow { ttl };
+        let lease = LeaseRow { ttl, owner };
         self.active.lease(&tables::lease_key(id), Some(lease));
         self.head.rows_hash = self.head.rows_hash.wrapping_add(lease.hash(id));
         self.leases.push(LeaseChange::Granted { id, ttl });
@@ -105,9 +110,8 @@ impl Writer<'_> {
     /// Ends a lease and deletes its keys in one revision. Returns the number of its keys, or `None` if the lease does
     /// not exist.
     fn end_lease(&mut self, id: LeaseId) -> Result<Option<u64>, Fault> {
-        let Some(Lease { ttl, keys: attached, .. }) = self.reader().lease_with_keys(id)? else {
-            return Ok(None);
-        };
+        let Some(lease) = self.reader().lease(id)? else { return Ok(None) };
+        let attached = self.reader().lease_keys(id)?;
         let count = attached.len() as u64;
         for key in attached {
             let image = self.reader().image(&key)?.filter(|image| image.lease == Some(id));
@@ -116,7 +120,6 @@ impl Writer<'_> {
         }
         self.end_revision();
         self.active.lease(&tables::lease_key(id), None);
-        let lease = LeaseRow { ttl };
         self.head.rows_hash = self.head.rows_hash.wrapping_sub(lease.hash(id));
         self.leases.push(LeaseChange::Ended { id });
         self.lease_keys.remove(id);

@@ -41,6 +41,7 @@
 //! | files | |
 //! |---|---|
 //! | `apply`, `plan`, `lease`, `compact`, `dedup` | the rules for commands |
+//! | `auth` | users, roles and tokens, and the right that each operation needs |
 //! | `memtable`, `versioned_map`, `store` | the state in memory and on disk, and flushes from one to the other |
 //! | `records`, `tables`, `hash` | the format of the tables |
 //! | `view`, `read`, `page`, `events` | reads and watches |
@@ -49,6 +50,7 @@
 //! | `generation` | the folders of several states next to each other |
 
 mod apply;
+mod auth;
 mod backup;
 mod compact;
 mod dedup;
@@ -78,6 +80,7 @@ mod view;
 pub(crate) use apply::{
     CommittedEntry, Core, EntryBody, HASH_CHECKPOINT_INTERVAL, HashCheckpoint, LeaseChange,
 };
+pub(crate) use auth::{PolicyRecord, PolicyState, Rights, StoredUser};
 pub(crate) use backup::{BackupOrigin, BackupReader, BackupVerifier};
 pub(crate) use events::Events;
 pub(crate) use first_revision::{hash_at_first_revision, set_first_revision};
@@ -90,7 +93,9 @@ pub(crate) use restore::Restorer;
 pub(crate) use snapshot::{ANOTHER_VERSION, LoadError, SnapshotLoader, SnapshotReader};
 pub(crate) use store::{Flush, StateVersion, Store};
 pub(crate) use verify::{FullScan, VERIFIED_BYTES};
-pub(crate) use view::{View, read};
+#[cfg(any(test, feature = "bench"))]
+pub(crate) use view::read;
+pub(crate) use view::{View, read_if};
 
 #[cfg(test)]
 mod tests;

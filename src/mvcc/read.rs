@@ -421,6 +421,7 @@ pub(crate) const LISTED_KEY_BYTES: usize = 8;
 
 /// A lease with its keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg(any(test, feature = "fuzz"))]
 pub(crate) struct Lease {
     pub(crate) id: LeaseId,
     pub(crate) ttl: Duration,
@@ -430,8 +431,9 @@ pub(crate) struct Lease {
 
 impl Reader<'_> {
     /// The lease with this id and its keys.
+    #[cfg(any(test, feature = "fuzz"))]
     pub(super) fn lease_with_keys(&self, id: LeaseId) -> Result<Option<Lease>, Fault> {
-        let Some(LeaseRow { ttl }) = self.lease(id)? else { return Ok(None) };
+        let Some(LeaseRow { ttl, .. }) = self.lease(id)? else { return Ok(None) };
         Ok(Some(Lease { id, ttl, keys: self.lease_keys(id)? }))
     }
 
@@ -458,7 +460,7 @@ impl Reader<'_> {
         Ok(leases)
     }
 
-    fn lease_keys(&self, id: LeaseId) -> Result<Vec<Bytes>, Fault> {
+    pub(super) fn lease_keys(&self, id: LeaseId) -> Result<Vec<Bytes>, Fault> {
         Ok(self.lease_keys_within(id, usize::MAX)?.unwrap_or_default())
     }
 

@@ -39,13 +39,34 @@ use crate::types::{LeaseId, Revision};
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The version byte of a row. Only the row `HEAD_KEY` can have a different version, `HEAD_WITH_LEVEL`.
+/// The version byte of a row, unless it is `HEAD_WITH_LEVEL` or `WITH_OWNER`.
 pub(super) const VERSION: u8 = 1;
 /// The row key of the [head](super::head) in the table `meta`. The head holds the state's counters and settings.
 pub(super) const HEAD_KEY: &[u8] = b"head";
 /// The version byte of the head row from format level 2 on. The *format level* of a group says which formats its
 /// members may use. A head row of this version has the level as an additional last field.
 pub(super) const HEAD_WITH_LEVEL: u8 = 2;
+/// The version byte of the row of a lease or a client that has an owner. The owner is an additional last field.
+const WITH_OWNER: u8 = 2;
+
+/// The version byte of the row of a lease or a client.
+pub(super) fn version_with(owner: u64) -> u8 {
+    if owner == 0 { VERSION } else { WITH_OWNER }
+}
+
+/// Appends the owner of a lease or a client. Writes nothing if there is none, so that older versions can read the row.
+pub(super) fn write_owner(owner: u64, out: &mut Vec<u8>) {
+    if owner != 0 {
+        owner.write(out);
+    }
+}
+
+pub(super) fn read_owner(input: &mut Input) -> Result<u64, Malformed> {
+    match input.remaining() {
+        0 => Ok(0),
+        _ => Some(u64::read(input)?).filter(|owner| *owner != 0).ok_or(Malformed),
+    }
+}
 /// Sequence numbers wrap around at this value, so `kidx` indexes every 64th change of a key.
 pub(super) const SEQUENCE_COUNT: u8 = 64;
 /// The sequence number of the first change of a key.
@@ -172,6 +193,9 @@ pub(super) fn content<'row>(
     match body.split_first() {
         Some((&VERSION, content)) => Ok(content),
         Some((&HEAD_WITH_LEVEL, content)) if table == Table::Meta && key == HEAD_KEY => Ok(content),
+        Some((&WITH_OWNER, content)) if matches!(table, Table::Leases | Table::Dedup) => {
+            Ok(content)
+        }
         Some((version, _)) => Err(Fault::format(format!(
             "table {}: a row has version {version}, which this version of quorate does not support: use a newer one",
             table.name()
@@ -432,11 +456,27 @@ impl TableRow for LargeValue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeaseRow {
     pub(super) ttl: Duration,
+    /// The id of the user that has granted the lease, or one of the owners in `auth::rights`.
+    pub(super) owner: u64,
 }
-layout!(struct LeaseRow { ttl });
+
+impl Layout for LeaseRow {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.ttl.write(out);
+        write_owner(self.owner, out);
+    }
+
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        Ok(Self { ttl: Layout::read(input)?, owner: read_owner(input)? })
+    }
+}
 
 impl TableRow for LeaseRow {
     const TABLE: Table = Table::Leases;
+
+    fn version(&self) -> u8 {
+        version_with(self.owner)
+    }
 }
 
 /// A row of the table `meta`. The table has one row for each type that implements this trait.
@@ -511,6 +551,8 @@ pub(super) const HASHED_SETTINGS: u8 = 3;
 const HASHED_MEMBERSHIP: u8 = 4;
 pub(super) const HASHED_CLIENT: u8 = 5;
 pub(super) const HASHED_ANSWER: u8 = 6;
+pub(super) const HASHED_POLICY: u8 = 7;
+pub(super) const HASHED_TOKEN: u8 = 8;
 
 impl Image {
     /// The hash of `key` with this `Image`. The hash of the whole state is the sum of such hashes over all rows.

@@ -1,8 +1,8 @@
 //! Restores a backup: creates a new state with the keys and leases of the backup.
 //!
 //! ```text
-//! kept       current keys and values, leases, and the key list of each lease
-//! dropped    history with its old values, log position, members, answers kept for retried requests
+//! kept       current keys and values, leases, and the key list of each lease; the policy, on or off as it was
+//! dropped    history with its old values, log position, members, answers kept for retried requests, tokens
 //! new        revision + bump, lease and client ids + bump; compact_revision = the new revision
 //! ```
 //!
@@ -19,11 +19,12 @@
 //! - The new state can be opened only after the whole backup was verified. It is durable when `finish` returns.
 //! - The same backup and the same bump always give the same state with the same hash.
 
+use super::auth::{PolicyRow, TokenRow};
 use super::backup::{BackupVerifier, VerifiedBackup};
 use super::dedup::ClientRow;
 use super::head::Head;
 use super::records::{
-    COUNT_MAX, Format, Image, KeyChange, LargeValue, MembershipRow, Table, TableRow,
+    COUNT_MAX, Format, Image, KeyChange, LargeValue, MembershipRow, MetaRow, Table, TableRow,
 };
 use super::snapshot::{LoadError, SnapshotRow, check_sums};
 use super::store::{Store, open_environment};
@@ -42,9 +43,11 @@ pub(crate) struct Restorer {
     tables: Tables,
     verifier: BackupVerifier,
     bump: u64,
-    /// The sum of the hashes of the backup's registered clients. The new state drops these clients, so `finish`
+    /// The sum of the hashes of the backup's registered clients and tokens. The new state drops them, so `finish`
     /// subtracts this sum from its hash.
     forgotten: u128,
+    policy: Option<PolicyRow>,
+    disables_auth: bool,
 }
 
 impl std::fmt::Debug for Restorer {
@@ -69,12 +72,18 @@ impl Restorer {
         bumped(0, bump)?;
         let env = open_environment(folder, map_bytes, sync)?;
         let tables = Tables::make(&env)?;
-        Ok(Self { env, tables, verifier: BackupVerifier::new(), bump, forgotten: 0 })
+        let verifier = BackupVerifier::new();
+        Ok(Self { env, tables, verifier, bump, forgotten: 0, policy: None, disables_auth: false })
+    }
+
+    /// Sets whether authentication is switched off in the new state. Its users and roles stay.
+    pub(crate) fn disabling_auth(self, disables_auth: bool) -> Self {
+        Self { disables_auth, ..self }
     }
 
     /// Parses the next bytes of the backup, and writes the rows that the new state keeps in one transaction.
     pub(crate) fn push(&mut self, chunk: &[u8]) -> Result<(), Fault> {
-        let Self { env, tables, verifier, forgotten, .. } = self;
+        let Self { env, tables, verifier, forgotten, policy, .. } = self;
         let mut txn = env.write_txn()?;
         verifier.push(chunk, |row| {
             if row.table == Table::Dedup
@@ -84,6 +93,11 @@ impl Restorer {
                 let hash = ClientRow::decode(&row.key, &row.row)?.hash(client);
                 *forgotten = forgotten.wrapping_add(hash);
             }
+            if row.table == Table::Meta && row.key == TokenRow::KEY {
+                *forgotten = forgotten.wrapping_add(TokenRow::decode(&row.key, &row.row)?.hash());
+            } else if row.table == Table::Meta && row.key == PolicyRow::KEY {
+                *policy = Some(PolicyRow::decode(&row.key, &row.row)?);
+            }
             keep(&mut txn, *tables, row)
         })?;
         txn.commit().map_err(lmdb::failed(env))?;
@@ -92,11 +106,11 @@ impl Restorer {
 
     /// Completes the restore. Returns the new store and the backup's description, or an error if the backup is invalid.
     pub(crate) fn finish(self) -> Result<(Store, BackupInfo), Fault> {
-        let Self { env, tables, verifier, bump, forgotten } = self;
+        let Self { env, tables, verifier, bump, forgotten, policy, disables_auth } = self;
         let VerifiedBackup { info, head, membership } = verifier.finish()?;
         let members = membership.as_ref().map_or(0, MembershipRow::hash);
         let revision = bumped(head.revision.get(), bump)?;
-        let head = Head {
+        let mut head = Head {
             applied: None,
             revision: Revision::from(revision),
             compact_revision: Revision::from(revision),
@@ -110,6 +124,12 @@ impl Restorer {
         let mut txn = env.write_txn()?;
         let at = tables::position_key(Position::start_of(head.revision));
         tables.append(&mut txn, &at, &KeyChange::restore())?;
+        if let Some(policy) = policy {
+            head.subtract(policy.hash());
+            let policy = if disables_auth { policy.disabled() } else { policy };
+            head.add(policy.hash());
+            tables.put_meta(&mut txn, &policy)?;
+        }
         tables.put_meta(&mut txn, &Format::of(head.level))?;
         tables.put_meta(&mut txn, &head)?;
         txn.commit().map_err(lmdb::failed(&env))?;

@@ -7,7 +7,7 @@
 //! ```text
 //! memtable  all changes, in the order of history ──▶ ev, val, kidx       appended
 //!           the newest change of each key, in key order ──▶ latest or gone
-//! leases, attachments, clients, head, membership
+//! leases, attachments, clients, head, membership, policy, tokens
 //! ```
 //!
 //! A key that changed a thousand times gets a thousand rows of history and one row in `latest`. The rows of
@@ -18,6 +18,7 @@
 //!   disk up to this entry before the flush begins.
 //! - Only one thread writes to the tables.
 
+use super::auth::AuthState;
 use super::dedup::{ChangedClients, ClientRow};
 use super::head::Head;
 use super::memtable::{Memtable, MemtableChange, MemtableLengths, Memtables, RecentFlushes};
@@ -254,28 +255,33 @@ pub(crate) struct StateVersion {
     pub(super) store: Store,
     pub(super) head: Head,
     pub(super) membership: Option<MembershipRow>,
+    pub(super) auth: AuthState,
     active: Option<(Arc<Memtable>, MemtableLengths)>,
     frozen: Option<Arc<Memtable>>,
     pub(super) recent: RecentFlushes,
 }
 
 impl StateVersion {
-    pub(super) fn new(
+    /// Creates a version that has only the flushed data in the tables, and no memtables.
+    pub(super) fn flushed(
         store: Store,
         head: Head,
         membership: Option<MembershipRow>,
+        auth: AuthState,
+    ) -> Self {
+        let recent = RecentFlushes::default();
+        Self { store, head, membership, auth, active: None, frozen: None, recent }
+    }
+
+    pub(super) fn new(
+        store: Store,
+        (head, membership, auth): (Head, Option<MembershipRow>, AuthState),
         active: &Arc<Memtable>,
         frozen: Option<Arc<Memtable>>,
         recent: RecentFlushes,
     ) -> Self {
         let active = (!active.is_empty()).then(|| (Arc::clone(active), active.lengths()));
-        Self { store, head, membership, active, frozen, recent }
-    }
-
-    /// Creates a version that has only the flushed data in the tables, and no memtables.
-    pub(super) fn flushed(store: Store, head: Head, membership: Option<MembershipRow>) -> Self {
-        let recent = RecentFlushes::default();
-        Self { store, head, membership, active: None, frozen: None, recent }
+        Self { store, head, membership, auth, active, frozen, recent }
     }
 
     pub(super) fn memtables(&self) -> Memtables<'_> {
@@ -295,6 +301,8 @@ pub(crate) struct Flush {
     pub(super) from: Head,
     pub(super) head: Head,
     pub(super) membership: Option<MembershipRow>,
+    /// The policy and the tokens before and after this flush.
+    pub(super) auth: (AuthState, AuthState),
     pub(super) memtable: Arc<Memtable>,
     pub(super) clients: ChangedClients,
     /// The read cache with the changes of earlier flushes.
@@ -353,6 +361,7 @@ impl Flush {
         if let Some(membership) = membership {
             tables.put_meta(&mut txn, membership)?;
         }
+        self.auth.1.write(&self.auth.0, tables, &mut txn)?;
         if head.level != self.from.level {
             tables.put_meta(&mut txn, &Format::of(head.level))?;
         }

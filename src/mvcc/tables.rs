@@ -10,6 +10,7 @@
 //! lease_keys  lease id ++ user key -> nothing       the keys of each lease
 //! dedup       client id            -> ClientRow     kept answers to recent requests
 //! meta        head, membership, format              counters, settings, members
+//!             policy, tokens                        users and roles; hashes of tokens
 //! ```
 //!
 //! Integers in keys are big-endian, so that LMDB sorts them by value. A position is a revision (`u64`) and the number
@@ -28,6 +29,7 @@
 //! - `ev` and `val` grow only at their end, so that LMDB fills their pages and does not write them again.
 //! - An empty state is created with the row `format`. Opening a state checks this row before any other row is read.
 
+use super::auth::{PolicyRow, TokenRow};
 use super::dedup::ClientRow;
 use super::head::Head;
 use super::records::{
@@ -484,6 +486,8 @@ pub(super) fn check_row(table: Table, key: &[u8], row: &[u8]) -> Result<(), Faul
             Head::KEY => legal(Head::decode(key, row)?.is_possible()),
             MembershipRow::KEY => MembershipRow::decode(key, row).map(|_| ()),
             Format::KEY => check_format(row),
+            PolicyRow::KEY => legal(PolicyRow::decode(key, row)?.is_possible()),
+            TokenRow::KEY => TokenRow::decode(key, row).map(|_| ()),
             _ => legal(false),
         },
     }

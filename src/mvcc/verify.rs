@@ -33,6 +33,7 @@
 //! per range of rows, and to scan each range in a short-lived view. But then every flush would have to track which rows
 //! of which range it changes.
 
+use super::auth::{PolicyRow, TokenRow};
 use super::dedup::ClientRow;
 use super::hash;
 use super::head::Head;
@@ -186,6 +187,8 @@ fn add(
         Table::Meta if key == MembershipRow::KEY => {
             sum.add(MembershipRow::decode(key, row)?.hash());
         }
+        Table::Meta if key == PolicyRow::KEY => sum.add(PolicyRow::decode(key, row)?.hash()),
+        Table::Meta if key == TokenRow::KEY => sum.add(TokenRow::decode(key, row)?.hash()),
         Table::Meta
         | Table::Tombstones
         | Table::Values

@@ -13,6 +13,7 @@
 //! While a view exists, LMDB cannot reuse the pages of its transaction, and the file grows. Drop each view soon. The
 //! number of simultaneous views is limited, so callers must also limit the number of requests that hold a view.
 
+use super::auth::{AuthState, PolicyState, Rights, TokenRow};
 use super::events::Events;
 use super::head::Head;
 use super::plan::{Plan, PlanStep, check_budget};
@@ -103,6 +104,19 @@ impl View {
         self.version.membership()
     }
 
+    pub(crate) fn policy(&self) -> &PolicyState {
+        self.version.policy()
+    }
+
+    /// Checks a caller's right to use a lease. Returns `false` if the lease does not exist.
+    pub(crate) fn require_lease(
+        &self,
+        rights: &Rights<'_>,
+        id: LeaseId,
+    ) -> Result<Result<bool, Reason>, Fault> {
+        rights.require_lease(&self.reader(), id)
+    }
+
     /// The number of keys.
     #[cfg(test)]
     pub(crate) fn keys(&self) -> u64 {
@@ -184,16 +198,29 @@ impl View {
     }
 }
 
-/// Runs a read-only transaction on the version that `newest` returns, or on a later version. A read of a single key is
-/// answered from memory if possible, without opening an LMDB transaction.
+/// [`read_if`] for a caller that may read everything.
+#[cfg(any(test, feature = "bench"))]
 pub(crate) fn read(
-    mut newest: impl FnMut() -> Result<Arc<StateVersion>, Fault>,
+    newest: impl FnMut() -> Result<Arc<StateVersion>, Fault>,
     txn: &TxnOp,
 ) -> Result<Result<TxnOutcome, Reason>, Fault> {
-    match newest()?.outcome(txn) {
-        Some(outcome) => Ok(Ok(outcome)),
-        None => View::open(newest)?.query(txn),
+    read_if(newest, txn, |_| Ok(()))
+}
+
+/// Runs a read-only transaction on the version that `newest` returns, or on a later version, if `allows` accepts the
+/// policy of that version. A read of a single key is answered from memory if possible, without an LMDB transaction.
+pub(crate) fn read_if(
+    mut newest: impl FnMut() -> Result<Arc<StateVersion>, Fault>,
+    txn: &TxnOp,
+    allows: impl Fn(&PolicyState) -> Result<(), Reason>,
+) -> Result<Result<TxnOutcome, Reason>, Fault> {
+    let version = newest()?;
+    if let Some(outcome) = version.outcome(txn) {
+        return Ok(allows(version.policy()).map(|()| outcome));
     }
+    drop(version);
+    let view = View::open(newest)?;
+    allows(view.policy()).map_or_else(|denial| Ok(Err(denial)), |()| view.query(txn))
 }
 
 /// If `txn` has no conditions and only reads the current value of one key, returns that `Get` operation.
@@ -233,6 +260,14 @@ impl StateVersion {
     /// The encoded membership of the group, and the position of the log entry that set it.
     pub(crate) fn membership(&self) -> Option<(LogPosition, Bytes)> {
         self.membership.as_ref().map(|row| (row.position, row.members.clone()))
+    }
+
+    pub(crate) fn policy(&self) -> &PolicyState {
+        &self.auth.policy
+    }
+
+    pub(crate) fn tokens(&self) -> &TokenRow {
+        &self.auth.tokens
     }
 
     /// The approximate size in bytes of the changes that are not flushed to the LMDB tables yet.
@@ -302,8 +337,10 @@ impl Store {
     /// A view of the flushed state.
     pub(crate) fn view(&self) -> Result<View, Fault> {
         View::open(|| {
-            let (head, membership) = self.read_head()?;
-            Ok(Arc::new(StateVersion::flushed(self.clone(), head, membership)))
+            let (tables, txn) = (self.tables, self.writers_txn()?);
+            let (head, membership) = (tables.meta(&txn)?, tables.find_meta(&txn)?);
+            let auth = AuthState::read(tables, &txn)?;
+            Ok(Arc::new(StateVersion::flushed(self.clone(), head, membership, auth)))
         })
     }
 }

@@ -372,11 +372,38 @@ impl Backup {
         folder: impl AsRef<Path>,
         bump: u64,
     ) -> Result<Restored> {
-        let (path, folder) = (path.as_ref().to_owned(), folder.as_ref().to_owned());
-        let map_bytes = map_size::to_reserve(map_size::DEFAULT);
-        on_a_thread(move |go_on| running_member::restore(&path, &folder, bump, map_bytes, go_on))
-            .await
+        restore(path.as_ref(), folder.as_ref(), (bump, false)).await
     }
+
+    /// Like [`restore_with`](Self::restore_with), but switches authentication off in the restored state. Users and roles
+    /// stay. This is the last way back in after the password of root was lost. All founders must be restored in this way.
+    ///
+    /// # Errors
+    ///
+    /// As for [`restore_with`](Self::restore_with).
+    ///
+    /// ```no_run
+    /// # async fn f() -> quorate::Result<()> {
+    /// use quorate::Backup;
+    ///
+    /// Backup::restore_without_auth("group.backup", "data", Backup::REVISION_BUMP).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn restore_without_auth(
+        path: impl AsRef<Path>,
+        folder: impl AsRef<Path>,
+        bump: u64,
+    ) -> Result<Restored> {
+        restore(path.as_ref(), folder.as_ref(), (bump, true)).await
+    }
+}
+
+/// `options` has the bump of the revision, and whether authentication is switched off.
+async fn restore(path: &Path, folder: &Path, options: (u64, bool)) -> Result<Restored> {
+    let (path, folder) = (path.to_owned(), folder.to_owned());
+    let map_bytes = map_size::to_reserve(map_size::DEFAULT);
+    on_a_thread(move |go_on| running_member::restore(&path, &folder, options, map_bytes, go_on))
+        .await
 }
 
 /// Runs blocking work on a thread of its own. `work` can call its argument to ask whether it should continue: the

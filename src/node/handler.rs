@@ -16,7 +16,7 @@ use crate::raft::exits::processes::ProcessExits;
 use crate::raft::replication::peer_server::PeerServer;
 use crate::raft::requests::gateway::Gateway;
 use crate::wire::{
-    ConnectionKind, Endpoint, Handler, Hello, PeerKind, Preamble, PreambleStatus, Service,
+    ConnectionKind, Endpoint, Handler, Hello, PeerKind, Preamble, PreambleStatus, Service, Shown,
     SilentEnd, Traffic, Welcome,
 };
 use bytes::Bytes;
@@ -112,9 +112,9 @@ impl Handler for NodeHandler {
         }
     }
 
-    fn service(&self, from: u64, is_member: bool, end: SilentEnd) -> Service {
+    fn service(&self, from: u64, shown: Shown, end: SilentEnd) -> Service {
         let (handler, gateway) = (self.clone(), Arc::new(OnceLock::new()));
-        Service::new(ConnectionService { handler, from, is_member, end, gateway })
+        Service::new(ConnectionService { handler, from, shown: Arc::new(shown), end, gateway })
     }
 
     fn hello(&self, _: PeerKind, hello: &Hello) -> PreambleStatus {
@@ -165,8 +165,7 @@ struct ConnectionService {
     handler: NodeHandler,
     /// The member id of the caller, or 0 for a client.
     from: u64,
-    /// Whether the caller has authenticated as a member, which some requests need.
-    is_member: bool,
+    shown: Arc<Shown>,
     end: SilentEnd,
     /// Runs this connection's requests and holds its watches. It is created by the first call in the phase `Serving`.
     gateway: Arc<OnceLock<Gateway>>,
@@ -182,7 +181,7 @@ impl tower::Service<Call> for ConnectionService {
     }
 
     fn call(&mut self, call: Call) -> Self::Future {
-        if !self.is_member && call.request.is_members_only() {
+        if !self.shown.may_be_member() && call.request.is_members_only() {
             let detail =
                 "a group is founded and joined with the certificate of a member".to_owned();
             return ready(Err(Reason::Untrusted { detail }.into())).boxed();
@@ -195,7 +194,7 @@ impl tower::Service<Call> for ConnectionService {
                 ready(Err(Reason::Starting.into())).boxed()
             }
             (Phase::Serving { shared, .. }, _) => {
-                let gateway = || Gateway::remote(shared, self.from != 0, self.end.clone());
+                let gateway = || Gateway::remote(shared, self.from, &self.shown, self.end.clone());
                 self.gateway.get_or_init(gateway).clone().call(call)
             }
             (Phase::Closed, _) => ready(Err(Reason::Closed.into())).boxed(),

@@ -16,6 +16,7 @@
 //!
 //! Several nodes can run in one process, each with its own data folder.
 
+mod authenticator;
 mod autopilot;
 mod backup;
 mod builder;
@@ -27,12 +28,14 @@ mod sessions;
 mod start;
 mod waiting;
 
+pub use authenticator::{Authenticator, Login};
 pub use autopilot::{Autopilot, Replica};
 pub use backup::Backup;
 pub use builder::NodeBuilder;
 pub use events::GroupEvents;
 pub use options::NodeOptions;
 
+use crate::api::auth::Caller;
 use crate::client::runtime::RuntimeHandle;
 use crate::client::{Client, SharedWrites, outage};
 use crate::error::{Error, Fault, Reason, Result};
@@ -137,19 +140,7 @@ impl Node {
     #[must_use]
     pub fn client(&self) -> Client {
         let gateway = Gateway::new(Arc::clone(self.shared()));
-        let service = Service::new(gateway);
-        let context = Arc::clone(self.shared());
-        let diagnosis = move || {
-            let missing = || outage::unreached(&context.status());
-            context.known_leader().is_none().then(|| outage::no_leader(&missing()))
-        };
-        Client::with_service(
-            service,
-            self.client_runtime.clone(),
-            TIMEOUT,
-            Arc::clone(&self.writes),
-            Some(Arc::new(diagnosis)),
-        )
+        member_client(gateway, self.client_runtime.clone(), Arc::clone(&self.writes), None)
     }
 
     /// The id of this member.
@@ -519,6 +510,23 @@ impl Drop for PrivateRuntime {
             runtime.shutdown_background();
         }
     }
+}
+
+/// Creates a client that calls `gateway`. With a `caller`, its writes have only the rights of that caller.
+fn member_client(
+    gateway: Gateway,
+    runtime: RuntimeHandle,
+    writes: Arc<SharedWrites>,
+    caller: Option<Caller>,
+) -> Client {
+    let context = Arc::clone(&gateway.context);
+    let diagnosis = move || {
+        let missing = || outage::unreached(&context.status());
+        context.known_leader().is_none().then(|| outage::no_leader(&missing()))
+    };
+    let service = Service::new(gateway);
+    let client = Client::with_service(service, runtime, TIMEOUT, writes, Some(Arc::new(diagnosis)));
+    caller.map(|caller| client.writing_as(caller)).unwrap_or(client)
 }
 
 /// Waits until the member has failed, and returns the cause.

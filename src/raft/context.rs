@@ -1,6 +1,7 @@
 //! The context of a running member: its [`LocalMember`], and the state of each subsystem. The context is passed only to
 //! code that needs all subsystems: the request and message handlers, and the status and health reports.
 
+use super::auth::AuthContext;
 use super::backup::client_backups::ClientBackups;
 use super::exits::connections::ClientExits;
 use super::exits::processes::ProcessExits;
@@ -34,6 +35,7 @@ pub(crate) struct MemberContext {
     pub(crate) comparison: Arc<Comparison>,
     pub(crate) client_backups: ClientBackups,
     pub(crate) observation: Observation,
+    pub(crate) auth: AuthContext,
 }
 
 impl Deref for MemberContext {

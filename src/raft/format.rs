@@ -12,7 +12,7 @@
 
 use super::{Entry, EntryPayload, LogId, Membership, Peer, StoredMembership, Types, Vote};
 use crate::api::EncodedProposal;
-use crate::codec::layout::{Input, Layout, Malformed, layout};
+use crate::codec::layout::{Input, Layout, Malformed, layout, write_length};
 use crate::mvcc::LogPosition;
 use bytes::Bytes;
 use openraft::raft::{
@@ -121,7 +121,9 @@ impl Layout for Entry {
             EntryPayload::Blank => out.push(1),
             EntryPayload::Normal(payload) => {
                 out.push(2);
-                payload.proposal.bytes().write(out);
+                // The size hint of a proposal is exact.
+                write_length(payload.proposal.size_hint(), out);
+                payload.proposal.write(out);
             }
             EntryPayload::Membership(membership) => {
                 out.push(3);

@@ -18,10 +18,12 @@ use super::runtime::Panic;
 use super::state::state_machine::Raft;
 use super::state::{State, StateProgress};
 use super::{Membership, Peer, StoredMembership, ended};
+use crate::api::auth::Caller;
 use crate::api::member_leases::MemberLeases;
-use crate::api::{Command, Proposal};
+use crate::api::{Command, EncodedProposal};
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quietly};
+use crate::mvcc::StateVersion;
 use crate::types::LeaseId;
 use crate::wire::{PeerClient, PeerKind, Security};
 use futures::{FutureExt, select_biased};
@@ -29,7 +31,7 @@ use openraft::async_runtime::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// A flush of the state to LMDB counts as stalled after this many heartbeats. The limit is high because a large flush
 /// can take seconds even on a healthy disk. A member whose tasks have not run for this long counts as dead.
@@ -137,9 +139,29 @@ impl LocalMember {
         self.applied(self.read_index.confirm().await?.index).await
     }
 
+    /// Like [`Self::catch_up`], but returns `false` if no quorum confirms a leader soon. Fails if there is a quorum, and
+    /// this member has not applied the committed entries by the deadline.
+    pub(crate) async fn catch_up_if_possible(&self, deadline: Instant) -> Result<bool, Error> {
+        let started = Instant::now();
+        let soon = (self.timing.heartbeat * 3).min(deadline.saturating_duration_since(started) / 2);
+        let Ok(Ok(position)) = timeout(soon, self.read_index.confirm()).await else {
+            return Ok(false);
+        };
+        let applied = timeout_at(deadline, self.applied(position.index)).await;
+        applied.map_err(|_| Reason::DeadlinePassed { waited: started.elapsed() })?.map(|()| true)
+    }
+
+    /// The newest version of the state, for a request.
+    pub(crate) fn version(&self) -> Result<Arc<StateVersion>, Error> {
+        self.state.version().map_err(|fault| self.state.fail(fault))
+    }
+
     /// Proposes a command for a background task of the leader. Errors are ignored, because the task checks again later.
     pub(crate) async fn propose(&self, command: Command) {
-        let proposed = self.raft.client_write(Proposal::from(command).into());
+        let mut proposal = EncodedProposal::from(command);
+        let names_caller = self.state.version().is_ok_and(|it| it.policy().is_enabled());
+        proposal.caller = names_caller.then_some(Caller::Member);
+        let proposed = self.raft.client_write(proposal.into());
         let _ = timeout(self.timing.patience(), quietly(Library::Openraft, proposed)).await;
     }
 

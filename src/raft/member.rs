@@ -11,6 +11,8 @@
 
 use super::addresses::table::Addresses;
 use super::addresses::tasks::{Announcer, record_addresses};
+use super::auth::AuthContext;
+use super::auth::tokens::manage_tokens;
 use super::autopilot::manager::manage_members;
 use super::autopilot::roster::Roster;
 use super::backup::client_backups::ClientBackups;
@@ -208,6 +210,7 @@ impl RaftMember {
             space: Arc::new(Space::new(Arc::clone(&local), quota, log_dir.clone())),
             comparison: Arc::new(Comparison::new(Arc::clone(&local), quota)),
             client_backups: ClientBackups::default(),
+            auth: AuthContext::default(),
             observation: Observation {
                 vitals: Vitals::new(),
                 events: EventLog::new(),
@@ -245,6 +248,7 @@ impl RaftMember {
         tasks.spawn(defragment_when_needed(state()));
         tasks.spawn(compact_history(local(), history));
         tasks.spawn(forget_clients(local()));
+        tasks.spawn(manage_tokens(Arc::clone(&context)).map(drop));
         tasks.spawn(watch_space(space()));
         tasks.spawn(compact_for_space(space(), history));
         tasks.spawn(compare(Arc::clone(&context.comparison), refusals.clone(), connection_log));

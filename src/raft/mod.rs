@@ -14,6 +14,7 @@
 //! | folder | subject |
 //! |---|---|
 //! | [`requests`] | the writes and reads of clients |
+//! | [`auth`] | recognizes callers, and checks their rights |
 //! | [`log`] | the Raft log and the vote, in files |
 //! | [`replication`] | the messages between members: votes, entries, snapshots |
 //! | [`state`] | the applied state, the two threads that change it, and watches |
@@ -46,6 +47,7 @@
 //! - No function here returns `Err` to openraft unless this node must stop.
 
 pub(crate) mod addresses;
+pub(crate) mod auth;
 pub(crate) mod autopilot;
 pub(crate) mod backup;
 pub(crate) mod bootstrap;

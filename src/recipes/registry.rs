@@ -29,11 +29,11 @@
 
 use super::backoff::RetryPauses;
 use super::mirror::Mirror;
-use super::wait_queue::{escape, loss_of};
+use super::wait_queue::loss_of;
 use crate::client::{Client, Codec, Session, Task};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::poison::IgnorePoison;
-use crate::types::{Compare, Op, OpResult, Revision};
+use crate::types::{Compare, Op, OpResult, Revision, recipe_prefix};
 use bytes::Bytes;
 use futures::future::select;
 use futures::{FutureExt, select_biased};
@@ -485,7 +485,7 @@ impl Client {
 }
 
 fn prefix(service: &str) -> String {
-    format!("quorate/service/{}/", escape(service))
+    recipe_prefix("service", service)
 }
 
 #[cfg(test)]

@@ -28,12 +28,11 @@ use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{
     Compare, Consistency, FencingToken, KeyRange, KeyValue, Op, OpResult, Revision, SortBy,
-    TxnOutcome,
+    TxnOutcome, recipe_prefix,
 };
 use bytes::Bytes;
 use futures::future::select;
 use futures::{FutureExt, select_biased};
-use std::fmt::Write;
 use std::future::{Future, IntoFuture, pending};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,7 +51,7 @@ pub(super) struct WaitQueue {
 
 impl WaitQueue {
     pub(super) fn new(kind: &str, name: &str) -> Self {
-        Self { prefix: format!("quorate/{kind}/{}/", escape(name)) }
+        Self { prefix: recipe_prefix(kind, name) }
     }
 
     /// The key range that contains all entries of this queue.
@@ -387,20 +386,6 @@ fn existing(result: Option<&OpResult>) -> Result<&KeyValue> {
     .ok_or_else(|| Reason::SessionLost.into())
 }
 
-/// Percent-encodes a name for use in a key. The result is readable, has no slash, and differs for different names.
-pub(super) fn escape(name: &str) -> String {
-    name.as_bytes().iter().fold(String::with_capacity(name.len()), |mut escaped, &byte| {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' => {
-                escaped.push(char::from(byte));
-            }
-            // Writing to a string cannot fail.
-            _ => drop(write!(escaped, "%{byte:02X}")),
-        }
-        escaped
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -408,7 +393,10 @@ mod tests {
 
     #[test]
     fn escaped_names_are_readable_and_their_queues_do_not_overlap() {
-        assert_eq!(escape("billing/nightly run"), "billing%2Fnightly%20run");
+        assert_eq!(
+            recipe_prefix("lock", "billing/nightly run"),
+            "quorate/lock/billing%2Fnightly%20run/"
+        );
         let (outer, inner) = (WaitQueue::new("lock", "a"), WaitQueue::new("lock", "a/b"));
         assert!(!outer.keys().overlaps(&inner.keys()));
         assert!(!outer.keys().overlaps(&WaitQueue::new("lock", "a%2Fb").keys()));

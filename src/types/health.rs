@@ -132,6 +132,9 @@ pub enum Alarm {
     /// Replicas have different numbers of voters or learners in their options, or different times for a refounding.
     /// The largest numbers count. Only the leader raises this alarm.
     OptionsDiffer,
+    /// Authentication is on, and this member listens without TLS. Any caller can then pose as a member, and so do
+    /// everything. Permissions stop only mistakes, and passwords cross the network unencrypted.
+    AuthWithoutTls,
 }
 
 impl Alarm {
@@ -153,6 +156,7 @@ impl Alarm {
             Self::Unreachable { .. } => "unreachable",
             Self::TwoGroups => "two_groups",
             Self::OptionsDiffer => "options_differ",
+            Self::AuthWithoutTls => "auth_without_tls",
         }
     }
 }
@@ -209,6 +213,9 @@ impl fmt::Display for Alarm {
             Self::Unreachable { member } => write!(f, "member {member} is not reached"),
             Self::TwoGroups => f.write_str(
                 "another group of the same name runs: stop all replicas of one of the two",
+            ),
+            Self::AuthWithoutTls => f.write_str(
+                "authentication is on without TLS, so any caller can pose as a member: give the members certificates",
             ),
             Self::OptionsDiffer => {
                 f.write_str("replicas differ in the options voters, learners or refound_after")

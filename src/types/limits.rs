@@ -67,3 +67,15 @@ pub const OUTSTANDING_MAX: usize = 4096;
 /// extend this time by up to a tenth: the leader measures the time in ten equal intervals, and a new leader restarts
 /// the current interval.
 pub const CLIENT_IDLE: Duration = Duration::from_secs(3600);
+
+/// The largest [policy](crate::auth::Policy), in bytes of its stored form. A user takes about 130 bytes.
+pub const POLICY_BYTES_MAX: usize = 1024 * 1024;
+/// The longest name of a user or a role, in bytes.
+pub const NAME_BYTES_MAX: usize = 255;
+/// The longest password, in bytes.
+pub const PASSWORD_BYTES_MAX: usize = 1024;
+/// The longest token, in bytes.
+pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
+/// The most [tokens](crate::auth::Auth::token) that a group keeps. A further token replaces the least recently used one
+/// of the user that has the most.
+pub const TOKENS_MAX: usize = 10 * THOUSAND;

@@ -68,6 +68,18 @@ impl KeyRange {
         self.start <= key && self.end.as_ref().is_none_or(|end| key < end)
     }
 
+    /// The lowest key of the range.
+    #[must_use]
+    pub fn start(&self) -> &[u8] {
+        &self.start
+    }
+
+    /// The lowest key above the range. `None` if the range has no upper bound.
+    #[must_use]
+    pub fn end(&self) -> Option<&[u8]> {
+        self.end.as_deref()
+    }
+
     /// The total length in bytes of the start key and the end key.
     pub(crate) fn bytes(&self) -> usize {
         self.start.len() + self.end.as_ref().map_or(0, Bytes::len)

@@ -5,6 +5,7 @@ use super::rpc::RpcClient;
 use super::security::Security;
 use crate::api::{Call, Request, Response};
 use crate::error::{Error, Reason};
+use crate::types::Credentials;
 use futures::future::ready;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio::time::timeout;
 /// succeeded at one address, all addresses have failed, or the timeout `limit` has expired. Never panics.
 pub(crate) fn propose_blocking(
     addresses: Vec<String>,
-    (caller, security): (Endpoint, Security),
+    (caller, security): (Endpoint, (Security, Option<Credentials>)),
     requests: Vec<Request>,
     limit: Duration,
 ) {
@@ -26,7 +27,9 @@ pub(crate) fn propose_blocking(
     }
     let (done, is_done) = std::sync::mpsc::channel::<()>();
     let send = async move {
-        let client = |address| RpcClient::new(address, caller, security.clone(), Handle::current());
+        let client = |address| {
+            RpcClient::with_renewals(address, caller, security.clone(), Handle::current(), None)
+        };
         let calls: FuturesUnordered<_> =
             addresses.into_iter().map(|it| propose(client(it), &requests, limit)).collect();
         let _ = timeout(limit, calls.any(ready)).await;

@@ -1,6 +1,7 @@
 //! What the tasks of a server share: the [`Handler`] of the requests, and the [`ShutdownSignal`].
 
 use super::preamble::{Endpoint, Hello, PeerKind, Preamble, PreambleStatus};
+use super::shown::Shown;
 use crate::api::{Call, Response};
 use crate::error::{Error, Reason};
 use bytes::Bytes;
@@ -21,12 +22,12 @@ pub(crate) trait Handler: Send + Sync + 'static {
     fn welcome(&self, preamble: &Preamble) -> Welcome;
 
     /// Creates the service that handles the calls of one Rpc connection. `from` is the member id that the caller has
-    /// sent, or 0 for a client. `is_member` tells whether the caller has proved that it may act as a member. The server
+    /// sent, or 0 for a client. `shown` is the result of the TLS handshake. The server
     /// sets `end` if it closes the connection to a silent or unreachable caller.
     ///
     /// The future of a call is dropped when its deadline passes, and when its caller cancels it or disconnects. Work
     /// that must be finished therefore needs a task of its own.
-    fn service(&self, from: u64, is_member: bool, end: SilentEnd) -> Service;
+    fn service(&self, from: u64, shown: Shown, end: SilentEnd) -> Service;
 
     /// Decides whether to accept a Raft or Snapshot connection, given the calling member's second handshake message.
     /// The server calls this only after `welcome` has accepted the connection.

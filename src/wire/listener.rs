@@ -34,6 +34,7 @@ use super::preamble::{
 use super::rpc::serve_rpc;
 use super::security::Security;
 use super::shortage::{self, Spares};
+use super::shown::Shown;
 use super::socket::{self, Socket, Stream};
 use super::tcp::{self, BoundPort};
 use crate::api::level::{Level, Levels};
@@ -230,7 +231,7 @@ struct Admitted {
     kind: ConnectionKind,
     level: Level,
     caller: u64,
-    is_member: bool,
+    shown: Shown,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -247,13 +248,13 @@ async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &Serve
         Ok(Err(error)) => return log_end(&error),
     };
     drop(slots);
-    let Admitted { connection, kind, level, caller, is_member, _slot } = admitted;
+    let Admitted { connection, kind, level, caller, shown, _slot } = admitted;
     let shutdown = context.shutdown.clone();
     let _member = (caller != 0).then(|| MemberConnection::new(caller, context.handler.clone()));
     match kind {
         ConnectionKind::Rpc => {
             let end = SilentEnd::default();
-            let service = context.handler.service(caller, is_member, end.clone());
+            let service = context.handler.service(caller, shown, end.clone());
             let handler = (service, end, context.handler.traffic());
             serve_rpc(connection, level, handler, &context.limits, shutdown).await;
         }
@@ -297,8 +298,7 @@ async fn handshake(
     is_scarce: bool,
     context: &ServerContext,
 ) -> Result<Option<Admitted>, ConnectionError> {
-    let (mut socket, is_member) =
-        context.security.accept(stream).await.map_err(ConnectionError::Io)?;
+    let (mut socket, shown) = context.security.accept(stream).await.map_err(ConnectionError::Io)?;
     let mut bytes = [0; PREAMBLE_BYTES];
     socket.read_exact(&mut bytes).await.map_err(ConnectionError::Io)?;
     let Ok(preamble) = Preamble::decode(&bytes) else {
@@ -307,7 +307,7 @@ async fn handshake(
     let Preamble { kind, caller, .. } = preamble;
     let slot = context.slot(kind, caller.node != 0, is_scarce);
     let welcome = context.handler.welcome(&preamble);
-    let status = context.status(&preamble, is_member, slot.is_some(), &welcome);
+    let status = context.status(&preamble, shown.may_be_member(), slot.is_some(), &welcome);
     let accepted = welcome.callee.levels;
     let level = accepted.common(caller.levels).unwrap_or(accepted.nearest_to(caller.levels));
     let callee = Endpoint { levels: Levels::only(level), ..welcome.callee };
@@ -326,7 +326,7 @@ async fn handshake(
         }
     };
     let caller = caller.node;
-    Ok(connection.map(|connection| Admitted { connection, kind, level, caller, is_member, _slot }))
+    Ok(connection.map(|connection| Admitted { connection, kind, level, caller, shown, _slot }))
 }
 
 impl ServerContext {

@@ -23,6 +23,7 @@
 //! | [`preamble`], [`frame`] | the byte formats |
 //! | [`socket`], [`tcp`] | byte streams; connecting and listening |
 //! | [`security`], `tls` | plain text or TLS, and the certificates of members |
+//! | [`shown`], [`login`] | what a caller shows in the handshake, and the credentials that a client sends after it |
 //! | [`connection`] | frames over a byte stream, with timeouts |
 //! | [`dial`], [`listener`] | the two sides of a handshake; the listener owns all tasks of a server |
 //! | [`handler`] | the interface that answers the calls |
@@ -56,6 +57,7 @@ pub(crate) mod fuzz;
 mod handler;
 pub(crate) mod limits;
 mod listener;
+mod login;
 mod peer;
 #[cfg(test)]
 #[path = "../testing/ports.rs"]
@@ -65,6 +67,7 @@ mod rpc;
 mod runtime;
 mod security;
 mod shortage;
+mod shown;
 mod socket;
 mod tcp;
 #[cfg(test)]
@@ -81,6 +84,7 @@ pub(crate) use dial::{identify, show_life};
 pub(crate) use frame::{framed, unframed};
 pub(crate) use handler::{Handler, Service, SilentEnd, Traffic, Welcome};
 pub(crate) use listener::{Listener, Server, bind, serve};
+pub(crate) use login::read_credentials;
 pub(crate) use peer::PeerClient;
 pub(crate) use preamble::{
     ConnectionKind, Endpoint, HOLDS_LEVEL, Hello, LOCATES, PeerKind, Preamble, PreambleStatus,
@@ -89,6 +93,7 @@ pub(crate) use rpc::{ConnectionChange, PING_EVERY, RENEW_WITHIN, RenewalConnecti
 pub(crate) use runtime::check as check_runtime;
 pub(crate) use security::Security;
 pub(crate) use shortage::is_own_shortage;
+pub(crate) use shown::{CertificateNames, Shown};
 pub(crate) use tcp::{refuses_connections, resolve};
 #[cfg(feature = "tls")]
 pub use tls::Tls;

@@ -36,6 +36,7 @@ use super::preamble::Endpoint;
 use super::security::Security;
 use crate::api::{Call, Response};
 use crate::error::{Error, Reason};
+use crate::types::Credentials;
 use std::future::{Future, pending};
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -60,14 +61,15 @@ impl RpcClient {
         security: Security,
         runtime: Handle,
     ) -> Self {
-        Self::with_renewals(address, caller, security, runtime, None)
+        Self::with_renewals(address, caller, (security, None), runtime, None)
     }
 
-    /// Like [`Self::new`]. If `renewals` is given, it monitors the connections that carry session renewals.
+    /// Like [`Self::new`]. If `renewals` is given, it monitors the connections that carry session renewals. With
+    /// credentials, the client logs in on each connection.
     pub(crate) fn with_renewals(
         address: String,
         caller: Endpoint,
-        security: Security,
+        security: (Security, Option<Credentials>),
         runtime: Handle,
         renewals: Option<RenewalConnections>,
     ) -> Self {

@@ -8,6 +8,7 @@
 //!
 //! Without certificates, each side trusts the group id and node id that the other side sends.
 
+use super::shown::Shown;
 use super::socket::{Socket, Stream};
 #[cfg(feature = "tls")]
 use super::tls::Tls;
@@ -32,6 +33,11 @@ impl Security {
     /// Whether only loopback addresses are allowed: the application has neither set up TLS nor allowed plain text.
     pub(super) fn is_loopback_only(&self) -> bool {
         matches!(self, Self::Loopback)
+    }
+
+    /// Whether connections are unencrypted.
+    pub(crate) fn is_plain(&self) -> bool {
+        matches!(self, Self::Loopback | Self::Plaintext)
     }
 
     /// Fails if no connection could be opened with this setting, for example because a certificate is missing. Call it
@@ -79,12 +85,11 @@ impl Security {
         }
     }
 
-    /// Makes the TLS handshake of an incoming connection, if TLS is set up. Also returns whether the caller may act as
-    /// a member. Without TLS, that is true for every caller.
+    /// Makes the TLS handshake of an incoming connection, if TLS is set up. Also returns what the caller has shown.
     #[cfg_attr(not(feature = "tls"), expect(clippy::unused_async))]
-    pub(super) async fn accept(&self, stream: Stream) -> std::io::Result<(Socket, bool)> {
+    pub(super) async fn accept(&self, stream: Stream) -> std::io::Result<(Socket, Shown)> {
         match self {
-            Self::Loopback | Self::Plaintext => Ok((Socket::Plain(stream), true)),
+            Self::Loopback | Self::Plaintext => Ok((Socket::Plain(stream), Shown::Plain)),
             #[cfg(feature = "tls")]
             Self::Tls(tls) | Self::Both(tls) => tls.accept(stream).await,
         }

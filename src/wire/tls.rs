@@ -49,6 +49,7 @@ mod verifier;
 use self::config::{RustlsConfigs, TlsFiles, TlsSettings};
 use self::files::bad_option;
 use self::refusals::RefusalLog;
+use super::shown::{CertificateNames, Shown};
 use super::socket::{Socket, Stream};
 use crate::error::{Error, Reason, Result};
 use crate::poison::IgnorePoison;
@@ -263,11 +264,11 @@ impl Tls {
         }
     }
 
-    /// Encrypts an incoming connection. Also returns whether the caller is a member.
+    /// Encrypts an incoming connection. Also returns what the caller has shown.
     ///
     /// # Cancel safety
     /// Dropping the future closes the connection.
-    pub(super) async fn accept(&self, stream: Stream) -> io::Result<(Socket, bool)> {
+    pub(super) async fn accept(&self, stream: Stream) -> io::Result<(Socket, Shown)> {
         let RustlsConfigs { server, members, .. } =
             self.configs().await.map_err(io::Error::other)?;
         let server = server.ok_or_else(|| io::Error::other("a member without a certificate"))?;
@@ -279,8 +280,12 @@ impl Tls {
             refusals::log(error, ends, skipped);
         })?;
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let is_member = shown.is_some_and(|shown| members.has(shown));
-        Ok((Socket::Tls(Box::new(TlsStream::from(stream))), is_member))
+        let shown = match shown {
+            Some(certificate) if members.has(certificate) => Shown::MemberCertificate,
+            Some(certificate) => Shown::ClientCertificate(CertificateNames::read(certificate)),
+            None => Shown::Nothing,
+        };
+        Ok((Socket::Tls(Box::new(TlsStream::from(stream))), shown))
     }
 
     /// The rustls configurations for a new connection. Reads the files again first if `reload_interval` has passed.

@@ -8,7 +8,13 @@ fn router_of(configured: &[String]) -> Router {
     let (identity, safe) = (WireEndpoint::client(), security.clone());
     let stub = RpcClient::new(first.clone(), identity, safe, runtime.clone());
     let status = crate::client::fake::Fake::status_of(1);
-    Router::new(&runtime, (security, None), (configured.to_vec(), true), (first, stub), &status)
+    Router::new(
+        &runtime,
+        ((security, None), None),
+        (configured.to_vec(), true),
+        (first, stub),
+        &status,
+    )
 }
 
 /// The error comes from a removed member, whose address the router has already dropped from its endpoints.

@@ -93,7 +93,7 @@ fn the_encoding_of_history_rows_and_tombstones_does_not_change() {
 
 #[test]
 fn the_encoding_of_leases_and_meta_rows_does_not_change() {
-    golden(&LeaseRow { ttl: Duration::from_secs(1) }, &[0, 0, 0, 0, 0, 0, 0x03, 0xe8]);
+    golden(&LeaseRow { ttl: Duration::from_secs(1), owner: 0 }, &[0, 0, 0, 0, 0, 0, 0x03, 0xe8]);
     golden(&Format { schema: 1, codec: 2 }, &[0, 1, 0, 2]);
     let log = [0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, 2];
     let membership = MembershipRow { position: LOG, members: "m".into() };
@@ -129,7 +129,7 @@ fn the_encoding_of_leases_and_meta_rows_does_not_change() {
     assert!(!Head { clients: 9, ..head }.is_possible());
     assert!(!Head { level: Level::new(u16::MAX), ..head }.is_possible());
     let answers = vec![(2, Bytes::from_static(b"x")), (3, Bytes::new())];
-    let row = ClientRow { lowest_outstanding: 2, active_tick: 1, answers };
+    let row = ClientRow { lowest_outstanding: 2, active_tick: 1, answers, owner: 0 };
     assert!(row.is_possible());
     let answers =
         [0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 1, b'x', 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0];
@@ -157,6 +157,6 @@ fn rows_with_an_invalid_key_or_content_fail_the_row_check() {
     let displaced = image(b"").encode(b"k");
     assert!(check_row(Table::Latest, b"k", &displaced).is_ok());
     assert!(check_row(Table::Latest, b"l", &displaced).is_err());
-    let wrong_key = LeaseRow { ttl: Duration::ZERO }.encode(b"short");
+    let wrong_key = LeaseRow { ttl: Duration::ZERO, owner: 0 }.encode(b"short");
     assert!(check_row(Table::Leases, b"short", &wrong_key).is_err());
 }

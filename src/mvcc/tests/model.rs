@@ -120,6 +120,9 @@ impl Model {
                 self.is_short_of_room = *is_short;
                 Ok(Applied::Acknowledged { revision: Revision::from(self.revision()) })
             }
+            Command::Policy(_) | Command::Tokens(_) | Command::TokenTick { .. } => {
+                unreachable!("`auth::tests` has the model of permissions")
+            }
             Command::RaiseLevel { .. } => {
                 Ok(Applied::Acknowledged { revision: Revision::from(self.revision()) })
             }

@@ -52,7 +52,8 @@ impl Handler for VacantHandler {
         Welcome { status, callee: Endpoint::new(0, node) }
     }
 
-    fn service(&self, _: u64, is_member: bool, _: SilentEnd) -> Service {
+    fn service(&self, _: u64, shown: wire::Shown, _: SilentEnd) -> Service {
+        let is_member = shown.may_be_member();
         let roster = Arc::clone(&self.0);
         Service::new(tower::service_fn(move |call: Call| {
             ready(answer(&roster, is_member, &call.request))

@@ -47,7 +47,7 @@ pub(crate) fn recover(
     // `retire` syncs the folder, and with it the name of the backup, before it moves a file.
     let kept = FolderLock::take(data).and_then(|_lock| retire(data, log_dir, Disposal::Keep))?;
     point(Point::RefoundingRetired);
-    let restored = restore(&path, data, bump, map_bytes, &|| true)?;
+    let restored = restore(&path, data, (bump, false), map_bytes, &|| true)?;
     remove(&path)?;
     Ok((Base { revision: restored.revision.get(), hash: restored.state_hash }, kept))
 }
@@ -80,7 +80,7 @@ pub(crate) fn clear_up(data: &Path, map_bytes: usize, clock: u64) -> Result<(), 
         tracing::warn!(folder = %data.display(), "a refounding was interrupted: the replica restores its copy");
         drop(lock);
         let bump = bump(inspect(&path, &|| true)?.revision.get(), clock)?;
-        restore(&path, data, bump, map_bytes, &|| true)?;
+        restore(&path, data, (bump, false), map_bytes, &|| true)?;
     }
     Ok(remove(&path)?)
 }

@@ -104,7 +104,7 @@ pub(crate) fn inspect(path: &Path, go_on: &dyn Fn() -> bool) -> Result<BackupInf
 pub(crate) fn restore(
     path: &Path,
     folder: &Path,
-    bump: u64,
+    (bump, disables_auth): (u64, bool),
     map_bytes: usize,
     go_on: &dyn Fn() -> bool,
 ) -> Result<Restored, Error> {
@@ -112,7 +112,8 @@ pub(crate) fn restore(
     let _lock = FolderLock::take(folder)?;
     let restoring = RestoreFolder::begin(folder)?;
     let state = restoring.state();
-    let restorer = Restorer::new(&state, map_bytes, bump);
+    let restorer =
+        Restorer::new(&state, map_bytes, bump).map(|it| it.disabling_auth(disables_auth));
     let loaded = restorer.and_then(|mut restorer| {
         read(file, path, go_on, |chunk| restorer.push(chunk))?;
         finish(restorer, &state)

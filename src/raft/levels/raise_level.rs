@@ -5,6 +5,7 @@
 //! promoted. The level is not raised while a member does not answer, because it may come back with an older version.
 
 use crate::api::Command;
+use crate::api::level::Level;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::local_member::LocalMember;
@@ -47,18 +48,42 @@ pub(crate) async fn wait_for_large_values(
     bytes: usize,
     deadline: Instant,
 ) -> Result<(), Error> {
-    let limit = || local.level.current().value_bytes_max();
-    if bytes <= limit() {
+    let refusal = |level: Level| {
+        let (actual, limit) = (bytes as u64, level.value_bytes_max() as u64);
+        (actual > limit).then_some(Reason::ValueTooLarge { actual, limit })
+    };
+    wait_for_level(local, deadline, refusal).await
+}
+
+/// Like [`wait_for_large_values`], for the commands about users and roles.
+pub(crate) async fn wait_for_auth(local: &LocalMember, deadline: Instant) -> Result<(), Error> {
+    let refusal = |level: Level| {
+        (level < Level::AUTH).then(|| Reason::VersionsDiffer {
+            detail: format!(
+                "users and roles need format level {}, and the group is at level {level}: run quorate 0.1.2 or later \
+                 on all members, start those that are down, and let none hold the level",
+                Level::AUTH
+            ),
+        })
+    };
+    wait_for_level(local, deadline, refusal).await
+}
+
+async fn wait_for_level(
+    local: &LocalMember,
+    deadline: Instant,
+    refusal: impl Fn(Level) -> Option<Reason>,
+) -> Result<(), Error> {
+    if refusal(local.level.current()).is_none() {
         return Ok(());
     }
-    // Catch up with the leader first. Otherwise a member that is cut off would judge the value by an outdated level.
+    // Catch up with the leader first. Otherwise a member that is cut off would judge by an outdated level.
     timeout_at(deadline, local.catch_up()).await.map_err(|_| Reason::NoLeader)??;
     let until = deadline.min(Instant::now() + CHECK_EVERY * 3);
     let mut progress = local.state.progress_changes();
-    while bytes > limit() {
+    while let Some(reason) = refusal(local.level.current()) {
         if !matches!(timeout_at(until, progress.changed()).await, Ok(Ok(()))) {
-            let (actual, limit) = (bytes as u64, limit() as u64);
-            return Err(Reason::ValueTooLarge { actual, limit }.into());
+            return Err(reason.into());
         }
     }
     Ok(())

@@ -338,7 +338,7 @@ fn kind_of_write(proposal: &EncodedProposal) -> RequestKind {
     match proposal.summary.kind {
         CommandKind::PlainPut | CommandKind::Put => RequestKind::Put,
         CommandKind::Delete => RequestKind::Delete,
-        CommandKind::Txn => RequestKind::Txn,
+        CommandKind::Txn | CommandKind::Auth => RequestKind::Txn,
         CommandKind::Grant => RequestKind::LeaseGrant,
         CommandKind::Revoke => RequestKind::LeaseRevoke,
         CommandKind::Compact => RequestKind::Compact,

@@ -29,6 +29,8 @@ use crate::api::{
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::Payload;
+use crate::raft::auth::checks::range_check;
+use crate::raft::auth::login::CallerProof;
 use crate::raft::autopilot::manager;
 use crate::raft::context::MemberContext;
 use crate::raft::exits::connections::ClientConnection;
@@ -43,7 +45,8 @@ use crate::raft::observation::record::{
 };
 use crate::raft::state::watches::WatchStreams;
 use crate::types::{Consistency, LeaseId, NodeId, limits};
-use crate::wire::SilentEnd;
+use crate::wire::{Shown, SilentEnd};
+use arc_swap::ArcSwap;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, StreamExt};
 use openraft::errors::ClientWriteError;
@@ -73,6 +76,8 @@ pub(crate) struct Gateway {
     pub(crate) connection: Option<Arc<ClientConnection>>,
     /// Whether the caller is another member.
     pub(crate) is_of_member: bool,
+    /// How the gateway knows its caller. `None` for a client of this node, which may do everything.
+    pub(crate) proof: Option<Arc<ArcSwap<CallerProof>>>,
     /// Whether a write fails at once if it would have to wait for a leader or for capacity. See `for_batches`.
     returns_writes: bool,
     /// How long before its deadline the current request stops waiting for a leader.
@@ -101,18 +106,25 @@ impl tower::Service<Call> for Gateway {
             record_invalid(&self.context, &request);
             return ready(Err(reason.into())).boxed();
         }
+        let mut gateway = self.clone();
+        // A lease renewal waits for a leader until its very deadline, because giving up early could end a session.
+        let is_renewal = matches!(request, Request::KeepAlive { .. } | Request::RenewSessions(_));
+        if self.connection.is_some() && !self.is_of_member && !is_renewal {
+            let tenth = (times.deadline - times.arrived) / 10;
+            gateway.answer_ahead = tenth.clamp(ANSWER_AHEAD_MIN, ANSWER_AHEAD_MAX);
+        }
         // Record metrics here only for leader-only requests, such as lease renewals. Reads and writes are recorded by
         // their own handlers, together with the durations of their phases.
         let Some(kind) = kind_at_leader(&request) else {
-            return self.clone().answer(request, times);
+            return gateway.answer_guarded(request, times);
         };
-        let (context, answer) = (Arc::clone(&self.context), self.clone().answer(request, times));
+        let (context, answer) = (Arc::clone(&self.context), gateway.answer_guarded(request, times));
         Box::pin(async move { RequestRecord::begin(&context, kind, times).end(answer.await) })
     }
 }
 
 /// The future response to a request.
-type ResponseFuture = BoxFuture<'static, Result<Response, Error>>;
+pub(super) type ResponseFuture = BoxFuture<'static, Result<Response, Error>>;
 
 impl Gateway {
     /// Creates the gateway for a client in this process.
@@ -125,6 +137,7 @@ impl Gateway {
             own_reads,
             connection: None,
             is_of_member: false,
+            proof: None,
             returns_writes: false,
             answer_ahead: Duration::ZERO,
         }
@@ -139,9 +152,28 @@ impl Gateway {
     }
 
     /// Creates the gateway for the connection of a remote caller.
-    pub(crate) fn remote(context: Arc<MemberContext>, is_of_member: bool, end: SilentEnd) -> Self {
+    /// `from` is the member id in its preamble, or 0.
+    pub(crate) fn remote(
+        context: Arc<MemberContext>,
+        from: u64,
+        shown: &Shown,
+        end: SilentEnd,
+    ) -> Self {
         let connection = Some(Arc::new(context.client_exits.connected(end)));
-        Self { connection, is_of_member, ..Self::new(context) }
+        let proof = CallerProof::of_connection(shown, from);
+        Self { connection, is_of_member: from != 0, ..Self::as_caller(context, proof) }
+    }
+
+    /// Creates a gateway that serves only what the policy allows this caller.
+    pub(crate) fn as_caller(context: Arc<MemberContext>, proof: CallerProof) -> Self {
+        let proof = Arc::new(ArcSwap::from_pointee(proof));
+        let watch_streams = context.state.watch_streams().checked(range_check(Arc::clone(&proof)));
+        Self { proof: Some(proof), watch_streams: Arc::new(watch_streams), ..Self::new(context) }
+    }
+
+    /// The time until which a request with this deadline may wait, so that its answer still arrives.
+    pub(crate) fn before_answer(&self, deadline: Instant) -> Instant {
+        deadline.checked_sub(self.answer_ahead).unwrap_or(deadline)
     }
 
     /// Answers a serializable read at once, if this member has reached the query's `revision_min` and the read needs no
@@ -160,22 +192,22 @@ impl Gateway {
             api::check(request)?;
             self.read(query)
         });
+        // This member may lack the entry that gives the right. The slow path catches up first.
         Some(read.map(Response::Query))
+            .filter(|it| !it.as_ref().is_err_and(|it| it.reason().is_denial()))
     }
 
     /// Handles a request. Each kind of request gets its own boxed future. A single future for all kinds would have the
     /// size of the largest, so frequent requests would allocate as much memory as rare, large ones.
-    fn answer(mut self, request: Request, times: RequestTimes) -> ResponseFuture {
+    pub(super) fn answer(self, request: Request, times: RequestTimes) -> ResponseFuture {
         let deadline = times.deadline;
-        // A lease renewal waits for a leader until its very deadline, because giving up early could end a session.
-        let is_renewal = matches!(request, Request::KeepAlive { .. } | Request::RenewSessions(_));
-        if self.connection.is_some() && !self.is_of_member && !is_renewal {
-            let tenth = (deadline - times.arrived) / 10;
-            self.answer_ahead = tenth.clamp(ANSWER_AHEAD_MIN, ANSWER_AHEAD_MAX);
-        }
         match request {
-            Request::Propose { proposals, forwarded } => Box::pin(async move {
-                self.propose(proposals, forwarded, times).await.map(Response::Propose)
+            Request::Propose { mut proposals, forwarded } => Box::pin(async move {
+                let outcomes = match self.admit_writes(&mut proposals, forwarded) {
+                    true => self.propose(proposals, forwarded, times).await,
+                    false => Box::pin(self.propose_checked(proposals, forwarded, times)).await,
+                };
+                outcomes.map(Response::Propose)
             }),
             Request::Query(query) => Box::pin(async move {
                 let mut record =
@@ -189,7 +221,7 @@ impl Gateway {
                 let outcomes = self.queries(queries, &mut record).await;
                 record.end(outcomes.map(Response::Queries))
             }),
-            Request::Watch(watch) => Box::pin(async move { self.watch(watch).await }),
+            Request::Watch(watch) => Box::pin(async move { self.watch(watch, deadline).await }),
             Request::KeepAlive { leases, forwarded } => {
                 Box::pin(async move { self.keep_alive(leases, forwarded, deadline).await })
             }
@@ -247,6 +279,10 @@ impl Gateway {
                 self.on_leader(own, Request::Autopilot { forwarded: true }, forwarded, deadline)
                     .await
             }),
+            Request::Auth(request) => Box::pin(async move {
+                let response = self.answer_auth(*request, self.before_answer(deadline)).await?;
+                Ok(Response::Auth(Box::new(response)))
+            }),
             Request::Refound => ready(manager::refound(&self.context)).boxed(),
             Request::Backup { transfer, offset } => {
                 Box::pin(async move { self.backup(transfer, offset).await })
@@ -262,8 +298,12 @@ impl Gateway {
 
     /// Answers a client that waits for the changes of its watches. The answer also says whether the watches are
     /// *stale*: this member is not ready, and so may lack committed changes.
-    async fn watch(&self, watch: WatchRequest) -> Result<Response, Error> {
+    async fn watch(&self, watch: WatchRequest, deadline: Instant) -> Result<Response, Error> {
+        if !watch.added.is_empty() && !self.is_trusted() {
+            Box::pin(self.check_new_watches(&watch, deadline)).await?;
+        }
         let response = self.watch_streams.follow(watch).await?;
+        self.check_login()?;
         // Clear the stale flag if this member has become ready. The monitor task does that only once per heartbeat, so
         // a watch that is opened right after `Node::ready` would otherwise be reported as stale.
         let watches = &self.context.state.watches;
@@ -279,7 +319,7 @@ impl Gateway {
     // ------------------------------------------------------------------------------------------------ writes
 
     /// Appends proposals if this member leads, or forwards them to the leader. Returns one outcome for each, in order.
-    async fn propose(
+    pub(crate) async fn propose(
         &self,
         proposals: Vec<EncodedProposal>,
         forwarded: bool,
@@ -506,7 +546,7 @@ impl Gateway {
     /// pause. Returns whether to retry: not after the deadline, nor during a shutdown.
     pub(super) async fn wait_for_change(&self, before: &LeadershipTerm, deadline: Instant) -> bool {
         self.context.leader.request_probe();
-        let deadline = deadline.checked_sub(self.answer_ahead).unwrap_or(deadline);
+        let deadline = self.before_answer(deadline);
         let mut changes = self.context.leader.changes();
         // Retry soon if the leader has just changed, because a new leader is ready after one round trip to a quorum.
         // The pause grows with the time since the change, so that a long outage does not cause constant retries.

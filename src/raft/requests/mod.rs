@@ -3,6 +3,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`gateway`] | checks each request, and passes it to its handler |
+//! | [`guarded`] | applies the rule of a request if the caller is not a member |
 //! | [`forwarding`] | limits the bytes of writes in progress, and sends a follower's writes to the leader |
 //! | [`group_commit`] | on the leader: joins the writes of several calls into one round of replication |
 //! | [`reads`] | answers reads from this member's state |
@@ -14,5 +15,6 @@
 pub(super) mod forwarding;
 pub(crate) mod gateway;
 pub(super) mod group_commit;
+mod guarded;
 pub(super) mod read_index;
 mod reads;

@@ -8,7 +8,7 @@ use super::gateway::{Gateway, late, out_of_time};
 use crate::api::{Query, Response};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
-use crate::mvcc::{LISTED_KEY_BYTES, View};
+use crate::mvcc::{self, LISTED_KEY_BYTES, View};
 use crate::raft::leases::lessor::Remaining;
 use crate::raft::observation::record::RequestRecord;
 use crate::raft::run_blocking;
@@ -36,6 +36,9 @@ impl Gateway {
     ) -> Result<TxnOutcome, Error> {
         let deadline = record.times.deadline;
         self.wait_until_applied(query.consistency, query.revision_min, record).await?;
+        if query.consistency == Consistency::Serializable {
+            self.catch_up_if_denied(std::slice::from_ref(&query), deadline).await?;
+        }
         if self.is_long_read(&query) {
             let gateway = self.clone();
             return self.run_long_read(move || gateway.read(&query), deadline).await?;
@@ -57,6 +60,9 @@ impl Gateway {
         };
         let revision_min = queries.iter().filter_map(|query| query.revision_min).max();
         self.wait_until_applied(consistency, revision_min, record).await?;
+        if consistency == Consistency::Serializable {
+            self.catch_up_if_denied(&queries, record.times.deadline).await?;
+        }
         let mut outcomes = Vec::with_capacity(queries.len());
         let mut bytes = 0;
         for (number, query) in queries.iter().enumerate() {
@@ -77,6 +83,9 @@ impl Gateway {
                 bytes += kv.key.len() + kv.value.len();
             }
             outcomes.push(outcome);
+        }
+        if outcomes.iter().any(Result::is_err) {
+            self.check_login()?;
         }
         Ok(outcomes)
     }
@@ -118,7 +127,20 @@ impl Gateway {
 
     pub(super) fn read(&self, query: &Query) -> Result<TxnOutcome, Error> {
         let fail = |fault| self.context.state.fail(fault);
-        self.context.state.read(&query.txn).map_err(fail)?.map_err(Error::from)
+        let newest = || self.context.state.version();
+        let outcome = mvcc::read_if(newest, &query.txn, |it| self.check_read(it, &query.txn));
+        outcome.map_err(fail)?.map_err(Error::from)
+    }
+
+    /// Before a serializable read: catches up if this member's policy denies it. The right may be newer.
+    async fn catch_up_if_denied(&self, queries: &[Query], deadline: Instant) -> Result<(), Error> {
+        let is_denied = |version: Arc<mvcc::StateVersion>| {
+            queries.iter().any(|it| self.check_read(version.policy(), &it.txn).is_err())
+        };
+        if self.context.state.version().is_ok_and(is_denied) {
+            Box::pin(self.context.catch_up_if_possible(self.before_answer(deadline))).await?;
+        }
+        Ok(())
     }
 
     /// Confirms the leader with a quorum, and retries until the deadline.

@@ -52,11 +52,10 @@ use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock, ScanMarker, Worker};
 use crate::mvcc::{
-    self, Core, Generations, HashCheckpoint, SnapshotReader, StateVersion, Store, VERIFIED_BYTES,
-    View,
+    Core, Generations, HashCheckpoint, SnapshotReader, StateVersion, Store, VERIFIED_BYTES, View,
 };
 use crate::poison::IgnorePoison;
-use crate::types::{Revision, TxnOp, TxnOutcome};
+use crate::types::Revision;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use draft::{Draft, DraftFolder, Loaded};
@@ -280,8 +279,12 @@ impl State {
     }
 
     /// Runs the read-only transaction `txn` on the newest version of the state.
-    pub(crate) fn read(&self, txn: &TxnOp) -> Result<Result<TxnOutcome, Reason>, Fault> {
-        mvcc::read(|| self.version(), txn)
+    #[cfg(test)]
+    pub(crate) fn read(
+        &self,
+        txn: &crate::types::TxnOp,
+    ) -> Result<Result<crate::types::TxnOutcome, Reason>, Fault> {
+        crate::mvcc::read(|| self.version(), txn)
     }
 
     /// Returns the first fault of this member as an error, if it has failed.

@@ -401,6 +401,11 @@ impl Applier {
         point(Point::StatePublished);
         point(Point::WatchWake);
         state.watches.wake(batch.touched(), batch.revision);
+        if !batch.policy_changes.is_empty() {
+            batch.policy_changes.iter().for_each(crate::raft::auth::audit::policy_changed);
+            // A change of the policy touches no key, but can end any watch.
+            state.watches.wake_all(batch.revision);
+        }
         // Answer the last entry first. A caller that waits for several answers in order is then woken only once.
         let responders = batches.iter_mut().flat_map(|batch| batch.responders.drain(..)).rev();
         // Silence openraft, which would log a warning for each response that its proposer no longer waits for.

@@ -17,23 +17,32 @@
 //!
 //! Invariants
 //! - At most one attempt is under way.
+//! - A client with credentials makes no call on a connection before its login there has succeeded.
 //! - The task of an old connection never changes the state of a newer one.
 //! - Dropping the [`LazyConnection`] ends its tasks and closes its sockets. The tasks hold no reference to it.
 
 use super::renewals::{Channel, OpenConnection, RenewalConnections};
+use crate::api::auth::AuthRequest;
 use crate::api::level::Level;
+use crate::api::{self, Request, Response};
+use crate::codec::layout::Layout;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quietly};
 use crate::poison::IgnorePoison;
+use crate::types::Credentials;
 use crate::wire::connection::{Connection, ConnectionTimeouts, ReceiveCounter};
 use crate::wire::dial::Dialer;
 use crate::wire::frame::FrameLimits;
 use crate::wire::limits::{
     BACK_OFF_MAX, BACK_OFF_MIN, CLIENT_IDLE, CONNECT_TIMEOUT, RPC_RESPONSE_BYTES_MAX, STALL,
 };
+use crate::wire::login::read_credentials;
 use crate::wire::preamble::{ConnectionKind, Endpoint};
 use crate::wire::socket::Socket;
-use crate::wire::transport::ClientTransport;
+use crate::wire::transport::{
+    ClientTransport, OutgoingCall, TIMEOUT_BYTES, context_for, put_timeout,
+};
+use crate::wire::unsent::Unsent;
 use futures::{FutureExt, select_biased};
 use std::future::{Future, pending};
 use std::pin::pin;
@@ -52,6 +61,7 @@ const CALLS_IN_FLIGHT_MAX: usize = 1024;
 pub(super) struct RemoteServer {
     pub(super) dialer: Dialer,
     pub(super) caller: Endpoint,
+    pub(super) credentials: Option<Credentials>,
     /// The id of the server's group, once it is known. Later connections fail if the server is in another group.
     pub(super) group: OnceLock<u128>,
 }
@@ -261,12 +271,24 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     let received = connection.receive_counter();
     let transport = ClientTransport::new(connection, goodbye);
     let tarpc::client::NewClient { client, dispatch } = tarpc::client::new(config, transport);
+    let mut dispatch = pin!(quietly(Library::Tarpc, dispatch));
+    // A member of an older version has no users, and serves every client.
+    let credentials = server.credentials.as_ref().filter(|_| callee.levels.highest >= Level::AUTH);
+    if let Some(credentials) = credentials {
+        let login = Box::pin(timeout(CONNECT_TIMEOUT, log_in(&server, &client, credentials)));
+        let login = select_biased! {
+            login = login.fuse() => login.unwrap_or_else(|_| Err(server.dialer.timed_out())),
+            _ = dispatch.as_mut().fuse() => Err(server.dialer.unreachable("the connection broke")),
+        };
+        if let Err(error) = login {
+            return attempt.failed(error);
+        }
+    }
     // Track the connection only if the member supports `RenewSessions`, which format level (protocol version) 1 lacks.
     let renewals = renewals.filter(|_| callee.levels.highest > Level::FIRST);
     let mut open =
         renewals.map(|renewals| renewals.opened(callee.node, server.dialer.address.clone()));
     attempt.set(Phase::Up(client, received, open.as_ref().map(|open| open.number)));
-    let mut dispatch = pin!(quietly(Library::Tarpc, dispatch));
     let pings = async {
         match &mut open {
             Some(open) => open.keep_pinging().await,
@@ -292,6 +314,27 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
         tracing::debug!(address = server.dialer.address, %error, "connection lost");
     }
     attempt.set(Phase::Idle);
+}
+
+async fn log_in(
+    server: &RemoteServer,
+    channel: &Channel,
+    credentials: &Credentials,
+) -> Result<(), Error> {
+    let request = Request::Auth(Box::new(AuthRequest::Login(read_credentials(credentials).await?)));
+    api::check(&request)?;
+    let mut payload = vec![0; TIMEOUT_BYTES];
+    request.write_body(&mut payload);
+    put_timeout(&mut payload, CONNECT_TIMEOUT);
+    let (unsent, _guard) = Unsent::new(payload.into());
+    let outgoing = OutgoingCall { method: request.method(), unsent };
+    let answer =
+        quietly(Library::Tarpc, channel.call(context_for(CONNECT_TIMEOUT), outgoing)).await;
+    match answer.map(Result::<Response, Error>::from_bytes) {
+        Ok(Ok(Ok(_))) => Ok(()),
+        Ok(Ok(Err(error))) if *error.reason() != Reason::Closed => Err(error),
+        _ => Err(server.dialer.unreachable("the login was not answered")),
+    }
 }
 
 /// Connects to the server and makes the handshake. Returns the connection and the server's identity.

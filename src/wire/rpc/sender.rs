@@ -4,8 +4,9 @@ use super::lazy_connection::{LazyConnection, OpenChannel, RemoteServer};
 use super::renewals::RenewalConnections;
 use crate::api::{Call, Request, Response};
 use crate::codec::layout::Layout;
-use crate::error::{Error, Reason};
+use crate::error::{Error, LoginRefusal, Reason};
 use crate::logging::{Library, quietly};
+use crate::types::Credentials;
 use crate::types::limits::CALL_TIMEOUT_MAX;
 use crate::wire::dial::Dialer;
 use crate::wire::limits::RPC_REQUEST_BYTES_MAX;
@@ -49,12 +50,12 @@ impl CallSender {
     pub(super) fn new(
         address: String,
         caller: Endpoint,
-        security: Security,
+        (security, credentials): (Security, Option<Credentials>),
         runtime: Handle,
         renewals: Option<RenewalConnections>,
     ) -> Self {
         let dialer = Dialer { address, security };
-        let server = Arc::new(RemoteServer { dialer, caller, group: OnceLock::new() });
+        let server = Arc::new(RemoteServer { dialer, caller, credentials, group: OnceLock::new() });
         let calls = LazyConnection::new(server.clone(), None);
         let follows = LazyConnection::new(server.clone(), renewals.clone());
         Self { server, runtime, calls, follows, renewals, is_probing: AtomicBool::new(false) }
@@ -105,7 +106,7 @@ impl CallSender {
             }
         });
         let connection = self.connection_for(&call.request);
-        for _ in 0..ATTEMPTS {
+        for attempt in 1..=ATTEMPTS {
             let mut payload = encode(&call.request)?;
             let open = pin!(connection.channel(&self.runtime));
             let open = match unless(cancelled.as_mut(), open).await {
@@ -135,7 +136,15 @@ impl CallSender {
             };
             let is_unsent = !matches!(answer, Ok(Ok(_))) && guard.cancel();
             let failure = match answer {
-                Ok(Ok(answer)) => return self.decode(answer, &call.request),
+                Ok(Ok(answer)) => match self.decode(answer, &call.request) {
+                    // The member has refused the request as a whole. A new connection logs in again, with the present
+                    // content of the credentials' file.
+                    Err(error) if self.has_login_ended(&error) && attempt < ATTEMPTS => {
+                        open.retire();
+                        continue;
+                    }
+                    answer => return answer,
+                },
                 Ok(Err(_)) if is_unsent => {
                     open.retire();
                     continue;
@@ -166,6 +175,10 @@ impl CallSender {
             // The member's version does not support `RenewSessions`.
             None => Request::KeepAlive { leases, forwarded: false },
         })
+    }
+
+    fn has_login_ended(&self, error: &Error) -> bool {
+        self.server.credentials.is_some() && *error.reason() == LoginRefusal::Ended.into()
     }
 
     fn decode(&self, answer: Bytes, request: &Request) -> Result<Response, Error> {

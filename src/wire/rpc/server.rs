@@ -192,7 +192,8 @@ impl ConnectionContext {
             Ok(admitted) => (admitted.call.request.is_write(), self.handle(admitted).await),
             Err(reason) => (false, Err(reason.into())),
         };
-        let payload = encode(&answer.map(|response| response.at_level(self.level)));
+        let answer = answer.map(|response| response.at_level(self.level));
+        let payload = encode(&answer.map_err(|error| error.at_level(self.level)));
         if payload.len() <= RPC_RESPONSE_BYTES_MAX {
             return (is_write, payload);
         }

@@ -1,8 +1,10 @@
 //! A small reader for DER, the binary format of certificates (RFC 5280) and keys. It extracts only the keys themselves
-//! and the fields that error messages need.
+//! and the fields that error messages need, and the names that identify a user.
 //!
 //! It does not decide whether a certificate is trusted: `webpki` does that.
 
+use crate::api::canonical_certificate_name;
+use crate::wire::shown::CertificateNames;
 use std::fmt::Write;
 
 pub(super) const INTEGER: u8 = 0x02;
@@ -173,6 +175,7 @@ pub(super) struct Certificate<'a> {
     pub(super) is_authority: bool,
     /// Whether the certificate has subject alternative names, which the certificate of a member needs.
     pub(super) has_names: bool,
+    extensions: &'a [u8],
     begins: DerValue<'a>,
     ends: DerValue<'a>,
 }
@@ -198,6 +201,7 @@ impl<'a> Certificate<'a> {
             key,
             is_authority: allows_signing(extensions),
             has_names: extension(extensions, ALTERNATIVE_NAMES).is_some(),
+            extensions,
             begins: validity.next()?,
             ends: validity.next()?,
         })
@@ -237,7 +241,33 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// The common name (CN) in an encoded distinguished name. Without a CN, returns the first non-empty attribute.
+impl CertificateNames {
+    /// Reads the names of a certificate. One that cannot be read has none.
+    pub(crate) fn read(der: &[u8]) -> Self {
+        const DNS_NAME: u8 = 0x82;
+        const URI: u8 = 0x86;
+        /// UTF8String, PrintableString, TeletexString and IA5String.
+        const TEXT: [u8; 4] = [0x0c, 0x13, 0x14, 0x16];
+        let Some(certificate) = Certificate::read(der) else { return Self::default() };
+        let attributes = DerValues(certificate.subject).flat_map(|set| DerValues(set.content));
+        let mut common = attributes.filter_map(|attribute| {
+            let mut parts = DerValues(attribute.content);
+            (parts.expect(OBJECT)?.content == COMMON_NAME).then(|| parts.next())?
+        });
+        let only = common.next().filter(|name| TEXT.contains(&name.tag) && common.next().is_none());
+        let names = extension(certificate.extensions, ALTERNATIVE_NAMES);
+        let names = names.and_then(|it| contents(it.content, SEQUENCE)).into_iter().flatten();
+        let names = names.filter(|name| [DNS_NAME, URI].contains(&name.tag));
+        let names = names.filter_map(|name| std::str::from_utf8(name.content).ok());
+        Self {
+            common_name: only.and_then(|name| String::from_utf8(name.content.to_vec()).ok()),
+            alternative: names.map(canonical_certificate_name).collect(),
+        }
+    }
+}
+
+/// The common name (CN) in an encoded distinguished name, for messages only. Without a CN, returns the first non-empty
+/// attribute.
 pub(super) fn common_name(name: &[u8]) -> String {
     let attributes = DerValues(name).flat_map(|set| DerValues(set.content));
     let mut found = String::new();

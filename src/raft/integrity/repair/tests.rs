@@ -175,7 +175,7 @@ impl Handler for Seeder {
     }
 
     /// Answers with a member list that contains only the fake member.
-    fn service(&self, _: u64, _: bool, _: SilentEnd) -> Service {
+    fn service(&self, _: u64, _: crate::wire::Shown, _: SilentEnd) -> Service {
         let member = Member {
             id: NodeId::from(self.node),
             address: self.address.get().cloned().unwrap_or_default(),

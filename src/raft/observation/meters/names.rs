@@ -136,7 +136,8 @@ label! {
     RequestOutcome {
         Ok = "ok", Cancelled = "cancelled", InvalidInput = "invalid_input", NotFound = "not_found",
         Conflict = "conflict", Compacted = "compacted", LeaseExpired = "lease_expired", Overloaded = "overloaded",
-        NoSpace = "no_space", Unavailable = "unavailable", Timeout = "timeout", Other = "other",
+        NoSpace = "no_space", Unavailable = "unavailable", Timeout = "timeout", Denied = "denied",
+        Other = "other",
     }
 }
 
@@ -153,8 +154,8 @@ impl RequestOutcome {
             ErrorKind::NoSpace => Self::NoSpace,
             ErrorKind::Unavailable => Self::Unavailable,
             ErrorKind::Timeout => Self::Timeout,
+            ErrorKind::PermissionDenied | ErrorKind::Unauthenticated => Self::Denied,
             ErrorKind::WrongGroup
-            | ErrorKind::Unauthenticated
             | ErrorKind::Codec
             | ErrorKind::Storage
             | ErrorKind::Work

@@ -98,7 +98,7 @@ impl Handler for Peer {
         Welcome { status: PreambleStatus::Ok, callee: Endpoint::new(1, 2) }
     }
 
-    fn service(&self, _: u64, _: bool, _: SilentEnd) -> Service {
+    fn service(&self, _: u64, _: crate::wire::Shown, _: SilentEnd) -> Service {
         Service::new(tower::service_fn(|_: Call| pending()))
     }
 

@@ -19,6 +19,7 @@
 //! - No event can be missed. A cursor is in the index before its history is read, and a commit is visible before its
 //!   cursors are woken. A call takes the ready cursors first, and only then opens the view of the state that it reads.
 //! - A cursor that is not ready has seen all revisions up to `WatchRegistry::woken`.
+//! - Events are read only if the policy of the same view allows it. A change of the policy wakes all cursors.
 //! - A commit that touches no key in a cursor's range neither wakes that cursor nor costs it anything.
 //! - The member numbers its answers, and each call carries the number of the last answer that the caller has received.
 //!   If that number is one behind, the member's latest answer was lost: the member moves the cursors back, and sends
@@ -36,26 +37,23 @@ use crate::poison::IgnorePoison;
 use crate::types::{KeyRange, Revision, limits};
 use bytes::Bytes;
 use index::WatchIndex;
+use reading::{Read, read};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
-use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 mod index;
+mod reading;
+
+pub(crate) use reading::RangeCheck;
 
 /// The maximum size of the events in one answer, in bytes, whatever the caller asks for.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
-/// How long a task may read cursors before it yields to the node's other tasks, which run on the same thread.
-const READ_AT_ONCE: Duration = Duration::from_millis(5);
 /// The maximum number of cursors that are read before the task yields. One commit can wake a million cursors.
 const CURSORS_AT_ONCE: usize = 1024;
-/// About how many bytes the update for one cursor adds to an answer. An update with changes takes `UPDATE_BYTES` plus
-/// the size of the changes. An update that ends the cursor takes `ENDED_BYTES`, including the error text.
-const UPDATE_BYTES: usize = 32;
-const ENDED_BYTES: usize = 128;
 /// The maximum number of cursors of one stream.
 const CURSORS_MAX: usize = 1 << 20;
 /// The maximum number of streams of one caller. A caller needs only one stream, but begins a second if it cannot tell
@@ -273,11 +271,25 @@ pub(crate) struct WatchStreams {
     streams: Mutex<HashMap<u64, (u64, Arc<Stream>)>>,
     /// Whether the last answer has told the caller that this member is stale.
     told_stale: AtomicBool,
+    /// `None` for a caller that may read everything.
+    check: Option<RangeCheck>,
 }
 
 impl WatchStreams {
     pub(crate) fn new(watches: Arc<WatchRegistry>, state: Arc<dyn WatchedState>) -> Self {
-        Self { watches, state, streams: Mutex::default(), told_stale: AtomicBool::new(false) }
+        Self {
+            watches,
+            state,
+            streams: Mutex::default(),
+            told_stale: AtomicBool::new(false),
+            check: None,
+        }
+    }
+
+    /// Makes each cursor end as soon as `check` refuses its range.
+    pub(crate) fn checked(mut self, check: RangeCheck) -> Self {
+        self.check = Some(check);
+        self
     }
 
     /// Returns whether this member is stale. Call it for each answer, and send the result with that answer.
@@ -438,7 +450,7 @@ impl WatchStreams {
         // The history is read without the stream's lock, so that a slow reader does not delay commits.
         let fail = |fault| self.state.fail(fault);
         let view = self.state.view().map_err(fail)?;
-        let read = read(&view, reading, bytes_max).map_err(fail)?;
+        let read = read(&view, reading, bytes_max, self.check.as_ref()).map_err(fail)?;
         let mut ended = Vec::new();
         let answer = {
             let mut cursors = stream.cursors();
@@ -612,59 +624,6 @@ impl Cursors {
         let behind = behind.map(|cursor| cursor.next.revision.get().saturating_sub(1)).min();
         Revision::from(progress.get().min(behind.unwrap_or(u64::MAX)))
     }
-}
-
-/// The result of reading one cursor.
-enum Read {
-    Events(Events),
-    /// The watch ends, because the history at the cursor's position was compacted.
-    Ended(Reason),
-    /// The cursor was not read, because the answer was full or the time was up.
-    Postponed,
-}
-
-/// Reads the events of the cursors, up to `bytes_max` in total. The first cursor is always read.
-fn read(
-    view: &View,
-    cursors: Vec<(CursorId, Cursor)>,
-    bytes_max: usize,
-) -> Result<Vec<(CursorId, Read)>, Fault> {
-    let mut bytes_left = bytes_max;
-    let until = Instant::now() + READ_AT_ONCE;
-    let mut all = Vec::with_capacity(cursors.len());
-    for (id, cursor) in cursors {
-        let is_late = !all.is_empty() && Instant::now() >= until;
-        let read = if bytes_left == 0 || is_late {
-            Read::Postponed
-        } else {
-            match view.events(&cursor, view.revision(), bytes_left)? {
-                Ok(events) => {
-                    let bytes: usize = events.changes.iter().map(changes_bytes).sum();
-                    let has_update = events.more || !events.changes.is_empty();
-                    bytes_left = bytes_left
-                        .saturating_sub(bytes + if has_update { UPDATE_BYTES } else { 0 });
-                    Read::Events(events)
-                }
-                Err(reason) => {
-                    bytes_left = bytes_left.saturating_sub(ENDED_BYTES);
-                    Read::Ended(reason)
-                }
-            }
-        };
-        all.push((id, read));
-    }
-    Ok(all)
-}
-
-/// The approximate size of the changes in an answer, in bytes.
-fn changes_bytes(changes: &crate::types::Changes) -> usize {
-    use crate::types::{Event, KeyValue};
-    let pair = |kv: &KeyValue| 48 + kv.key.len() + kv.value.len();
-    let event = |event: &Event| match event {
-        Event::Put { kv, prev } => pair(kv) + prev.as_ref().map_or(0, pair),
-        Event::Delete { key, prev, .. } => 16 + key.len() + prev.as_ref().map_or(0, pair),
-    };
-    16 + changes.events.iter().map(event).sum::<usize>()
 }
 
 #[cfg(test)]

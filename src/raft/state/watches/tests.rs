@@ -8,6 +8,7 @@ use crate::api::Command;
 use crate::raft::state::State;
 use crate::raft::state::tests::{empty_state, entry_of, op_entry, submit_entries};
 use crate::types::Op;
+use std::time::Duration;
 
 /// Opens an empty state in a new folder, and the watch streams for one caller.
 fn open() -> (tempfile::TempDir, Arc<State>, WatchStreams) {

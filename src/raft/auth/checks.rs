@@ -1,0 +1,279 @@
+//! The rule for each request, and the checks with which the gateway enforces the rules.
+
+use super::login::CallerProof;
+use crate::api::auth::Caller;
+use crate::api::{CursorUpdate, Request, Response, WatchRequest, WatchResponse};
+use crate::error::{Error, LoginRefusal, MissingRight, Reason};
+use crate::mvcc::{PolicyState, Rights};
+use crate::raft::requests::gateway::Gateway;
+use crate::raft::state::watches::RangeCheck;
+use crate::types::{Access, LeaseId, LeaseStatus, Permission, TxnOp};
+use arc_swap::ArcSwap;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// What a request needs from a caller that is not a member.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Rule {
+    /// Nothing. Connecting, failover and repair depend on these requests.
+    Open,
+    /// The handler of the connection lets only members send it.
+    MembersOnly,
+    /// The handler of the request checks each of its parts.
+    ByHandler,
+    /// The right to use each of the leases. The others get a denial in the answer.
+    Leases,
+    /// This permission, by the newest policy that the member can get.
+    Needs(Permission),
+}
+
+/// The rule for a request. A new request does not compile without one.
+pub(crate) fn rule(request: &Request) -> Rule {
+    match request {
+        Request::Status | Request::Members { .. } | Request::GroupName => Rule::Open,
+        Request::Bootstrap(_)
+        | Request::Join { .. }
+        | Request::ReadIndex
+        | Request::EndSessions { .. }
+        | Request::Introduce(_)
+        | Request::Locate(_) => Rule::MembersOnly,
+        Request::Propose { .. }
+        | Request::Query(_)
+        | Request::Queries(_)
+        | Request::Watch(_)
+        | Request::Leases { .. }
+        | Request::Auth(_) => Rule::ByHandler,
+        Request::KeepAlive { .. } | Request::RenewSessions(_) => Rule::Leases,
+        Request::Events | Request::Autopilot { .. } => Rule::Needs(Permission::Monitor),
+        Request::ChangeMembers { .. } | Request::MoveLeader { .. } | Request::Refound => {
+            Rule::Needs(Permission::Operate)
+        }
+        Request::Backup { .. } => Rule::Needs(Permission::Backup),
+    }
+}
+
+/// The check for the watches of a caller.
+pub(crate) fn range_check(proof: Arc<ArcSwap<CallerProof>>) -> RangeCheck {
+    RangeCheck(Box::new(move |policy, range| match policy.is_enabled() {
+        true => policy.rights(proof.load().caller(policy)?)?.require_range(range, Access::Read),
+        false => Ok(()),
+    }))
+}
+
+impl Gateway {
+    /// Whether the caller is a member, and so needs no check.
+    pub(crate) fn is_trusted(&self) -> bool {
+        self.proof.as_ref().is_none_or(|proof| {
+            matches!(&**proof.load(), CallerProof::Login(it) if it.caller == Caller::Member)
+        })
+    }
+
+    pub(super) fn caller(&self, policy: &PolicyState) -> Result<Caller, Reason> {
+        let Some(proof) = &self.proof else { return Ok(Caller::Member) };
+        let proof = proof.load();
+        if let CallerProof::Login(verified) = &**proof {
+            verified.token.into_iter().for_each(|it| self.context.auth.used_tokens.note(it));
+        }
+        proof.caller(policy)
+    }
+
+    pub(super) fn rights<'a>(&self, policy: &'a PolicyState) -> Result<Rights<'a>, Reason> {
+        policy.rights(if policy.is_enabled() { self.caller(policy)? } else { Caller::Member })
+    }
+
+    /// Checks a read. The empty transaction is open to all: clients use it to test for a majority.
+    pub(crate) fn check_read(&self, policy: &PolicyState, txn: &TxnOp) -> Result<(), Reason> {
+        match policy.is_enabled() && *txn != TxnOp::default() {
+            true => self.rights(policy)?.require_txn(txn),
+            false => Ok(()),
+        }
+    }
+
+    /// Runs a check on this member's policy. If it fails, catches up, and runs it again.
+    pub(crate) async fn check<T>(
+        &self,
+        deadline: Instant,
+        check: impl Fn(&PolicyState) -> Result<T, Reason>,
+    ) -> Result<T, Error> {
+        if let Ok(passed) = check(self.context.version()?.policy()) {
+            return Ok(passed);
+        }
+        self.context.catch_up_if_possible(deadline).await?;
+        Ok(check(self.context.version()?.policy())?)
+    }
+
+    /// The caller of a certificate.
+    #[cfg(feature = "tls")]
+    pub(crate) async fn identify(&self, deadline: Instant) -> Result<Caller, Error> {
+        self.audited("login", self.check(deadline, |policy| self.caller(policy)).await)
+    }
+
+    pub(crate) async fn require_user(&self, deadline: Instant) -> Result<(), Error> {
+        self.audited("require", self.check(deadline, |policy| self.rights(policy).map(drop)).await)
+    }
+
+    /// Checks a permission for an application. A member catches up first, unless the permission is for keys, whose use
+    /// is checked again anyway.
+    pub(crate) async fn require(
+        &self,
+        needed: &Permission,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        if needed.keys().is_none() {
+            self.context.catch_up_if_possible(deadline).await?;
+        }
+        let checked = self.check(deadline, |policy| self.rights(policy)?.require(needed)).await;
+        self.audited("require", checked)
+    }
+
+    /// Checks a request with [`Rule::Needs`].
+    pub(crate) async fn require_for(
+        &self,
+        request: &Request,
+        needed: &Permission,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        match request {
+            // A follower forwards these as a member, whenever it finds a leader. So it must not decide by an old policy.
+            Request::ChangeMembers { .. } | Request::MoveLeader { .. }
+                if !self.context.leader.current().is_me =>
+            {
+                self.applied(self.confirm_leader(deadline).await?.index, deadline).await?;
+            }
+            Request::Events | Request::Autopilot { .. } | Request::Backup { offset: 1.., .. } => {}
+            _ => drop(self.context.catch_up_if_possible(deadline).await?),
+        }
+        self.check(deadline, |policy| self.rights(policy)?.require(needed)).await
+    }
+
+    /// Catches up if this member's policy denies a new watch. The stream then ends only the watches that stay denied.
+    pub(crate) async fn check_new_watches(
+        &self,
+        watch: &WatchRequest,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let check = |policy: &PolicyState| {
+            let rights = self.rights(policy)?;
+            watch.added.iter().try_for_each(|(_, it)| rights.require_range(&it.range, Access::Read))
+        };
+        match self.check(deadline, check).await {
+            Err(error) if !error.reason().is_denial() => Err(error),
+            _ => self.check_login(),
+        }
+    }
+
+    /// Fails if the login of a remote caller has ended. An error for its whole call makes the client log in again, and
+    /// go on.
+    pub(crate) fn check_login(&self) -> Result<(), Error> {
+        let Ok(version) = self.context.state.version() else { return Ok(()) };
+        match self.rights(version.policy()) {
+            Err(reason) if reason == LoginRefusal::Ended.into() && self.connection.is_some() => {
+                Err(reason.into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// For each lease, why the caller may not renew it. A lease that this member does not know is never passed on,
+    /// because the leader may know it as that of another user.
+    pub(crate) async fn check_renewals(
+        &self,
+        leases: &[LeaseId],
+        deadline: Instant,
+    ) -> Result<Vec<Option<Reason>>, Error> {
+        self.check_login()?;
+        let check = || -> Result<Vec<Option<Reason>>, Error> {
+            let fail = |fault| self.context.state.fail(fault);
+            let view = self.context.state.view().map_err(fail)?;
+            let rights = self.rights(view.policy());
+            let refusal = |lease: &LeaseId| -> Result<_, Error> {
+                Ok(match &rights {
+                    Ok(rights) if rights.is_root() => None,
+                    Ok(rights) => match view.require_lease(rights, *lease).map_err(fail)? {
+                        Ok(exists) => (!exists).then_some(Reason::LeaseNotFound { lease: *lease }),
+                        Err(denial) => Some(denial),
+                    },
+                    Err(reason) => Some(reason.clone()),
+                })
+            };
+            // Read the keys of each lease once, however often the request names it.
+            let distinct: std::collections::BTreeSet<_> = leases.iter().collect();
+            let each = distinct.into_iter().map(|lease| Ok((lease, refusal(lease)?)));
+            let each = each.collect::<Result<std::collections::BTreeMap<_, _>, Error>>()?;
+            Ok(leases.iter().map(|lease| each[lease].clone()).collect())
+        };
+        let refusals = check()?;
+        if refusals.iter().all(Option::is_none) {
+            return Ok(refusals);
+        }
+        match self.context.catch_up_if_possible(deadline).await? {
+            true => check(),
+            // A refusal by an old state could end a session. Let the client ask again.
+            false => Ok(refusals.into_iter().map(|it| it.map(|_| Reason::NoLeader)).collect()),
+        }
+    }
+
+    /// Whether the answer about leases must have their keys: the list of all leases needs `Monitor`, or else read on all
+    /// attached keys.
+    pub(crate) async fn needs_lease_keys(
+        &self,
+        is_list: bool,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        self.context.catch_up_if_possible(deadline).await?;
+        let version = self.context.version()?;
+        let rights = self.rights(version.policy())?;
+        Ok(is_list && rights.require(&Permission::Monitor).is_err())
+    }
+
+    /// Checks that the caller may read all keys in the leader's answer about leases.
+    pub(crate) fn check_lease_keys(&self, leases: &[Option<LeaseStatus>]) -> Result<(), Error> {
+        let version = self.context.version()?;
+        let rights = self.rights(version.policy())?;
+        let is_denied =
+            |it: &&LeaseStatus| !it.keys.iter().all(|key| rights.allows_key(key, Access::Read));
+        match leases.iter().flatten().find(is_denied) {
+            Some(lease) => Err(rights.denial(MissingRight::LeaseKeys(lease.id)).into()),
+            None => Ok(()),
+        }
+    }
+
+    fn audited<T>(&self, call: &str, result: Result<T, Error>) -> Result<T, Error> {
+        result.inspect_err(|error| self.audit(call, error.reason()))
+    }
+
+    fn audit(&self, call: &str, reason: &Reason) {
+        if reason.is_denial() {
+            self.context.auth.audit.denial(self.context.identity.node, call, None, reason);
+        }
+    }
+
+    /// Records the denials in an answer in the audit log.
+    pub(crate) fn audit_answer(&self, call: &str, answer: &Result<Response, Error>) {
+        let audit = |reason: &Reason| self.audit(call, reason);
+        let of_error = |error: &Error| audit(error.reason());
+        match answer {
+            Err(error) => of_error(error),
+            Ok(Response::Propose(all)) => {
+                all.iter().filter_map(|it| it.as_ref().err()).for_each(of_error)
+            }
+            Ok(Response::Queries(all)) => {
+                all.iter().filter_map(|it| it.as_ref().err()).for_each(of_error)
+            }
+            Ok(Response::KeepAlive(all) | Response::RenewSessions { renewed: all, .. }) => {
+                all.iter().filter_map(|it| it.as_ref().err()).for_each(audit);
+            }
+            Ok(
+                Response::Watch(WatchResponse::Step { updates, .. })
+                | Response::StaleWatch(WatchResponse::Step { updates, .. }),
+            ) => {
+                for (_, update) in updates {
+                    if let CursorUpdate::Ended(reason) = update {
+                        audit(reason);
+                    }
+                }
+            }
+            Ok(_) => {}
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Verifies passwords and tokens, and remembers the caller of a connection.
+
+use crate::api::auth::{Caller, LoginRequest, TokenDigest};
+use crate::error::{Error, LoginRefusal, Reason};
+use crate::mvcc::PolicyState;
+use crate::raft::context::MemberContext;
+use crate::wire::{CertificateNames, Shown};
+use tokio::time::Instant;
+
+/// A caller whose credentials were checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Verified {
+    pub(crate) caller: Caller,
+    /// The token of the group that the caller has shown. Each call of the caller counts as a use of it.
+    pub(super) token: Option<TokenDigest>,
+}
+
+/// How a gateway knows its caller.
+#[derive(Clone, Debug)]
+pub(crate) enum CallerProof {
+    Login(Verified),
+    /// The user is looked up for each call, so a change of the policy needs no new connection.
+    Certificate(CertificateNames),
+}
+
+impl Verified {
+    pub(crate) fn of(caller: Caller) -> Self {
+        Self { caller, token: None }
+    }
+}
+
+impl CallerProof {
+    /// The caller of a new connection. `from` is the member id in its preamble, or 0.
+    pub(crate) fn of_connection(shown: &Shown, from: u64) -> Self {
+        Self::Login(Verified::of(match shown {
+            Shown::ClientCertificate(names) => return Self::Certificate(names.clone()),
+            Shown::MemberCertificate => Caller::Member,
+            Shown::Plain if from != 0 => Caller::Member,
+            Shown::Plain | Shown::Nothing => Caller::Anonymous { is_local: false },
+        }))
+    }
+
+    pub(super) fn caller(&self, policy: &PolicyState) -> Result<Caller, Reason> {
+        match self {
+            Self::Login(verified) => Ok(verified.caller),
+            Self::Certificate(CertificateNames { common_name, alternative }) => {
+                policy.caller_of_certificate(common_name.as_deref(), alternative)
+            }
+        }
+    }
+}
+
+/// Verifies a password or a token. While authentication is off, wrong credentials give [`Caller::UNVERIFIED`].
+pub(crate) async fn verify(
+    context: &MemberContext,
+    request: &LoginRequest,
+    deadline: Instant,
+) -> Result<Verified, Error> {
+    let before = context.version()?;
+    let (is_enabled, revision) = (before.policy().is_enabled(), before.policy().revision());
+    drop(before);
+    let is_refused = |it: &Result<_, Error>| it.as_ref().is_err_and(|it| it.reason().is_denial());
+    let mut verified = attempt(context, request, deadline).await;
+    if is_refused(&verified) && !is_enabled {
+        return Ok(Verified::of(Caller::UNVERIFIED));
+    }
+    // The user or the token may be newer than this member's state. Hash a password again only if the policy has changed.
+    if is_refused(&verified)
+        && context.catch_up_if_possible(deadline).await?
+        && (matches!(request, LoginRequest::Token(_))
+            || context.version()?.policy().revision() != revision)
+    {
+        verified = attempt(context, request, deadline).await;
+    }
+    let (audit, node) = (&context.auth.audit, context.identity.node);
+    let (claimed, with) = match request {
+        LoginRequest::Password { user, .. } => (Some(&user[..]), "password"),
+        LoginRequest::Token(_) | LoginRequest::Replica => (None, "JSON Web Token"),
+    };
+    match &verified {
+        // The login that has produced the token is in the audit log already.
+        Ok(Verified { token: Some(digest), .. }) => context.auth.used_tokens.note(*digest),
+        Ok(Verified { caller, .. }) => {
+            if let Some(stored) = context.version()?.policy().user_of(*caller) {
+                audit.login(node, &stored.user.name, with);
+            }
+        }
+        Err(error) if error.reason().is_denial() => audit.denial(node, "login", claimed, error),
+        Err(_) => {}
+    }
+    verified
+}
+
+#[cfg(feature = "auth")]
+async fn attempt(
+    context: &MemberContext,
+    request: &LoginRequest,
+    deadline: Instant,
+) -> Result<Verified, Error> {
+    match request {
+        LoginRequest::Password { user, password } => {
+            let (stored, is_enabled) = {
+                let version = context.version()?;
+                (version.policy().user(user).cloned(), version.policy().is_enabled())
+            };
+            let stored = stored.filter(|it| it.password.is_some());
+            if stored.is_none() && !is_enabled {
+                return Err(Reason::from(LoginRefusal::WrongPassword).into());
+            }
+            context
+                .auth
+                .passwords
+                .verify(stored.as_ref(), password, deadline)
+                .await
+                .map(Verified::of)
+        }
+        // A JSON Web Token has three parts. The group's own tokens have one.
+        LoginRequest::Token(token) if token.0.contains('.') => {
+            let caller = super::jwt::verify(context.version()?.policy(), token);
+            Ok(Verified::of(
+                caller.map_err(|detail| Reason::from(LoginRefusal::BadToken { detail }))?,
+            ))
+        }
+        LoginRequest::Token(token) => {
+            let refusal = |detail: &str| LoginRefusal::BadToken { detail: detail.to_owned() };
+            let digest = super::tokens::digest(token).ok_or_else(|| {
+                Reason::from(refusal("it is neither a token of quorate nor a JSON Web Token"))
+            })?;
+            let caller = context.version()?.tokens().caller(digest).ok_or_else(|| {
+                Reason::from(refusal("it has ended, or belongs to another group: log in again"))
+            })?;
+            Ok(Verified { caller, token: Some(digest) })
+        }
+        LoginRequest::Replica => Err(Reason::from(LoginRefusal::NoCredentials).into()),
+    }
+}
+
+#[cfg(not(feature = "auth"))]
+#[expect(clippy::unused_async, reason = "it replaces an asynchronous function")]
+async fn attempt(_: &MemberContext, _: &LoginRequest, _: Instant) -> Result<Verified, Error> {
+    Err(Reason::from(LoginRefusal::NotSupported).into())
+}

@@ -1,0 +1,41 @@
+//! Recognizes callers, and checks their rights before a member answers them. `mvcc::auth` has the policy and the rules.
+//!
+//! ```text
+//! certificate, or Login ─▶ the caller of the connection ─┬─ write ─▶ named in the log entry; apply decides
+//!                                                        ├─ read, watch ─▶ the policy of the version that is read
+//!                                                        └─ other calls ─▶ the first member decides, and forwards
+//! ```
+//!
+//! | file | |
+//! |---|---|
+//! | [`checks`] | the rule for each request, and the checks in the gateway |
+//! | [`writes`] | names the caller in each proposal, and refuses forbidden writes before the log |
+//! | [`requests`] | answers the requests about users and roles |
+//! | [`login`], `passwords`, `jwt` | verify credentials. The last two need the feature `auth` |
+//! | [`tokens`] | the task that reports tokens in use, and ends idle ones |
+//! | [`audit`] | the audit log |
+//!
+//! Invariants
+//! - No check depends on the mark `forwarded`, which any caller can set.
+//! - A member that lags catches up before it denies, if the group has a majority. Without one, it uses its last policy.
+//! - While authentication is off, a write is not changed, and its log entry is that of level 1.
+
+pub(crate) mod audit;
+pub(crate) mod checks;
+#[cfg(feature = "auth")]
+mod jwt;
+pub(crate) mod login;
+#[cfg(feature = "auth")]
+mod passwords;
+mod requests;
+pub(crate) mod tokens;
+pub(crate) mod writes;
+
+/// The state of a member for recognizing callers.
+#[derive(Debug, Default)]
+pub(crate) struct AuthContext {
+    pub(crate) audit: audit::AuditLog,
+    #[cfg(feature = "auth")]
+    passwords: passwords::Passwords,
+    used_tokens: tokens::UsedTokens,
+}

@@ -1,0 +1,401 @@
+//! Permissions: what a role allows, and the text form in which files and the command line write it.
+
+use super::KeyRange;
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::fmt::{self, Write};
+use std::str::FromStr;
+
+/// One thing that a role allows. Permissions add up, and none denies.
+///
+/// Files and the command line use the text form, which `Display` writes and `FromStr` reads. In a key or a name, `%`
+/// and two hexadecimal digits stand for one byte, such as `%20` for a space.
+///
+/// | text | allows |
+/// |---|---|
+/// | `read key a`, `write prefix a/`, `read-write range a c`, `read from a`, `read all` | reading or writing keys |
+/// | `lock nightly` | taking the lock |
+/// | `election scheduler`, `observe scheduler` | standing in the election; only seeing its leader |
+/// | `register mail`, `discover mail` | registering instances of the service; only finding them |
+/// | `lock nightly within shop/` | the same, in a [namespace](crate::Client::namespace) |
+/// | `monitor`, `operate`, `backup` | see the variants |
+///
+/// ```
+/// use quorate::{KeyRange, auth::Permission};
+///
+/// let parsed: Permission = "read-write prefix billing/".parse()?;
+/// assert_eq!(parsed, Permission::read_write(KeyRange::prefix("billing/")));
+/// assert_eq!(Permission::lock("nightly run").within("shop/").to_string(), "lock nightly%20run within shop/");
+/// # Ok::<(), quorate::auth::BadPermission>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Permission {
+    /// Reading or writing a range of keys.
+    Keys {
+        /// The keys.
+        range: KeyRange,
+        /// Whether they may be read, written, or both.
+        access: Access,
+    },
+    /// Using one lock, election or service.
+    Recipe {
+        /// The recipe, and how it may be used.
+        usage: RecipeUse,
+        /// The name of the lock, election or service.
+        name: String,
+        /// The prefix of the client's namespace. Empty for a client without one.
+        namespace: Bytes,
+    },
+    /// Reading a member's events, the status of replicas and the list of leases, and the locks and elections outside of
+    /// namespaces.
+    Monitor,
+    /// Compacting the history, changing the members, moving the leadership, and founding a group again.
+    Operate,
+    /// Taking backups. A backup has all keys, and the hashes of all passwords.
+    Backup,
+}
+
+/// What a [`Permission`] allows on its keys.
+///
+/// ```
+/// use quorate::auth::Access;
+/// assert!(Access::ReadWrite.reads() && !Access::Read.writes());
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Access {
+    /// Get, range, watch, and the comparisons of a transaction.
+    Read,
+    /// Put and delete.
+    Write,
+    /// Both.
+    ReadWrite,
+}
+
+/// How a [`Permission`] lets a recipe be used.
+///
+/// ```
+/// use quorate::auth::{Permission, RecipeUse};
+/// assert!(matches!(Permission::lock("a"), Permission::Recipe { usage: RecipeUse::Lock, .. }));
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum RecipeUse {
+    /// Taking a lock.
+    Lock,
+    /// Standing in an election, and observing it.
+    Election,
+    /// Observing an election.
+    Observe,
+    /// Registering and discovering the instances of a service.
+    Register,
+    /// Discovering the instances of a service.
+    Discover,
+}
+
+/// The error for text that is not a [`Permission`].
+///
+/// ```
+/// let error = "read billing/".parse::<quorate::auth::Permission>().unwrap_err();
+/// assert!(error.to_string().contains("read prefix PREFIX"));
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BadPermission(String);
+
+/// For each use of a recipe: its word in the text form, the kind in the recipe's keys, and the access that it needs.
+const RECIPES: [(RecipeUse, &str, &str, Access); 5] = [
+    (RecipeUse::Lock, "lock", "lock", Access::ReadWrite),
+    (RecipeUse::Election, "election", "election", Access::ReadWrite),
+    (RecipeUse::Observe, "observe", "election", Access::Read),
+    (RecipeUse::Register, "register", "service", Access::ReadWrite),
+    (RecipeUse::Discover, "discover", "service", Access::Read),
+];
+
+impl Access {
+    /// Whether reading is allowed.
+    #[must_use]
+    pub fn reads(self) -> bool {
+        self != Self::Write
+    }
+
+    /// Whether writing is allowed.
+    #[must_use]
+    pub fn writes(self) -> bool {
+        self != Self::Read
+    }
+}
+
+impl Permission {
+    /// Allows reading and watching these keys.
+    pub fn read(keys: impl Into<KeyRange>) -> Self {
+        Self::Keys { range: keys.into(), access: Access::Read }
+    }
+
+    /// Allows putting and deleting these keys.
+    pub fn write(keys: impl Into<KeyRange>) -> Self {
+        Self::Keys { range: keys.into(), access: Access::Write }
+    }
+
+    /// Allows reading and writing these keys.
+    pub fn read_write(keys: impl Into<KeyRange>) -> Self {
+        Self::Keys { range: keys.into(), access: Access::ReadWrite }
+    }
+
+    /// Allows taking a lock. All users with this permission can also remove each other from the lock.
+    pub fn lock(name: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::Lock, name.into())
+    }
+
+    /// Allows standing in an election. All users with this permission can also remove each other from it.
+    pub fn election(name: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::Election, name.into())
+    }
+
+    /// Allows observing the leader of an election.
+    pub fn observe(election: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::Observe, election.into())
+    }
+
+    /// Allows registering and discovering the instances of a service.
+    pub fn register(service: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::Register, service.into())
+    }
+
+    /// Allows discovering the instances of a service.
+    pub fn discover(service: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::Discover, service.into())
+    }
+
+    fn recipe(usage: RecipeUse, name: String) -> Self {
+        Self::Recipe { usage, name, namespace: Bytes::new() }
+    }
+
+    /// The same permission for a client in the [namespace](crate::Client::namespace) `prefix`. `Monitor`, `Operate` and
+    /// `Backup` concern the whole group, and stay as they are.
+    #[must_use]
+    pub fn within(self, prefix: impl AsRef<[u8]>) -> Self {
+        let prefixed = |key: &[u8]| Bytes::from([prefix.as_ref(), key].concat());
+        match self {
+            Self::Keys { range: KeyRange { start, end }, access } => {
+                let end = end.map(|end| prefixed(&end)).or_else(|| KeyRange::prefix(&prefix).end);
+                Self::Keys { range: KeyRange { start: prefixed(&start), end }, access }
+            }
+            Self::Recipe { usage, name, namespace } => {
+                Self::Recipe { usage, name, namespace: prefixed(&namespace) }
+            }
+            Self::Monitor | Self::Operate | Self::Backup => self,
+        }
+    }
+
+    /// The keys that a permission for keys or for a recipe covers, and the access to them. `None` for the others.
+    #[must_use]
+    pub fn keys(&self) -> Option<(KeyRange, Access)> {
+        match self {
+            Self::Keys { range, access } => Some((range.clone(), *access)),
+            Self::Recipe { usage, name, namespace } => {
+                let (_, _, kind, access) = RECIPES[*usage as usize];
+                let prefix = [&namespace[..], recipe_prefix(kind, name).as_bytes()].concat();
+                Some((KeyRange::prefix(prefix), access))
+            }
+            Self::Monitor | Self::Operate | Self::Backup => None,
+        }
+    }
+
+    /// Whether a role can hold only one of the two: they are equal, or they are for the same range of keys.
+    pub(crate) fn is_replaced_by(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Keys { range, .. }, Self::Keys { range: other, .. }) => range == other,
+            _ => self == other,
+        }
+    }
+}
+
+/// The prefix of all keys of the lock, election or service `name`. The name is percent-encoded, so that it has no
+/// slash, and the prefixes of two names never overlap.
+pub(crate) fn recipe_prefix(kind: &str, name: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    format!("quorate/{kind}/{}/", encode(name.as_bytes(), is_plain))
+}
+
+fn encode(bytes: &[u8], is_plain: impl Fn(u8) -> bool) -> String {
+    bytes.iter().fold(String::with_capacity(bytes.len()), |mut text, &byte| {
+        match is_plain(byte) {
+            true => text.push(char::from(byte)),
+            // Writing to a string cannot fail.
+            false => drop(write!(text, "%{byte:02X}")),
+        }
+        text
+    })
+}
+
+/// Encodes a key or a name as one word of the text form.
+fn word(bytes: &[u8]) -> String {
+    match bytes {
+        [] => EMPTY.to_owned(),
+        _ => encode(bytes, |byte| byte.is_ascii_graphic() && !b"%\"".contains(&byte)),
+    }
+}
+
+/// The word for an empty key or name.
+const EMPTY: &str = "\"\"";
+
+fn decode(word: &str) -> Result<Vec<u8>, BadPermission> {
+    if word == EMPTY {
+        return Ok(Vec::new());
+    }
+    if word.contains('"') {
+        return Err(BadPermission(format!(
+            "`{word}` has a quotation mark: leave it out, and write %20 for a space or %22 for the mark itself"
+        )));
+    }
+    let mut parts = word.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let digits = part.get(..2).filter(|it| it.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        let byte =
+            digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()).ok_or_else(|| {
+                BadPermission(format!(
+                    "in `{word}`, % needs two hexadecimal digits: write %25 for a percent sign"
+                ))
+            })?;
+        bytes.push(byte);
+        bytes.extend_from_slice(&part.as_bytes()[2..]);
+    }
+    Ok(bytes)
+}
+
+impl fmt::Display for Permission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Keys { range, access } => {
+                f.write_str(match access {
+                    Access::Read => "read",
+                    Access::Write => "write",
+                    Access::ReadWrite => "read-write",
+                })?;
+                let start = word(&range.start);
+                match &range.end {
+                    _ if *range == KeyRange::all() => f.write_str(" all"),
+                    _ if range.as_key().is_some() => write!(f, " key {start}"),
+                    _ if *range == KeyRange::prefix(&range.start) => write!(f, " prefix {start}"),
+                    Some(end) => write!(f, " range {start} {}", word(end)),
+                    None => write!(f, " from {start}"),
+                }
+            }
+            Self::Recipe { usage, name, namespace } => {
+                write!(f, "{} {}", RECIPES[*usage as usize].1, word(name.as_bytes()))?;
+                if namespace.is_empty() { Ok(()) } else { write!(f, " within {}", word(namespace)) }
+            }
+            Self::Monitor => f.write_str("monitor"),
+            Self::Operate => f.write_str("operate"),
+            Self::Backup => f.write_str("backup"),
+        }
+    }
+}
+
+impl FromStr for Permission {
+    type Err = BadPermission;
+
+    fn from_str(text: &str) -> Result<Self, BadPermission> {
+        let unknown = || {
+            BadPermission(format!(
+                "`{}` is not a permission. Write one of: read key KEY, read prefix PREFIX, read range START END, read \
+                 from START, read all, the same with write or read-write; lock, election, observe, register or \
+                 discover with NAME, and optionally within PREFIX; monitor, operate, backup",
+                text.trim().escape_debug()
+            ))
+        };
+        let words: Vec<&str> = text.trim_start_matches('\u{feff}').split_whitespace().collect();
+        let (first, rest) = words.split_first().ok_or_else(unknown)?;
+        let first = first.to_ascii_lowercase();
+        let is = |word: &str, keyword: &str| word.eq_ignore_ascii_case(keyword);
+        if let Some((usage, ..)) = RECIPES.iter().find(|(_, word, ..)| *word == first) {
+            let (name, namespace) = match rest {
+                [name] => (name, Vec::new()),
+                [name, within, prefix] if is(within, "within") => (name, decode(prefix)?),
+                _ => return Err(unknown()),
+            };
+            let name = String::from_utf8(decode(name)?).map_err(|_| unknown())?;
+            return Ok(Self::recipe(*usage, name).within(namespace));
+        }
+        let access = match (&first[..], rest) {
+            ("monitor", []) => return Ok(Self::Monitor),
+            ("operate", []) => return Ok(Self::Operate),
+            ("backup", []) => return Ok(Self::Backup),
+            ("read", _) => Access::Read,
+            ("write", _) => Access::Write,
+            ("read-write" | "read_write" | "readwrite", _) => Access::ReadWrite,
+            _ => return Err(unknown()),
+        };
+        let range = match rest {
+            [all] if is(all, "all") => KeyRange::all(),
+            [kind, key] if is(kind, "key") => KeyRange::key(decode(key)?),
+            [kind, prefix] if is(kind, "prefix") => KeyRange::prefix(decode(prefix)?),
+            [kind, start] if is(kind, "from") => (decode(start)?..).into(),
+            [kind, start, end] if is(kind, "range") => (decode(start)?..decode(end)?).into(),
+            _ => return Err(unknown()),
+        };
+        Ok(Self::Keys { range, access })
+    }
+}
+
+impl Serialize for Permission {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Permission {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+    }
+}
+
+impl fmt::Display for BadPermission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for BadPermission {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn text_as_people_type_it_means_the_same_as_clean_text() {
+        let clean = Permission::read_write(KeyRange::prefix("Billing/"));
+        for typed in ["\u{feff}READ-write  Prefix\tBilling/\r\n", " readwrite prefix Billing%2f"] {
+            assert_eq!(typed.parse(), Ok(clean.clone()));
+        }
+        for wrong in ["", "read", "read prefix a b", "lock a b", "read key 100%", "lock \"a\""] {
+            assert!(wrong.parse::<Permission>().is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_permission_within_a_namespace_covers_only_that_namespace() {
+        let all = Permission::read(..).within("shop/");
+        assert_eq!(all, Permission::read(KeyRange::prefix("shop/")));
+        let lock = Permission::lock("a/b").within("shop/").keys();
+        assert_eq!(lock, Some((KeyRange::prefix("shop/quorate/lock/a%2Fb/"), Access::ReadWrite)));
+    }
+
+    proptest! {
+        #[test]
+        fn the_text_form_reads_back(start: Vec<u8>, end: Vec<u8>, name: String, at in 0..RECIPES.len()) {
+            let all = [
+                Permission::read(start.clone()),
+                Permission::write(KeyRange::prefix(&start)),
+                Permission::read_write(start.clone()..end.clone()),
+                Permission::read(start..),
+                Permission::recipe(RECIPES[at].0, name).within(end),
+            ];
+            for permission in all {
+                prop_assert_eq!(permission.to_string().parse(), Ok(permission));
+            }
+        }
+    }
+}

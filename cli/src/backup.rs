@@ -36,6 +36,9 @@ pub(crate) struct Restore {
     file: PathBuf,
     /// The new data folder
     dir: PathBuf,
+    /// Switch authentication off in the new group, as after a lost root password; the same on all founders
+    #[arg(long)]
+    without_auth: bool,
     #[command(flatten)]
     bump: Bump,
 }
@@ -119,10 +122,12 @@ pub(crate) async fn inspect(args: Inspect, out: Output) -> Result<(), Failure> {
 }
 
 pub(crate) async fn restore(args: Restore, out: Output) -> Result<(), Failure> {
-    let restored = restore_into(&args.file, &args.dir, &args.bump).await?;
-    let steps = [
-        "Restore the same file on the founders that lack it. All show the same new state hash."
-            .to_owned(),
+    let restored = restore_into(&args.file, &args.dir, &args.bump, args.without_auth).await?;
+    let flag = if args.without_auth { ", also with --without-auth" } else { "" };
+    let mut steps = vec![
+        format!(
+            "Restore the same file on the founders that lack it{flag}. All show the same new state hash."
+        ),
         "Stop the old group, if it still runs.".to_owned(),
         format!(
             "Start the service on the new folders, here {}, with `form` and the addresses of all \
@@ -130,6 +135,11 @@ pub(crate) async fn restore(args: Restore, out: Output) -> Result<(), Failure> {
             args.dir.display()
         ),
     ];
+    steps.extend(args.without_auth.then(|| {
+        "Every client may do everything in the new group, until you run `quorate user passwd root` \
+         and `quorate auth enable`."
+            .to_owned()
+    }));
     print_restored(&restored, &steps, out)
 }
 
@@ -153,7 +163,7 @@ pub(crate) async fn recover(args: Recover, out: Output) -> Result<(), Failure> {
         written.map_err(hint_if_open("stop that member first"))
     });
     written.await?;
-    let restored = restore_into(draft.path(), into, bump).await?;
+    let restored = restore_into(draft.path(), into, bump, false).await?;
     if let Some(file) = backup {
         let kept = draft.persist(file, false);
         kept.map_err(|it| it.hint(format!("{} is restored all the same", into.display())))?;
@@ -199,9 +209,17 @@ fn steps_after_recovery(args: &Recover, revision: Revision) -> Vec<String> {
     steps
 }
 
-async fn restore_into(file: &Path, folder: &Path, bump: &Bump) -> Result<Restored, Failure> {
+async fn restore_into(
+    file: &Path,
+    folder: &Path,
+    bump: &Bump,
+    without_auth: bool,
+) -> Result<Restored, Failure> {
     let _spinner = progress::spinner("restoring");
-    let restored = Backup::restore_with(file, folder, bump.revisions).await;
+    let restored = match without_auth {
+        true => Backup::restore_without_auth(file, folder, bump.revisions).await,
+        false => Backup::restore_with(file, folder, bump.revisions).await,
+    };
     restored.map_err(hint_if_open("name a new folder"))
 }
 

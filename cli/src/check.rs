@@ -4,7 +4,7 @@
 //! is good if it takes at most a quarter of a heartbeat.
 
 use crate::connection::Connection;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, is_denial};
 use crate::output::{Output, Table, millis};
 use crate::{progress, survey, typed};
 use futures::future::try_join_all;
@@ -275,7 +275,7 @@ async fn check_endpoint(
             });
             return Ok(Finding::new("member", address.to_owned(), times.await));
         }
-        Err(error) if survey::is_bad_input(&error) => return Err(error.into()),
+        Err(error) if survey::is_bad_input(&error) || is_denial(&error) => return Err(error.into()),
         Err(error) => error,
     };
     let times = async {

@@ -1,6 +1,7 @@
 //! The global flags that say how to reach a group, and the clients that are made from them.
 
 use crate::failure::Failure;
+use crate::login::Login;
 use crate::typed;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use quorate::{Client, ClientBuilder, Tls, limits};
@@ -35,6 +36,8 @@ pub(crate) struct Connection {
     /// Allow unencrypted connections to addresses that are not loopback
     #[arg(long, global = true, env = "QUORATE_PLAINTEXT", value_parser = typed::switch)]
     plaintext: bool,
+    #[command(flatten)]
+    login: Login,
     /// How long connecting, and each request, may take
     #[arg(long, global = true, env = "QUORATE_TIMEOUT", value_name = "TIME")]
     #[arg(default_value = "5s", value_parser = timeout)]
@@ -56,9 +59,12 @@ impl Connection {
         Ok(all.into_iter().map(str::to_owned).collect())
     }
 
-    /// A builder with the security and the timeout, but without endpoints.
+    /// A builder with the security, the credentials and the timeout, but without endpoints.
     pub(crate) fn builder(&self) -> Result<ClientBuilder, Failure> {
-        let builder = Client::builder().timeout(self.timeout);
+        let mut builder = Client::builder().timeout(self.timeout);
+        if let Some(credentials) = self.login.credentials()? {
+            builder = builder.credentials(credentials);
+        }
         match (self.tls()?, self.plaintext) {
             (Some(_), true) => Err(Failure::usage(
                 "--cacert (QUORATE_CACERT) and --plaintext (QUORATE_PLAINTEXT) exclude each other: \
@@ -70,17 +76,29 @@ impl Connection {
         }
     }
 
+    pub(crate) fn login(&self) -> &Login {
+        &self.login
+    }
+
+    pub(crate) fn has_tls(&self) -> bool {
+        given(&self.cacert).is_some()
+    }
+
+    pub(crate) fn has_certificate(&self) -> bool {
+        given(&self.cert).is_some()
+    }
+
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }
 
     /// Connects to the group through the endpoint that answers first.
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
-        Ok(self.builder()?.endpoints(self.endpoints()?).connect().await?)
+        let endpoints = self.endpoints()?;
+        Ok(self.builder()?.endpoints(endpoints).connect().await?)
     }
 
     fn tls(&self) -> Result<Option<Tls>, Failure> {
-        let given = |path: &Option<PathBuf>| path.clone().filter(|it| !it.as_os_str().is_empty());
         let (cert, key) = (given(&self.cert), given(&self.key));
         let Some(authority) = given(&self.cacert) else {
             if cert.is_none() && key.is_none() {
@@ -104,8 +122,12 @@ impl Connection {
     }
 }
 
+pub(crate) fn given(path: &Option<PathBuf>) -> Option<PathBuf> {
+    path.clone().filter(|it| !it.as_os_str().is_empty())
+}
+
 /// Parses a path that may be empty. Quotes and white space around it are removed, unless a file has them in its name.
-fn file() -> impl TypedValueParser<Value = PathBuf> {
+pub(crate) fn file() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(|text: OsString| {
         let path = PathBuf::from(text);
         let trimmed = path.to_str().filter(|_| !path.exists()).map(typed::trim).map(PathBuf::from);

@@ -1,5 +1,6 @@
 //! Why a command has failed: a message for the operator, and an exit code for scripts.
 
+use quorate::auth::{LoginRefusal, MissingRight, Permission, PolicyRefusal};
 use quorate::{ErrorKind, Reason};
 use std::{fmt, io};
 
@@ -15,6 +16,7 @@ pub(crate) enum Exit {
     Degraded = 7,
     Compacted = 8,
     NoSpace = 9,
+    Denied = 10,
     // `lock` and `elect` pass on the code of their command, so their own codes are ones that commands seldom use.
     SessionLost = 123,
     NotAcquired = 124,
@@ -101,8 +103,54 @@ impl From<quorate::Error> for Failure {
     fn from(error: quorate::Error) -> Self {
         let text = error.to_string();
         let hints = HINTS.iter().filter(|(words, _)| text.contains(words));
-        hints.fold(Self::new(exit_of(&error), &text), |failure, (_, hint)| failure.hint(hint))
+        let hints = hints.map(|(_, hint)| (*hint).to_owned()).chain(next_step(error.reason()));
+        hints.fold(Self::new(exit_of(&error), &text), Self::hint)
     }
+}
+
+/// Whether the group has refused the user or its rights. Another attempt would get the same answer.
+pub(crate) fn is_denial(error: &quorate::Error) -> bool {
+    matches!(error.reason(), Reason::PermissionDenied { .. } | Reason::Unauthenticated { .. })
+}
+
+/// The flags or the command that help after an error about users and roles.
+fn next_step(reason: &Reason) -> Option<String> {
+    let text = match reason {
+        Reason::PermissionDenied { user: None, .. }
+        | Reason::Unauthenticated {
+            cause: LoginRefusal::NoCredentials | LoginRefusal::BadCertificate { .. },
+        } => "log in with --user or --token-file, or give a user's certificate with --cert",
+        Reason::PermissionDenied { needs: MissingRight::Permission(needed), .. } => {
+            let grant = to_grant(needed);
+            return Some(format!("root can do that with `quorate role grant ROLE {grant}`"));
+        }
+        Reason::PermissionDenied { needs: MissingRight::Root, .. } => "log in with --user root",
+        Reason::Unauthenticated { cause: LoginRefusal::WrongPassword } => {
+            "root can set a new password with `quorate user passwd NAME`"
+        }
+        Reason::PolicyRefused { cause } => match cause {
+            PolicyRefusal::NoRootUser => "run `quorate user add root --role root`",
+            PolicyRefusal::NoRootRole => "run `quorate user grant root root`",
+            PolicyRefusal::UserNotFound => "`quorate user list` shows the users",
+            PolicyRefusal::RoleNotFound => "`quorate role list` shows the roles",
+            PolicyRefusal::PermissionNotGranted => "`quorate role show ROLE` shows what it has",
+            PolicyRefusal::NotEnabled => "`quorate auth enable` switches it on",
+            PolicyRefusal::PasswordNeeded => "log in with --user",
+            _ => return None,
+        },
+        _ => return None,
+    };
+    Some(text.to_owned())
+}
+
+/// A denial names only the keys of one request. A lock or an election needs more, so the advice names the recipe.
+fn to_grant(needed: &Permission) -> String {
+    let recipe = needed.keys().and_then(|(range, _)| {
+        let key = str::from_utf8(range.start()).ok()?.strip_prefix("quorate/")?;
+        let (kind @ ("lock" | "election"), rest) = key.split_once('/')? else { return None };
+        format!("{kind} {}", rest.split_once('/')?.0).parse::<Permission>().ok()
+    });
+    recipe.as_ref().unwrap_or(needed).to_string()
 }
 
 fn exit_of(error: &quorate::Error) -> Exit {
@@ -113,6 +161,10 @@ fn exit_of(error: &quorate::Error) -> Exit {
         ErrorKind::InvalidInput => Exit::Usage,
         ErrorKind::NotFound => Exit::NotFound,
         ErrorKind::Unauthenticated | ErrorKind::WrongGroup => Exit::Refused,
+        ErrorKind::Conflict if matches!(error.reason(), Reason::PolicyRefused { .. }) => {
+            Exit::Refused
+        }
+        ErrorKind::PermissionDenied => Exit::Denied,
         ErrorKind::Compacted => Exit::Compacted,
         ErrorKind::NoSpace => Exit::NoSpace,
         _ => Exit::Failed,

@@ -3,6 +3,7 @@
 //! Each such process has a key `quorate/<kind>/<escaped name>/<lease>-<number>`, whose value is its name. The value of a
 //! lock's key is empty if the process runs a version before 0.1.2.
 
+use crate::failure::is_denial;
 use crate::names::Names;
 use crate::ui::text::printable;
 use futures::TryStreamExt;
@@ -27,6 +28,7 @@ pub(crate) async fn of_lock(client: &Client, name: &str) -> Result<Option<KeyVal
 }
 
 /// The names under which each lease holds or awaits something. The keys of `leases` tell which namespaces have locks.
+/// Names that the user may not read are left out.
 pub(crate) async fn by_lease(
     client: &Client,
     leases: &[LeaseStatus],
@@ -42,7 +44,8 @@ pub(crate) async fn by_lease(
     let mut names = BTreeMap::new();
     for prefix in prefixes {
         let mut entries = client.range(KeyRange::prefix(prefix)).stream();
-        while let Some(entry) = entries.try_next().await? {
+        let if_denied = |error| if is_denial(&error) { Ok(None) } else { Err(error) };
+        while let Some(entry) = entries.try_next().await.or_else(if_denied)? {
             if let Some(lease) = entry.lease {
                 add_name(names.entry(lease).or_default(), printable(&entry.value));
             }

@@ -2,12 +2,12 @@
 
 use crate::connection::Connection;
 use crate::escape;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::holders;
 use crate::ids::TypedLease;
 use crate::names::Names;
 use crate::output::{Output, Table, millis, or_dash, rounded};
-use quorate::{Client, LeaseStatus, Reason, SessionOwner};
+use quorate::{Client, ErrorKind, LeaseStatus, Reason, SessionOwner};
 use serde_json::{Value, json};
 
 /// The table shows this many keys of a lease. JSON has all of them.
@@ -64,6 +64,11 @@ async fn list(client: &Client, out: Output) -> Result<(), Failure> {
             out.note("the keys are left out, because they do not fit into one answer");
             (client.lease_list().without_keys().await?, false)
         }
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            let leases = client.lease_list().without_keys().await.map_err(needs_monitor)?;
+            out.note("the keys are left out, because this user may not read all of them");
+            (leases, false)
+        }
         leases => (leases?, true),
     };
     let status = client.status().await?;
@@ -88,6 +93,16 @@ async fn list(client: &Client, out: Output) -> Result<(), Failure> {
         table.row([lease.id.to_string(), owner, ttl, remaining, keys.join(", ")]);
     }
     table.print(out)
+}
+
+/// The library's denial names one lease, and not the permission that allows the list.
+fn needs_monitor(error: quorate::Error) -> Failure {
+    let Reason::PermissionDenied { user, .. } = error.reason() else { return error.into() };
+    let user = user.as_ref().map_or("an anonymous caller".to_owned(), |it| format!("user {it:?}"));
+    let text = format!(
+        "permission denied: {user} lacks `monitor`, and may not read the keys of all leases"
+    );
+    Failure::new(Exit::Denied, text).hint("root can run `quorate role grant ROLE monitor`")
 }
 
 fn lease_json(

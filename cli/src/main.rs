@@ -5,6 +5,7 @@
     allow(dead_code, reason = "only Linux has `lock` and `elect`")
 )]
 
+mod auth;
 mod backup;
 mod check;
 mod connection;
@@ -13,9 +14,11 @@ mod exclusive;
 mod failure;
 mod holders;
 mod ids;
+mod input;
 mod interrupt;
 mod keys;
 mod leases;
+mod login;
 mod members;
 mod names;
 mod output;
@@ -35,7 +38,7 @@ use output::Output;
 use std::process::ExitCode;
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 failed, 2 wrong input, 3 not found, 4 unavailable, \
-    5 outcome of a write unknown,\n6 refused, 7 degraded, 8 revision not in the history, 9 no space.";
+    5 outcome of a write unknown,\n6 refused, 7 degraded, 8 revision not in the history, 9 no space, 10 permission denied.";
 
 /// See into a quorate group, and operate it.
 #[derive(Debug, Parser)]
@@ -82,6 +85,15 @@ enum Command {
     Lock(exclusive::Args),
     /// Run a command while leading an election
     Elect(exclusive::Args),
+    /// Add, show, change and remove users
+    #[command(subcommand)]
+    User(auth::users::Action),
+    /// Add, show, change and remove roles and their permissions
+    #[command(subcommand)]
+    Role(auth::roles::Action),
+    /// Switch authentication on or off, get a token, or keep users and roles in a file
+    #[command(subcommand)]
+    Auth(auth::Action),
     /// Write the state of the group into a file
     Backup(backup::Save),
     /// Verify a backup, and show what it contains
@@ -100,6 +112,12 @@ enum Command {
 
 impl Command {
     async fn run(self, connection: &Connection, out: Output) -> Result<(), Failure> {
+        let is_offline = matches!(self, Self::Inspect(_) | Self::Restore(_) | Self::Recover(_));
+        let has_keeper = matches!(self, Self::Lock(_) | Self::Elect(_));
+        // Ask for a password before a progress bar can draw over the prompt. A keeper asks by itself.
+        if !is_offline && !has_keeper && connection.endpoints().is_ok() {
+            connection.login().credentials()?;
+        }
         match self {
             Self::Status => status::status(connection, out).await,
             Self::Health => status::health(connection, out).await,
@@ -116,6 +134,9 @@ impl Command {
             Self::Leases(args) => leases::run(args, connection, out).await,
             Self::Lock(args) => exclusive::lock(args, connection, out).await,
             Self::Elect(args) => exclusive::elect(args, connection, out).await,
+            Self::User(action) => auth::users::run(action, connection, out).await,
+            Self::Role(action) => auth::roles::run(action, connection, out).await,
+            Self::Auth(action) => auth::run(action, connection, out).await,
             Self::Backup(args) => until_interrupted(backup::save(args, connection, out)).await,
             Self::Inspect(args) => backup::inspect(args, out).await,
             Self::Restore(args) => backup::restore(args, out).await,

@@ -1,7 +1,7 @@
 //! `refound`, and what the other commands show about a group of replicas.
 
 use crate::connection::Connection;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, is_denial};
 use crate::output::{Output, counted, hex, rounded};
 use crate::survey::{self, Survey, confirm_majority};
 use crate::ui::text;
@@ -81,11 +81,17 @@ pub(crate) async fn refound(
 /// Waits until a working group other than `old` answers at the address.
 async fn successor(builder: &ClientBuilder, address: &str, old: u128) -> Result<Status, Failure> {
     loop {
-        if let Ok(answer) = survey::ask(builder.clone(), address).await
-            && answer.status.group != old
-            && confirm_majority(&answer.client).await.is_ok()
-        {
-            return Ok(answer.status);
+        match survey::ask(builder.clone(), address).await {
+            Ok(it) if it.status.group != old && confirm_majority(&it.client).await.is_ok() => {
+                return Ok(it.status);
+            }
+            Err(error) if is_denial(&error) => {
+                let failure = Failure::from(error).with_exit(Exit::OutcomeUnknown);
+                return Err(
+                    failure.context("a replica has accepted, but the next login has failed")
+                );
+            }
+            _ => {}
         }
         sleep(PAUSE).await;
     }

@@ -168,7 +168,7 @@ fn no_answer(asked: &[Asked]) -> Failure {
 }
 
 /// Makes a linearizable read. It succeeds only with a majority, and the answering member has then applied every write
-/// that was acknowledged before.
+/// that was acknowledged before. The read is an empty transaction, which needs no permission.
 pub(crate) async fn confirm_majority(client: &Client) -> quorate::Result<quorate::Revision> {
-    Ok(client.range("quorate").count_only().await?.revision)
+    Ok(client.txn().await?.revision)
 }

@@ -59,6 +59,10 @@ pub(super) async fn run(
     out: Output,
 ) -> Result<(), Failure> {
     let mut keeper = Keeper::new(&front, args, out).map_err(not_started)?;
+    // Ask for a password before the time of `--wait` begins. Ctrl-C at the prompt keeps its exit code.
+    let asked = connection.endpoints().and_then(|_| connection.login().credentials());
+    asked
+        .map_err(|failure| if failure.is(Exit::Usage) { not_started(failure) } else { failure })?;
     let contender = Contender::new(contest, args, connection, front.pid, out);
     let acquired = tokio::select! {
         biased;

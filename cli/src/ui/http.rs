@@ -4,15 +4,19 @@
 //! - No request changes the group: there are only `GET` routes.
 //! - A request is answered only if its `Host` is loopback. Otherwise a web site could point its own name at 127.0.0.1
 //!   (DNS rebinding) and read the state through the operator's browser.
+//! - The other users of the machine do not get the rights of this command's user: see [`Gate`].
 
 use super::monitor::Feed;
-use axum::Router;
+use crate::connection::Connection;
+use crate::failure::{Exit, Failure};
+use crate::output::hex;
 use axum::extract::{Request, State};
 use axum::http::header::{self, HeaderName, HeaderValue};
 use axum::http::{StatusCode, uri::Authority};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use std::net::IpAddr;
 
 /// The path, the content type and the text of each file.
@@ -38,24 +42,92 @@ const HEADERS: [(&str, &str); 5] = [
     ("cache-control", "no-store"),
 ];
 
-pub(super) fn router(feed: Feed) -> Router {
-    let mut router = Router::new().route("/state.json", get(state));
-    for (path, kind, text) in FILES {
-        router = router.route(path, get(async move || ([(header::CONTENT_TYPE, kind)], text)));
-    }
-    router.layer(middleware::from_fn(guard)).with_state(feed)
+const NEEDS_SECRET: (StatusCode, &str) =
+    (StatusCode::FORBIDDEN, "open the address that `quorate ui` has printed at its start\n");
+
+/// Which requests need a secret as the first part of their path.
+#[derive(Clone)]
+pub(super) enum Gate {
+    /// None. The command has no identity, so it shows only what every local user can ask the group for.
+    Open,
+    /// Those for the state of a group with authentication. The command has only a certificate, which a group without
+    /// authentication needs too, and scripts read the page of such a group at its plain address.
+    WithAuthentication(String),
+    /// All. The command has a password or a token.
+    Always(String),
 }
 
-async fn state(State(feed): State<Feed>) -> Response {
+/// Whether the gate lets a request see every state.
+#[derive(Clone, Copy)]
+struct IsAdmitted(bool);
+
+impl Gate {
+    pub(super) fn new(connection: &Connection) -> Result<Self, Failure> {
+        let secret = || {
+            let mut bytes = [0; 16];
+            let filled = getrandom::fill(&mut bytes).map(|()| hex(u128::from_be_bytes(bytes)));
+            filled.map_err(|it| Failure::new(Exit::Failed, format!("cannot make a secret: {it}")))
+        };
+        Ok(match connection.login().credentials()? {
+            Some(_) => Self::Always(secret()?),
+            None if connection.has_certificate() => Self::WithAuthentication(secret()?),
+            None => Self::Open,
+        })
+    }
+
+    /// What the paths of the page begin with.
+    pub(super) fn prefix(&self) -> String {
+        self.secret().map(|secret| format!("/{secret}")).unwrap_or_default()
+    }
+
+    fn secret(&self) -> Option<&str> {
+        match self {
+            Self::Open => None,
+            Self::WithAuthentication(secret) | Self::Always(secret) => Some(secret),
+        }
+    }
+
+    fn admits(&self, path: &str) -> bool {
+        let Some(secret) = self.secret() else { return true };
+        let shown = path.split('/').nth(1).unwrap_or_default();
+        // Compare all bytes, so that the time of the answer does not tell how many are right.
+        let difference = secret.bytes().zip(shown.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
+        shown.len() == secret.len() && difference == 0
+    }
+}
+
+pub(super) fn router(feed: Feed, gate: Gate) -> Router {
+    let mut router = Router::new();
+    // The routes take any secret, and only the gate compares it.
+    for prefix in gate.secret().map(|_| "/{secret}").into_iter().chain([""]) {
+        router = router.route(&format!("{prefix}/state.json"), get(state));
+        for (path, kind, text) in FILES {
+            let file = async move || ([(header::CONTENT_TYPE, kind)], text);
+            router = router.route(&format!("{prefix}{path}"), get(file));
+        }
+    }
+    router.layer(middleware::from_fn_with_state(gate, guard)).with_state(feed)
+}
+
+async fn state(
+    State(feed): State<Feed>,
+    Extension(IsAdmitted(is_admitted)): Extension<IsAdmitted>,
+) -> Response {
     match feed.current().await {
-        Some(json) => ([(header::CONTENT_TYPE, "application/json")], json).into_response(),
-        None => (StatusCode::SERVICE_UNAVAILABLE, "there is no current state\n").into_response(),
+        Some(view) if is_admitted || view.is_protected == Some(false) => {
+            ([(header::CONTENT_TYPE, "application/json")], view.json).into_response()
+        }
+        Some(view) if view.is_protected == Some(true) => NEEDS_SECRET.into_response(),
+        _ => (StatusCode::SERVICE_UNAVAILABLE, "there is no current state\n").into_response(),
     }
 }
 
-async fn guard(request: Request, next: Next) -> Response {
+async fn guard(State(gate): State<Gate>, mut request: Request, next: Next) -> Response {
+    let is_admitted = gate.admits(request.uri().path());
+    request.extensions_mut().insert(IsAdmitted(is_admitted));
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let mut response = match host.is_some_and(is_loopback) {
+        true if !is_admitted && matches!(gate, Gate::Always(_)) => NEEDS_SECRET.into_response(),
         true => next.run(request).await,
         false => {
             (StatusCode::FORBIDDEN, "open this page as localhost or 127.0.0.1\n").into_response()

@@ -19,11 +19,13 @@ mod verdict;
 mod view;
 
 use crate::connection::Connection;
-use crate::failure::Failure;
+use crate::failure::{Failure, is_denial};
 use quorate::{ClientBuilder, ErrorKind};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::TcpListener;
+
+const DENIED: &str = "the page needs a user with the permission `monitor`";
 
 /// The arguments of `quorate ui`.
 #[derive(Debug, clap::Args)]
@@ -40,11 +42,17 @@ pub(crate) async fn run(args: Args, connection: &Connection) -> Result<(), Failu
         let advice = "choose another address with --listen";
         io::Error::new(error.kind(), format!("cannot listen on {}: {error}: {advice}", args.listen))
     })?;
+    let gate = http::Gate::new(connection)?;
     let checked = check(builder.clone().endpoints(&endpoints));
     let (monitor, feed) = monitor::Monitor::new(builder, endpoints);
     let served = async {
-        writeln!(io::stdout(), "The page is at http://{}/", listener.local_addr()?)?;
-        axum::serve(listener, http::router(feed)).await
+        writeln!(
+            io::stdout(),
+            "The page is at http://{}{}/",
+            listener.local_addr()?,
+            gate.prefix()
+        )?;
+        axum::serve(listener, http::router(feed, gate)).await
     };
     tokio::select! {
         // A mistyped endpoint is found at once, so the address of the page is not printed then.
@@ -55,9 +63,16 @@ pub(crate) async fn run(args: Args, connection: &Connection) -> Result<(), Failu
     }
 }
 
-/// Connects once, and fails if an endpoint or a certificate is wrong, because waiting for the group would not help then.
+/// Connects once, and fails if an endpoint, a certificate or the credentials are wrong, or if the user lacks `Monitor`.
+/// Waiting for the group would not help then.
 async fn check(builder: ClientBuilder) -> Result<(), Failure> {
-    let Err(error) = builder.connect().await else { return Ok(()) };
+    let error = match builder.connect().await {
+        Ok(client) => {
+            let denial = client.recent_events().await.err().filter(is_denial);
+            return denial.map_or(Ok(()), |it| Err(Failure::from(it).context(DENIED)));
+        }
+        Err(error) => error,
+    };
     match error.kind() {
         ErrorKind::InvalidInput | ErrorKind::Unauthenticated => Err(error.into()),
         _ => Ok(()),
@@ -73,7 +88,7 @@ fn loopback(typed: &str) -> Result<SocketAddr, String> {
     }
     match typed.parse::<SocketAddr>() {
         Ok(address) if address.ip().is_loopback() => Ok(address),
-        Ok(_) => Err("the page has no login, so it is served on loopback only: use \
+        Ok(_) => Err("the page is not encrypted, so it is served on loopback only: use \
                       127.0.0.1:7400, and `ssh -L` to see it from another machine"
             .to_owned()),
         Err(_) => Err("expected a loopback address with a port, such as 127.0.0.1:7400".to_owned()),

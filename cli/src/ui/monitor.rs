@@ -14,7 +14,7 @@ use super::history::History;
 use super::holdings::{self, Costed, Leases, Queues, Reading};
 use super::survey::Survey;
 use super::view;
-use crate::failure::Failure;
+use crate::failure::{Failure, is_denial};
 use crate::names;
 use axum::body::Bytes;
 use quorate::{
@@ -36,31 +36,42 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const AWAKE_FOR: Duration = Duration::from_secs(5);
 /// The maximum age of a view that is served, and also how long a request waits for a fresh one.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(3);
+/// The format level from which a group can have users.
+const LEVEL_OF_USERS: u16 = 3;
+
+/// What a round has published.
+#[derive(Clone, Debug)]
+pub(super) struct View {
+    pub(super) json: Bytes,
+    /// Whether the view is of a group with authentication. `None` if the group has not told that yet.
+    pub(super) is_protected: Option<bool>,
+    at: Instant,
+}
 
 /// The side of the monitor that the HTTP handlers use.
 #[derive(Clone, Debug)]
 pub(super) struct Feed {
     /// When a page has last asked.
     asked: watch::Sender<Instant>,
-    view: watch::Receiver<Option<(Bytes, Instant)>>,
+    view: watch::Receiver<Option<View>>,
 }
 
 impl Feed {
-    /// Wakes the monitor, and returns a current view as JSON. `None` if the monitor makes none in time.
-    pub(super) async fn current(mut self) -> Option<Bytes> {
+    /// Wakes the monitor, and returns a current view. `None` if the monitor makes none in time.
+    pub(super) async fn current(mut self) -> Option<View> {
         self.asked.send_replace(Instant::now());
         let current = self
             .view
-            .wait_for(|view| view.as_ref().is_some_and(|(_, at)| at.elapsed() < VIEW_AGE_MAX));
+            .wait_for(|view| view.as_ref().is_some_and(|it| it.at.elapsed() < VIEW_AGE_MAX));
         let view = timeout(VIEW_AGE_MAX, current).await.ok()?.ok()?;
-        view.as_ref().map(|(json, _)| json.clone())
+        view.clone()
     }
 }
 
 pub(super) struct Monitor {
     builder: ClientBuilder,
     asked: watch::Receiver<Instant>,
-    view: watch::Sender<Option<(Bytes, Instant)>>,
+    view: watch::Sender<Option<View>>,
     requests: JoinSet<Answer>,
     /// The requests that are under way, and those that were started in this round.
     running: BTreeSet<Question>,
@@ -81,6 +92,7 @@ enum Question {
     Status { address: String },
     Members,
     Autopilot,
+    Auth,
 }
 
 /// The result of a request. Those of reads name the group that was read.
@@ -88,6 +100,7 @@ enum Answer {
     Status { address: String, sent: Instant, report: Result<Box<Report>> },
     Members(u128, Result<Vec<Member>>, Instant),
     Autopilot((u128, u64), Result<Option<AutopilotStatus>>, Instant),
+    Auth(u128, Result<bool>),
     Queues(u128, Costed<Queues>),
     Leases(u128, Costed<Leases>),
 }
@@ -97,6 +110,8 @@ struct Report {
     client: Client,
     status: (Status, Instant),
     events: (Vec<RecentEvent>, Instant),
+    /// Why the member has not told its events to this user.
+    denial: Option<Error>,
     /// `None` if the name was not asked for, or not told.
     group_name: Option<String>,
 }
@@ -147,7 +162,8 @@ impl Monitor {
         let now = Instant::now();
         self.survey.sample_rate(now);
         let view = view::view(&self.survey, &self.history, &self.queues, &self.leases, now);
-        self.view.send_replace(Some((view.to_string().into(), now)));
+        let is_protected = if self.group().is_some() { self.survey.has_auth } else { Some(false) };
+        self.view.send_replace(Some(View { json: view.to_string().into(), is_protected, at: now }));
         sleep_until(began + ROUND).await;
     }
 
@@ -188,6 +204,14 @@ impl Monitor {
         let Some((address, source)) = self.survey.source() else { return };
         let Some(client) = self.clients.get(address).cloned() else { return };
         let (source, group, now) = (source.clone(), source.group, Instant::now());
+        if source.format_level < LEVEL_OF_USERS {
+            self.survey.has_auth.get_or_insert(false);
+        } else if self.start(Question::Auth) {
+            let auth = client.auth();
+            self.requests.spawn(async move {
+                Answer::Auth(group, auth.status().await.map(|it| it.is_enabled))
+            });
+        }
         if self.queues.start(now) {
             let (client, source) = (client.clone(), source.clone());
             self.requests.spawn(async move {
@@ -232,6 +256,9 @@ impl Monitor {
                 match report {
                     Ok(report) => self.take_report(address, *report),
                     Err(error) => {
+                        if is_denial(&error) {
+                            self.survey.denial = Some(error.clone().into());
+                        }
                         // A client stays with its group. A new client also accepts another group at the address.
                         self.clients.remove(&address);
                         self.survey.failed(&address, describe(&address, error), sent);
@@ -252,8 +279,14 @@ impl Monitor {
                         self.survey.autopilot = Some((status, at))
                     }
                     Ok(Some(_)) => {}
-                    Err(error) if error.is_retryable() => {}
+                    Err(error) if error.is_retryable() || is_denial(&error) => {}
                     Ok(None) | Err(_) => self.unmanaged = Some(leader),
+                }
+            }
+            Answer::Auth(group, is_enabled) => {
+                self.running.remove(&Question::Auth);
+                if shown == Some(group) {
+                    self.survey.has_auth = is_enabled.ok().or(self.survey.has_auth);
                 }
             }
             Answer::Queues(group, read) if shown == Some(group) => {
@@ -267,15 +300,16 @@ impl Monitor {
     }
 
     fn take_report(&mut self, address: String, report: Report) {
-        let Report { client, status: (status, at), events, group_name } = report;
+        let Report { client, status: (status, at), events, denial, group_name } = report;
         let (member, group, before) = (status.id, status.group, self.group());
         if self.survey.answered(&address, status, at) {
+            self.survey.denial = denial.map(Failure::from);
             if let Some(name) = group_name {
                 self.survey.group_name = Some((group, name));
             }
             if self.group() != before {
                 // Ids, terms and leases of another group mean something else.
-                self.history = History::new();
+                (self.history, self.survey.has_auth) = (History::new(), None);
                 (self.queues, self.leases) = (Reading::new(), Reading::new());
             }
             self.history.add(member, &events.0, events.1);
@@ -311,13 +345,14 @@ async fn report(
     let status = (client.status().await?, Instant::now());
     // Version 0.1.0 has neither health nor events. If this request fails, the next one brings the same events.
     let events = match status.0.health {
-        Some(_) => client.recent_events().await.unwrap_or_default(),
-        None => Vec::new(),
+        Some(_) => client.recent_events().await,
+        None => Ok(Vec::new()),
     };
-    let events = (events, Instant::now());
+    let denial = events.as_ref().err().filter(|error| is_denial(error)).cloned();
+    let events = (events.unwrap_or_default(), Instant::now());
     let group_name = match named != Some(status.0.group) && names::tells_group_name(&status.0) {
         true => client.group_name().await.ok(),
         false => None,
     };
-    Ok(Box::new(Report { client, status, events, group_name }))
+    Ok(Box::new(Report { client, status, events, denial, group_name }))
 }

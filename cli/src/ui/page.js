@@ -227,6 +227,7 @@ let isFetching = false;
 function show(state) {
   showVerdict(state.verdict.level, state.verdict.text);
   fill("group", state.group_name && [isolated(state.group_name), " · "], state.group && `group ${state.group}`);
+  fill("auth", state.has_auth !== null && `authentication is ${state.has_auth ? "on" : "off"}`);
   for (const [id, section] of Object.entries(SECTIONS)) fill(id, section(state));
   main.classList.remove("old");
   shownAt = new Date();
@@ -243,6 +244,7 @@ async function poll() {
   isFetching = true;
   try {
     const response = await fetch("state.json", { signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) });
+    if (response.status === 403) return showOld("Open the address that quorate ui has printed at its start.");
     if (!response.ok) throw new Error(`status ${response.status}`);
     show(await response.json());
   } catch (error) {

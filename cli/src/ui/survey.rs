@@ -7,6 +7,7 @@
 //! - Only answers of one group count. Another group takes its place only when it answers at a configured endpoint, and
 //!   all addresses of the first group have failed.
 
+use crate::failure::Failure;
 use crate::names::Names;
 use quorate::{AutopilotStatus, Member, NodeId, Status};
 use std::collections::{BTreeMap, VecDeque};
@@ -29,6 +30,10 @@ pub(super) struct Survey {
     pub(super) roster: Option<Status>,
     /// The id and the name of the group that has last told its name.
     pub(super) group_name: Option<(u128, String)>,
+    /// Whether authentication is on, as the group has last told.
+    pub(super) has_auth: Option<bool>,
+    /// Why the member that has answered last refuses the user of the page.
+    pub(super) denial: Option<Failure>,
     /// The latest outcome at each address.
     outcomes: BTreeMap<String, Outcome>,
     /// The members as the leader sees them, and the time of that answer.

@@ -18,6 +18,9 @@ pub(super) enum Level {
 }
 
 pub(super) fn verdict(survey: &Survey, members: &[MemberState<'_>]) -> (Level, String) {
+    if let Some(denial) = &survey.denial {
+        return (Level::Bad, format!("Not allowed: {}: {denial}.", super::DENIED));
+    }
     let asking = || (Level::Neutral, "Asking the members…".to_owned());
     match survey.leader() {
         Some((leader, _)) => match findings(leader, members) {

@@ -44,6 +44,7 @@ pub(super) fn view(
         "verdict": { "level": level, "text": text },
         "group": roster.map(|roster| format!("{:032x}", roster.group)),
         "group_name": group_name.map(|(_, name)| text::printable(name.as_bytes())),
+        "has_auth": survey.has_auth,
         "leader": leader.map(|(id, term)| {
             json!({ "id": id.to_string(), "name": name(id, &names), "term": term })
         }),

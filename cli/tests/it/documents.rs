@@ -12,21 +12,29 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|it: char| !it.is_ascii_alphanumeric() && !"-_".contains(it))
 }
 
-#[test]
-fn page_names_every_command_flag_and_variable() {
-    let mut all = help(&[]);
-    let listed = all.lines().skip_while(|it| *it != "Commands:").skip(1);
+/// The commands that a help text lists.
+fn commands_in(help: &str) -> Vec<String> {
+    let listed = help.lines().skip_while(|it| *it != "Commands:").skip(1);
     // If another crate of the build turns on clap's `wrap_help`, long descriptions continue in further indented lines.
     let listed = listed.filter(|it| !it.starts_with("   "));
     let names = listed.map_while(|it| it.split_whitespace().next()).filter(|it| *it != "help");
-    let commands: Vec<_> = names.map(str::to_owned).collect();
+    names.map(str::to_owned).collect()
+}
+
+#[test]
+fn page_names_every_command_flag_and_variable() {
+    let mut all = help(&[]);
+    let mut commands = commands_in(&all);
+    for parent in ["user", "role", "auth"] {
+        commands.extend(commands_in(&help(&[parent])).iter().map(|it| format!("{parent} {it}")));
+    }
     assert!(commands.len() >= 21, "{commands:?}");
     for command in &commands {
         let has_row = |end| PAGE.contains(&format!("| `{command}{end}"));
         assert!(has_row('`') || has_row(' '), "no row for {command}");
         // docs/ui.md has the flags of `ui`.
         if command != "ui" {
-            all += &help(&[command]);
+            all += &help(&command.split(' ').collect::<Vec<_>>());
         }
     }
     all += include_str!("../../src/exclusive/keeper.rs");

@@ -296,6 +296,18 @@ impl Group {
         self.wait_until_ready(at);
     }
 
+    /// Stops all members, and starts them again with certificates.
+    pub fn restart_with_tls(&mut self) {
+        let all = 0..self.members.len();
+        self.has_tls = true;
+        all.clone().for_each(|at| self.kill(at));
+        for at in all.clone() {
+            self.members[at].options["tls"] = json!(true);
+            self.spawn(at);
+        }
+        all.for_each(|at| self.wait_until_ready(at));
+    }
+
     /// Lets a new learner join at a new address, and returns its position.
     pub fn join(&mut self) -> usize {
         self.join_at(self.free_address())

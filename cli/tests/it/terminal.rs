@@ -4,7 +4,7 @@ use crate::kit::{Group, Running, copy_environment, run_with_input};
 use std::process::Command;
 
 /// Runs the built command on a terminal. A shell splits `arguments`.
-fn on_terminal(group: &Group, arguments: &str) -> Running {
+pub fn on_terminal(group: &Group, arguments: &str) -> Running {
     // If a shell has started the tests in the background, they ignore SIGINT, and so would the command.
     let program = env!("CARGO_BIN_EXE_quorate");
     let line = format!("exec env --default-signal=INT '{program}' {arguments}");

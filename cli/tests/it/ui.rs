@@ -21,6 +21,8 @@ const TTL: Duration = Duration::from_secs(600);
 pub struct Ui {
     process: Running,
     address: String,
+    /// The secret with a slash, or nothing.
+    prefix: String,
 }
 
 impl Ui {
@@ -30,14 +32,22 @@ impl Ui {
 
     fn start_with(group: &Group, endpoints: &str, listen: &str) -> Self {
         let mut command = group.command(&["ui", "--listen", listen]);
-        let process = Running::start(command.env("QUORATE_ENDPOINTS", endpoints));
+        Self::of(command.env("QUORATE_ENDPOINTS", endpoints))
+    }
+
+    pub fn of(command: &mut std::process::Command) -> Self {
+        let process = Running::start(command);
         let line = process.stdout_line("http://");
-        let address = line.split_once("http://").unwrap().1.trim_end_matches('/').to_owned();
-        Self { process, address }
+        let (address, prefix) = line.split_once("http://").unwrap().1.split_once('/').unwrap();
+        Self { process, address: address.to_owned(), prefix: prefix.to_owned() }
     }
 
     fn url(&self) -> String {
-        format!("http://{}/", self.address)
+        format!("http://{}/{}", self.address, self.prefix)
+    }
+
+    pub fn get(&self, path: &str) -> String {
+        self.send(&format!("GET {path}"), &self.address)
     }
 
     /// Sends one request, and returns the whole response.
@@ -57,7 +67,7 @@ impl Ui {
     pub fn state_with(&self, what: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
         let began = Instant::now();
         wait_for(what, || {
-            let response = self.send("GET /state.json", &self.address);
+            let response = self.get(&format!("/{}state.json", self.prefix));
             assert!(began.elapsed() < PATIENCE * 9 / 10, "waited in vain for {what}: {response}");
             let body = response.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n").unwrap().1;
             Some(serde_json::from_str(body).unwrap()).filter(&is_expected)

@@ -1,0 +1,119 @@
+//! `auth export` and `auth apply`: the policy as a file of TOML or JSON.
+
+use super::changes;
+use crate::connection::{Connection, file};
+use crate::failure::{Exit, Failure};
+use crate::input;
+use crate::output::Output;
+use quorate::auth::Policy;
+use quorate::{Node, limits};
+use serde_json::json;
+use std::path::{Path, PathBuf};
+
+/// The text of a policy is longer than its stored form.
+const FILE_BYTES_MAX: usize = 16 * limits::POLICY_BYTES_MAX;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Apply {
+    /// A file of TOML or JSON, as `quorate auth export` writes it; - is the standard input
+    #[arg(value_parser = file())]
+    file: PathBuf,
+    /// Check the file and print the changes, but do not make them
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(super) fn export(policy: &Policy, out: Output) -> Result<(), Failure> {
+    if out.is_json() {
+        return out.json(&json!(policy));
+    }
+    let text = toml::to_string_pretty(policy);
+    out.raw(text.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?)
+}
+
+pub(super) async fn apply(
+    Apply { file, dry_run }: Apply,
+    connection: &Connection,
+    out: Output,
+) -> Result<(), Failure> {
+    let wanted = read(&file)?;
+    let auth = connection.connect().await?.auth();
+    let before = auth.policy().await?;
+    let after = if dry_run {
+        rehearse(wanted, auth.status().await?.is_enabled).await?
+    } else {
+        auth.apply(wanted.clone()).await?;
+        // The group sorts and merges what a file lists. But the new policy can deny this command the read.
+        auth.policy().await.unwrap_or(wanted)
+    };
+    changes::print(&changes::between(&before, &after), dry_run, out)
+}
+
+/// Applies the policy to a temporary group in this process, and returns it as that group has stored it. So a dry run
+/// has the same checks as a real one.
+async fn rehearse(policy: Policy, is_enabled: bool) -> Result<Policy, Failure> {
+    let folder = tempfile::tempdir()
+        .map_err(|error| Failure::from(error).context("a dry run needs a temporary folder"))?;
+    let node = Node::builder(folder.path()).solo().await?;
+    let auth = node.client().auth();
+    let stored = async {
+        if is_enabled {
+            auth.add_user(quorate::auth::User::root()).await?;
+            auth.enable().await?;
+        }
+        auth.apply(policy).await?;
+        auth.policy().await
+    };
+    let stored = stored.await;
+    node.shutdown().await?;
+    Ok(stored?)
+}
+
+fn read(file: &Path) -> Result<Policy, Failure> {
+    let text = input::text(file, "policy", FILE_BYTES_MAX)?;
+    parse(&text).map_err(|cause| input::unreadable(file, "policy", cause))
+}
+
+fn parse(text: &str) -> Result<Policy, String> {
+    // Otherwise the line ends of a file would change the keys of an issuer, which can span lines.
+    let text = text.replace("\r\n", "\n");
+    let (policy, is_empty) = if text.trim_start().starts_with('{') {
+        let policy = serde_json::from_str(&text).map_err(|error| error.to_string())?;
+        (policy, !text.contains(':'))
+    } else {
+        let policy = toml::from_str(&text).map_err(|error| describe(&error, &text))?;
+        (policy, text.parse::<toml::Table>().is_ok_and(|table| table.is_empty()))
+    };
+    // A failed command in front of a pipe or a redirection must not remove all users.
+    match is_empty {
+        true => Err("it is empty. To remove all users and roles, write `users = []`".to_owned()),
+        false => Ok(policy),
+    }
+}
+
+/// The error's own text quotes the line, which can have a password that does not belong there.
+fn describe(error: &toml::de::Error, text: &str) -> String {
+    let before = error.span().and_then(|span| text.get(..span.start));
+    let line = before.map(|before| format!("line {}: ", before.matches('\n').count() + 1));
+    line.unwrap_or_default() + error.message().trim()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_without_any_field_is_refused() {
+        for text in ["", " \r\n", "# users\n", "{}", " { }\n"] {
+            assert!(parse(text).unwrap_err().contains("empty"), "{text:?}");
+        }
+        assert_eq!(parse("users = []"), Ok(Policy::new()));
+    }
+
+    #[test]
+    fn an_error_names_the_line_and_not_its_value() {
+        let error = parse("[[users]]\r\nname = 'a'\r\npassword = 'hunter2'\r\n").unwrap_err();
+        assert!(error.starts_with("line 3: unknown field `password`"), "{error}");
+        assert!(!error.contains("hunter2"), "{error}");
+    }
+}

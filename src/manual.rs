@@ -25,6 +25,7 @@ documents! {
     design: "DESIGN.md",
     security: "SECURITY.md",
     api: "docs/api.md",
+    auth: "docs/auth.md",
     backup: "docs/backup.md",
     building: "docs/building.md",
     cli: "docs/cli.md",

@@ -183,6 +183,8 @@ impl RequestIds {
             yield_now().await;
         }
         let (mut changes, mut has_registered, mut backoff) = (None, false, Backoff::retry());
+        // A registration that has begun before this write may have been denied by a policy that is no longer in force.
+        let mut is_own = false;
         let mut counted = None;
         loop {
             if runtime.has_ended() {
@@ -215,6 +217,10 @@ impl RequestIds {
                     }
                 },
                 ClientId::Refused(at) if at.elapsed() < REFUSAL_LASTS => return Ok(None),
+                ClientId::Failed(error) if !is_own && error.reason().is_denial() => {
+                    (has_registered, is_own) = (true, true);
+                    self.register(runtime, &register);
+                }
                 ClientId::Failed(error) if has_registered && !error.is_retryable() => {
                     return Err(error);
                 }
@@ -223,7 +229,7 @@ impl RequestIds {
                     self.register(runtime, &register);
                 }
                 ClientId::Unknown | ClientId::Failed(_) | ClientId::Refused(_) => {
-                    has_registered = true;
+                    (has_registered, is_own) = (true, true);
                     self.register(runtime, &register);
                 }
                 ClientId::Requested => {
@@ -245,9 +251,9 @@ impl RequestIds {
         is_first.then(|| self.take(client, deadline).ok()).flatten()
     }
 
-    /// Why the latest registration failed, if it did.
+    /// Why the latest registration failed, if it did. A denial is left out, because the policy may have changed since.
     pub(super) fn last_error(&self) -> Option<Error> {
-        self.last_error.lock().ignore_poison().clone()
+        self.last_error.lock().ignore_poison().clone().filter(|it| !it.reason().is_denial())
     }
 
     /// Takes the next sequence number of a client id.

@@ -105,6 +105,8 @@ pub struct NodeOptions {
     pub member_names: Vec<String>,
     /// Accepts clients without a certificate, as `Tls::anonymous_clients` does.
     pub anonymous_clients: bool,
+    /// Also uses plain text with peers that have no TLS yet, as `Tls::optional` does.
+    pub tls_optional: bool,
     /// The interval of the leader's heartbeats: [`NodeBuilder::heartbeat`].
     pub heartbeat: Option<Duration>,
     /// How long a start waits for other nodes: [`NodeBuilder::patience`].

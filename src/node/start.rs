@@ -265,6 +265,7 @@ impl NodeBuilder {
             seeds,
             roster,
             security: self.security.clone(),
+            listens: self.listen.is_some(),
             level: self.level,
             detects_exits: self.detects_exits,
             exits: handler.exits.clone(),

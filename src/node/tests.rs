@@ -1,5 +1,7 @@
 //! Tests of a whole node: failing disks, shutdowns, compaction, and changes of the members.
 
+#[cfg(all(feature = "auth", feature = "tls"))]
+mod auth;
 mod direct_writes;
 mod free_space;
 mod group;

@@ -105,6 +105,8 @@ pub(crate) struct MemberParts {
     /// What this process knows about the other processes of its service. `None` unless it was started with `autopilot`.
     pub(crate) roster: Option<Arc<Roster>>,
     pub(crate) security: Security,
+    /// Whether the node has opened a port.
+    pub(crate) listens: bool,
     pub(crate) level: LevelOption,
     /// Whether to end a client's session (a lease that it keeps renewing) early if its process seems to have exited.
     pub(crate) detects_exits: bool,
@@ -210,7 +212,7 @@ impl RaftMember {
             space: Arc::new(Space::new(Arc::clone(&local), quota, log_dir.clone())),
             comparison: Arc::new(Comparison::new(Arc::clone(&local), quota)),
             client_backups: ClientBackups::default(),
-            auth: AuthContext::default(),
+            auth: AuthContext::new(parts.listens && local.security.allows_plain()),
             observation: Observation {
                 vitals: Vitals::new(),
                 events: EventLog::new(),

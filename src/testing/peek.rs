@@ -8,8 +8,12 @@ use super::context::MemberContext;
 use super::log::LogStore;
 use crate::api::{Cursor, Position};
 use crate::error::{Error, Result};
-use crate::types::{Changes, KeyRange, Revision};
+use crate::mvcc::StateVersion;
+use crate::types::{Changes, KeyRange, Policy, Revision};
+use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 
 /// The id of a log entry: the term, the leader of that term, and the index.
 pub(crate) type EntryId = (u64, u64, u64);
@@ -54,6 +58,65 @@ pub struct Peek {
     pub level: u16,
     /// The error that has stopped the member, if it has failed.
     pub failed: Option<Error>,
+    /// The version of the state that readers see.
+    pub version: WeakVersion,
+}
+
+/// Refers to a version of a member's state, without keeping its files open.
+#[derive(Clone, Debug, Default)]
+pub struct WeakVersion(Weak<StateVersion>);
+
+/// A version of a member's state. All its methods describe the same log index.
+#[derive(Debug)]
+pub struct VersionPeek(Arc<StateVersion>);
+
+/// A copy of the policy, with the parts that clients cannot read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PolicyCopy {
+    /// Whether authentication is on.
+    pub is_enabled: bool,
+    /// The users and roles.
+    pub policy: Policy,
+    /// The salted hash of each password, by the name of its user.
+    pub password_hashes: BTreeMap<String, Bytes>,
+}
+
+impl WeakVersion {
+    /// Returns `None` if the member has no state, or has run since the [`Peek`] was taken.
+    #[must_use]
+    pub fn upgrade(&self) -> Option<VersionPeek> {
+        self.0.upgrade().map(VersionPeek)
+    }
+}
+
+impl VersionPeek {
+    /// The index of the last applied entry, or 0.
+    #[must_use]
+    pub fn applied(&self) -> u64 {
+        self.0.applied().map_or(0, |at| at.index)
+    }
+
+    /// The newest revision of the keys.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.0.revision().get()
+    }
+
+    /// The number of changes of the policy.
+    #[must_use]
+    pub fn policy_revision(&self) -> u64 {
+        self.0.policy().revision()
+    }
+
+    /// Copies the policy.
+    #[must_use]
+    pub fn policy(&self) -> PolicyCopy {
+        let state = self.0.policy();
+        let policy = state.export();
+        let hash = |name: &String| Some((name.clone(), state.user(name)?.password.clone()?.0));
+        let password_hashes = policy.users.iter().filter_map(|user| hash(&user.name)).collect();
+        PolicyCopy { is_enabled: state.is_enabled(), policy, password_hashes }
+    }
 }
 
 impl MemberContext {
@@ -64,7 +127,7 @@ impl MemberContext {
         let (head, hash) = self.state.summary();
         let leadership = self.leader.current();
         let entry = |id: LogId| (id.leader_id.term, id.leader_id.node_id, id.index);
-        let vote = metrics.vote;
+        let (vote, version) = (metrics.vote, self.state.version().ok());
         Peek {
             node: self.identity.node,
             vote: (vote.leader_id.term, vote.leader_id.node_id, vote.committed),
@@ -79,11 +142,12 @@ impl MemberContext {
             durable_state: self.state.flushed(),
             installed: self.state.installed(),
             revision: head.revision.get(),
-            compacted: self.state.version().map_or(0, |version| version.compact_revision().get()),
+            compacted: version.as_ref().map_or(0, |version| version.compact_revision().get()),
             hash,
             states_differ_at: self.comparison.states_differ_at(),
             level: self.level.current().get(),
             failed: self.failed.borrow().clone(),
+            version: WeakVersion(version.as_ref().map(Arc::downgrade).unwrap_or_default()),
         }
     }
 

@@ -24,8 +24,13 @@
 //! - A worker is suspended in the middle of its work only at a [`Point`], where it holds no lock that another thread
 //!   needs.
 
+use crate::api::{Command, Proposal, RequestOrigin};
+use crate::client::Client;
+use crate::error::Result;
 pub use crate::fault::{Bug, Point};
 use crate::poison::IgnorePoison;
+pub use crate::raft::peek::{PolicyCopy, VersionPeek, WeakVersion};
+use crate::types::TxnOp;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::cell::RefCell;
@@ -96,6 +101,17 @@ pub fn install(world: impl World) {
 
 pub(crate) fn world() -> Option<&'static dyn World> {
     WORLD.get().map(|world| &**world)
+}
+
+/// Sends an empty transaction through the log, with a client id and a sequence number that need not be those of `client`.
+///
+/// # Errors
+/// `ClientForgotten` if the id is unknown or belongs to another user, and the errors of any write.
+pub async fn write_with_id(client: &Client, id: u64, sequence: u64) -> Result<()> {
+    let origin = RequestOrigin { client: id, sequence, lowest_outstanding: 1, again: false };
+    let proposal = Proposal { origin: Some(origin), command: Command::Txn(TxnOp::default()) };
+    let outcomes = client.sender().propose_all(vec![proposal.into()], None).await?;
+    outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
 }
 
 /// In a simulation, sleeps so that cancelled tasks can end and release their resources. Call this before a blocking

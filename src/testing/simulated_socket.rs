@@ -56,6 +56,14 @@ impl Stream {
     }
 
     #[cfg(feature = "tls")]
+    pub(in crate::wire) async fn peek(&self, bytes: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Tcp(socket) => socket.peek(bytes).await,
+            Self::Simulated(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    #[cfg(feature = "tls")]
     pub(in crate::wire) fn peer_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Tcp(socket) => socket.peer_addr(),

@@ -132,7 +132,7 @@ pub enum Alarm {
     /// Replicas have different numbers of voters or learners in their options, or different times for a refounding.
     /// The largest numbers count. Only the leader raises this alarm.
     OptionsDiffer,
-    /// Authentication is on, and this member listens without TLS. Any caller can then pose as a member, and so do
+    /// Authentication is on, and this member accepts connections without TLS. Any caller can then pose as a member, and so do
     /// everything. Permissions stop only mistakes, and passwords cross the network unencrypted.
     AuthWithoutTls,
 }

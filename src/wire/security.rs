@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | [`Security::Loopback`] | only between addresses of this machine | none |
 //! | [`Security::Plaintext`] | to every address | none |
-//! | `Security::Tls` | never | members always show one, and clients by default |
+//! | `Security::Tls` | never, unless it is optional | members always show one, and clients by default |
 //!
 //! Without certificates, each side trusts the group id and node id that the other side sends.
 
@@ -35,9 +35,13 @@ impl Security {
         matches!(self, Self::Loopback)
     }
 
-    /// Whether connections are unencrypted.
-    pub(crate) fn is_plain(&self) -> bool {
-        matches!(self, Self::Loopback | Self::Plaintext)
+    /// Whether connections may be unencrypted.
+    pub(crate) fn allows_plain(&self) -> bool {
+        match self {
+            Self::Loopback | Self::Plaintext => true,
+            #[cfg(feature = "tls")]
+            Self::Tls(tls) | Self::Both(tls) => tls.is_optional(),
+        }
     }
 
     /// Fails if no connection could be opened with this setting, for example because a certificate is missing. Call it

@@ -73,8 +73,16 @@ pub(super) async fn connect_next(
 ) -> Result<Socket, Error> {
     let connected = connect_first(candidates.clone()).await;
     let (position, stream) = connected.map_err(|error| not_connected(address, &error))?;
+    let peer = candidates[position];
     candidates.drain(..=position);
-    security.connect(stream, address).await
+    match security.connect(stream, address).await {
+        // TLS is optional, and the peer has closed the connection instead of answering the handshake.
+        Err(error) if security.allows_plain() && error.is_retryable() => {
+            let connected = Box::pin(connect_first([peer])).await;
+            connected.map(|(_, it)| Socket::Plain(it)).map_err(|it| not_connected(address, &it))
+        }
+        connected => connected,
+    }
 }
 
 fn not_connected(address: &str, error: &io::Error) -> Error {

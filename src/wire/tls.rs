@@ -155,6 +155,7 @@ impl Tls {
             identity: None,
             member_names: vec![MEMBER_NAME.to_owned()],
             allows_anonymous: false,
+            is_optional: false,
             requires_member: false,
             #[cfg(test)]
             is_unchecked: false,
@@ -207,6 +208,24 @@ impl Tls {
     #[must_use]
     pub fn anonymous_clients(self) -> Self {
         self.with(|settings| settings.allows_anonymous = true)
+    }
+
+    /// Also accepts connections in plain text, and connects in plain text to a member that has no TLS. With this, a
+    /// running group moves to TLS one process at a time. **It protects no more than plain text does**, so remove it
+    /// when all members and clients have certificates.
+    ///
+    /// ```
+    /// # use quorate::Tls;
+    /// let tls = Tls::new("ca.pem").identity("member.pem", "member.key").optional();
+    /// # let _ = tls;
+    /// ```
+    #[must_use]
+    pub fn optional(self) -> Self {
+        self.with(|settings| settings.is_optional = true)
+    }
+
+    pub(super) fn is_optional(&self) -> bool {
+        self.settings.is_optional
     }
 
     /// Skips the check of this side's certificate, so that a test can see how the other side refuses the certificate.
@@ -269,6 +288,12 @@ impl Tls {
     /// # Cancel safety
     /// Dropping the future closes the connection.
     pub(super) async fn accept(&self, stream: Stream) -> io::Result<(Socket, Shown)> {
+        /// The first byte of a TLS handshake. A preamble begins with another one.
+        const HANDSHAKE: u8 = 0x16;
+        let mut first = [HANDSHAKE];
+        if self.is_optional() && stream.peek(&mut first).await? > 0 && first != [HANDSHAKE] {
+            return Ok((Socket::Plain(stream), Shown::Plain));
+        }
         let RustlsConfigs { server, members, .. } =
             self.configs().await.map_err(io::Error::other)?;
         let server = server.ok_or_else(|| io::Error::other("a member without a certificate"))?;

@@ -42,7 +42,8 @@ fn every_option() -> [Value; 4] {
         json!({
             "data_dir": "data", "log_dir": "log", "listen": "0.0.0.0:7401", "advertise": "a:7401",
             "form": ["a:7401", "b:7401", "c:7401"], "group_name": "Jobs", "cacert": "ca.pem", "cert": "a.pem",
-            "key": "a.key", "member_names": ["a", "b"], "anonymous_clients": true, "heartbeat": "150ms",
+            "key": "a.key", "member_names": ["a", "b"], "anonymous_clients": true, "tls_optional": true,
+            "heartbeat": "150ms",
             "patience": "2m", "slow_request": "never", "detect_exits": true, "quota": "3GiB", "map_size": "64GB",
             "snapshot_every": 500, "snapshot_rate": "20MiB", "keep_history": "7d", "hold_format_level": true,
             "display_name": "North", "client_addresses": ["https://a:2379", "http://[::1]:2379"],
@@ -81,7 +82,7 @@ fn every_option_configures_the_node_builder_like_its_builder_method() {
             .group_name("Jobs")
             .display_name("North")
             .client_addresses(["https://a:2379", "http://[::1]:2379"])
-            .tls(tls.anonymous_clients())
+            .tls(tls.anonymous_clients().optional())
             .heartbeat(Duration::from_millis(150))
             .patience(Duration::from_secs(120))
             .slow_request(Duration::MAX)

@@ -116,6 +116,3 @@ impl AuthState {
         Ok(())
     }
 }
-
-#[cfg(test)]
-mod tests;

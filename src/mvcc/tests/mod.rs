@@ -2,6 +2,7 @@
 //! ([`model`]), large amounts of data ([`bulk`]), and damaged files and streams ([`damage`], [`snapshots`],
 //! [`backups`]).
 
+mod auth;
 mod backups;
 mod bulk;
 mod damage;

@@ -121,7 +121,7 @@ impl Model {
                 Ok(Applied::Acknowledged { revision: Revision::from(self.revision()) })
             }
             Command::Policy(_) | Command::Tokens(_) | Command::TokenTick { .. } => {
-                unreachable!("`auth::tests` has the model of permissions")
+                unreachable!("`tests::auth` has the model of permissions")
             }
             Command::RaiseLevel { .. } => {
                 Ok(Applied::Acknowledged { revision: Revision::from(self.revision()) })

@@ -16,7 +16,8 @@ const EXCLUSIVE: [&[&str]; 2] =
 const OF_REPLICAS: [&str; 7] =
     ["expect", "voters", "learners", "zone", "durable_folder", "leave_within", "refound_after"];
 /// The options that ask for TLS.
-const OF_TLS: [&str; 5] = ["cacert", "cert", "key", "member_names", "anonymous_clients"];
+const OF_TLS: [&str; 6] =
+    ["cacert", "cert", "key", "member_names", "anonymous_clients", "tls_optional"];
 
 impl NodeOptions {
     /// Checks that each value is in its range, that no two options conflict, and that TLS is available if requested.

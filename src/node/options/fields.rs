@@ -64,6 +64,7 @@ fields! {
     key: path, write_path;
     member_names: names, write_list;
     anonymous_clients: switch, write_flag;
+    tls_optional: switch, write_flag;
     heartbeat: duration, write_duration;
     patience: duration, write_duration;
     slow_request: duration, write_duration;

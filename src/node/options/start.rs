@@ -160,6 +160,9 @@ impl NodeOptions {
         if !self.member_names.is_empty() {
             tls = tls.member_names(&self.member_names);
         }
+        if self.tls_optional {
+            tls = tls.optional();
+        }
         Ok(Some(if self.anonymous_clients { tls.anonymous_clients() } else { tls }))
     }
 }

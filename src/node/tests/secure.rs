@@ -86,3 +86,29 @@ async fn tls_and_plaintext_exclude_each_other() {
         assert!(matches!(error.reason(), Reason::BadOption { .. }), "{error}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_moves_from_plain_text_to_tls_one_member_at_a_time() {
+    let authority = Authority::new();
+    let (member, worker) =
+        (authority.as_new("member", &[MEMBER]), authority.as_new("worker", &["worker"]));
+    let mut group = Group::start_with(3, |_, builder| builder.map_size(64 << 20)).await;
+    let builder = Client::builder().endpoints(group.addresses.clone());
+    let mut client = builder.clone().connect().await.unwrap();
+    for tls in [member.clone().optional(), member] {
+        group.options = Box::new(move |_, builder| builder.map_size(64 << 20).tls(tls.clone()));
+        for index in 0..3 {
+            group.stop(index).await;
+            client.put("k", "one member is down").await.unwrap();
+            group.restart(index).await;
+            timeout(LONG, group.node(index).ready()).await.expect("it hangs").unwrap();
+            for node in group.running() {
+                node.client().put("k", "each member reaches the leader").await.unwrap();
+            }
+        }
+        client = builder.clone().tls(worker.clone()).connect().await.unwrap();
+    }
+    assert_eq!(client.get("k").await.unwrap().unwrap().version, 24);
+    assert!(builder.timeout(Duration::from_millis(300)).connect().await.is_err());
+    group.shutdown().await;
+}

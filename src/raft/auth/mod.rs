@@ -34,8 +34,16 @@ pub(crate) mod writes;
 /// The state of a member for recognizing callers.
 #[derive(Debug, Default)]
 pub(crate) struct AuthContext {
+    /// Whether this member listens, and accepts connections without TLS. Any caller can then pose as a member.
+    pub(crate) accepts_plain: bool,
     pub(crate) audit: audit::AuditLog,
     #[cfg(feature = "auth")]
     passwords: passwords::Passwords,
     used_tokens: tokens::UsedTokens,
+}
+
+impl AuthContext {
+    pub(crate) fn new(accepts_plain: bool) -> Self {
+        Self { accepts_plain, ..Self::default() }
+    }
 }

@@ -40,7 +40,7 @@ pub(super) fn new_token() -> Result<(Secret, TokenDigest), Error> {
 
 /// `None` if the text does not have the form of a token.
 #[cfg(feature = "auth")]
-pub(super) fn digest(token: &Secret) -> Option<TokenDigest> {
+pub(crate) fn digest(token: &Secret) -> Option<TokenDigest> {
     URL_SAFE_NO_PAD.decode(&token.0).ok().filter(|bytes| bytes.len() == 32).map(|it| sha256(&it))
 }
 

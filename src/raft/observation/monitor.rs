@@ -219,10 +219,9 @@ impl Monitor {
     fn alarms(&mut self, before: &BTreeSet<Alarm>) -> BTreeSet<Alarm> {
         let context = &self.context;
         let (roster, leads) = (context.roster.as_ref(), context.leader.current().is_me);
-        let listens = context.address_of(context.identity.node).is_some_and(|it| !it.is_empty());
         let has_auth = context.state.version().is_ok_and(|it| it.policy().is_enabled());
         let flags = [
-            (Alarm::AuthWithoutTls, has_auth && listens && context.security.is_plain()),
+            (Alarm::AuthWithoutTls, has_auth && context.auth.accepts_plain),
             (Alarm::TwoGroups, roster.is_some_and(|it| it.report().sees_two_groups)),
             (Alarm::OptionsDiffer, leads && roster.is_some_and(|it| it.options_differ())),
             (Alarm::NoSpace, context.space.is_short_of_room()),

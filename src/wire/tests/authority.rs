@@ -65,6 +65,20 @@ impl Authority {
         self.write(file, &params(names));
     }
 
+    /// Issues a certificate with this common name and these URIs, and returns TLS settings that use it.
+    pub(crate) fn as_named(&self, file: &str, common_name: Option<&str>, uris: &[&str]) -> Tls {
+        let mut params = params(&[]);
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(DnType::OrganizationName, "root");
+        common_name
+            .into_iter()
+            .for_each(|it| params.distinguished_name.push(DnType::CommonName, it));
+        let uris = uris.iter().map(|uri| rcgen::SanType::URI((*uri).try_into().unwrap()));
+        params.subject_alt_names.extend(uris);
+        self.write(file, &params);
+        self.as_one(file)
+    }
+
     /// Like `issue`, but the certificate has already expired.
     pub(crate) fn issue_expired(&self, file: &str, names: &[&str]) {
         self.write(file, &expired_params(names));

@@ -34,6 +34,8 @@ pub(super) struct TlsSettings {
     pub(super) identity: Option<(PathBuf, PathBuf)>,
     pub(super) member_names: Vec<String>,
     pub(super) allows_anonymous: bool,
+    /// Whether plain text is used with peers that have no TLS.
+    pub(super) is_optional: bool,
     /// Whether the certificate in `identity` must be a member's certificate.
     pub(super) requires_member: bool,
     #[cfg(test)]

@@ -5,6 +5,7 @@
 //! replica NAME SEEN FOLDER ADDRESS OTHERS…  the same as a replica, in the current version
 //! client NAME SEEN ADDRESSES…               a remote client, which does the same
 //! write FOLDER                              makes the data that later versions have to open
+//! secure …, limited …                       a member and a client with certificates: see permissions.rs
 //!
 //! in:   stop                           out:  began VERSION             the version of its key NAME
 //!       end                                  ack VERSION REVISION PAUSE_US
@@ -16,6 +17,7 @@
 //! Each line is written at once, so that a kill cannot cut it.
 
 mod data;
+mod permissions;
 mod write;
 
 use quorate::{Client, Event, KeyRange, Node, Result, Revision};
@@ -42,8 +44,12 @@ async fn main() {
             run_replica(name, seen, folder, address, &arguments[4..]).await
         }
         ["client", name, seen, ..] => run_client(name, seen, &arguments[3..]).await,
+        ["secure", tls, folder, address, ..] => {
+            permissions::run_member(tls, folder, address, &arguments[3..]).await
+        }
+        ["limited", tls, address] => permissions::run_client(tls, address).await,
         ["write", folder] => write::write(Path::new(folder)).await,
-        _ => panic!("member, client or write, not {arguments:?}"),
+        _ => panic!("member, client, secure, limited or write, not {arguments:?}"),
     };
     match done {
         Ok(()) => say("ended"),

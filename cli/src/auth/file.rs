@@ -28,7 +28,11 @@ pub(super) fn export(policy: &Policy, out: Output) -> Result<(), Failure> {
         return out.json(&json!(policy));
     }
     let text = toml::to_string_pretty(policy);
-    out.raw(text.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?)
+    let text = text.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    // After `issuers = []`, TOML would refuse an `[[issuers]]` that the operator adds.
+    let is_empty_list =
+        |line: &&str| ["users = []\n", "roles = []\n", "issuers = []\n"].contains(line);
+    out.raw(text.split_inclusive('\n').filter(|line| !is_empty_list(line)).collect::<String>())
 }
 
 pub(super) async fn apply(

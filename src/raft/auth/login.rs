@@ -65,12 +65,14 @@ pub(crate) async fn verify(
         return Ok(Verified::of(Caller::UNVERIFIED));
     }
     // The user or the token may be newer than this member's state. Hash a password again only if the policy has changed.
-    if is_refused(&verified)
-        && context.catch_up_if_possible(deadline).await?
-        && (matches!(request, LoginRequest::Token(_))
-            || context.version()?.policy().revision() != revision)
-    {
-        verified = attempt(context, request, deadline).await;
+    if is_refused(&verified) {
+        // Also without a majority, this member may have applied a change while the first attempt was slowed down.
+        let is_current = context.catch_up_if_possible(deadline).await?;
+        if is_current && matches!(request, LoginRequest::Token(_))
+            || context.version()?.policy().revision() != revision
+        {
+            verified = attempt(context, request, deadline).await;
+        }
     }
     let (audit, node) = (&context.auth.audit, context.identity.node);
     let (claimed, with) = match request {

@@ -8,7 +8,8 @@ RELEASED ?= 5fdf7b6 5570fb80
 TIMED ?=
 
 .PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-clients etcd-clients-install etcd-clients-try \
-	semver sim sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz upgrade upgrade-build upgrade-run
+	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
+	upgrade upgrade-build upgrade-run
 
 # The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
 OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
@@ -89,6 +90,10 @@ sim:
 	$(if $(SEED),TRACE=1 SEED=$(SEED),SEEDS=$(SEEDS) FROM=$(FROM)) \
 		cargo test --locked --profile sim --features sim --test sim -- --nocapture $(if $(SEED)$(SCENARIO),seeds)
 
+## Simulate 5,000 groups whose users and roles change under faults
+sim-auth:
+	$(MAKE) sim SEEDS=5000 SCENARIO=auth
+
 ## Build the simulation without running it
 sim-build:
 	cargo test --locked --profile sim --features sim --test sim --no-run
@@ -102,6 +107,7 @@ sim-long:
 	SEEDS=10000 SCENARIO=takeover $(LONG)
 	SEEDS=2000 SCENARIO=exits $(LONG)
 	SEEDS=5000 SCENARIO=versions $(LONG)
+	SEEDS=5000 SCENARIO=auth $(LONG)
 	SEEDS=10000 SCENARIO=replicas $(LONG)
 
 # TTL is the time to live of the sessions, in seconds. `tests/network/run --help` explains FAULTS and OPTIONS.

@@ -2,6 +2,7 @@
 //!
 //! A run has one thread, so this order is exact. A stamp is the simulated time, made larger than the previous stamp.
 
+use crate::access::Records;
 use crate::history::{Mode, Moment, Operation, Outcome, Txn};
 use crate::net::HostId;
 use quorate::{Changes, KeyValue};
@@ -36,6 +37,7 @@ pub struct Pages {
     pub watches: Vec<Watched>,
     pub leases: Vec<Lease>,
     pub acts: Vec<Act>,
+    pub access: Records,
     /// The revisions that clients asked to compact to.
     pub compactions: Vec<u64>,
     /// The addresses of members that never come back.
@@ -156,6 +158,11 @@ impl Book {
 
     pub fn stamp(&self) -> Moment {
         self.pages().stamp()
+    }
+
+    /// The time of the current step. Unlike a stamp, it does not depend on whether events are printed.
+    pub fn now(&self) -> Moment {
+        Duration::from_millis(self.pages().now.as_millis() as u64)
     }
 
     /// Prints all events from now on.

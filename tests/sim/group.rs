@@ -18,7 +18,7 @@ use crate::history::Moment;
 use crate::net::{CLIENT_HOSTS, HostId, Net, SIMULATION, Weather};
 use crate::points::{Happens, Points};
 use crate::system;
-use crate::work::{self, Worker};
+use crate::work::{self, Entrance, Worker};
 use futures::FutureExt;
 use quorate::{Error, Node, Peek};
 use std::collections::BTreeSet;
@@ -54,6 +54,8 @@ pub struct Setup {
     pub defragmentation_pause: Option<Duration>,
     /// Whether the clients only take locks, under the faults that concern sessions.
     pub is_takeover: bool,
+    /// Whether the clients are those of users, and the policy changes.
+    pub has_users: bool,
     /// Whether members and clients set `detect_exits(true)`. The faults then keep to the networks on which that is safe.
     pub detects_exits: bool,
     /// Whether faults begin early and follow each other closely, and the run ends soon after the group has recovered.
@@ -315,7 +317,7 @@ impl Group {
         let name = format!("m{index}.{}", member.starts);
         let seed = self.setup.seed;
         let (workers, locks) = (self.setup.workers, self.setup.is_takeover);
-        let book = self.book.clone();
+        let (book, has_users) = (self.book.clone(), self.setup.has_users);
         let (host, heartbeat) = (member.host.id, self.setup.heartbeat);
         let (joins, own) = (member.joins, member.address.clone());
         let has_replaced = Arc::clone(&member.has_replaced);
@@ -331,7 +333,7 @@ impl Group {
                     return;
                 }
             };
-            let client = node.client();
+            let (client, authenticator) = (node.client(), node.authenticator());
             if joins {
                 let id = node.id();
                 tokio::spawn(work::replace(client.clone(), id, own, heartbeat, has_replaced));
@@ -339,9 +341,17 @@ impl Group {
             *life.lock().unwrap_or_else(PoisonError::into_inner) = Life::Up(Box::new(node));
             let greeter = Worker::new(&book, seed, format!("{name}.g"), host, heartbeat);
             work::write_once(greeter, client.clone());
+            if has_users {
+                let worker = Worker::new(&book, seed, format!("{name}.a"), host, heartbeat);
+                work::administer(worker, client.clone());
+            }
             for worker in 0..workers {
                 let worker = Worker::new(&book, seed, format!("{name}.w{worker}"), host, heartbeat);
-                work::embedded(if locks { worker.locking() } else { worker }, client.clone());
+                let worker = if locks { worker.locking() } else { worker };
+                match has_users {
+                    true => work::act_as_users(worker, Entrance::Local(authenticator.clone())),
+                    false => work::embedded(worker, client.clone()),
+                }
             }
         });
         self.book.rise(self.members[index].host.id);
@@ -360,7 +370,10 @@ impl Group {
             let locks = worker == workers || self.setup.is_takeover;
             let worker = Worker::new(&book, seed, format!("remote.w{worker}"), CLIENTS, heartbeat);
             let worker = if locks { worker.locking() } else { worker };
-            work::remote(worker, addresses.clone(), self.setup.detects_exits);
+            match self.setup.has_users {
+                true => work::act_as_users(worker, Entrance::Remote(addresses.clone())),
+                false => work::remote(worker, addresses.clone(), self.setup.detects_exits),
+            }
         }
     }
 

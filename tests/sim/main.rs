@@ -19,6 +19,7 @@
 )]
 #![allow(unreachable_pub, reason = "a test has no interface")]
 
+mod access;
 mod book;
 mod check;
 mod dice;

@@ -188,6 +188,10 @@ fn scenario_for(bug: Bug) -> &'static str {
             "takeover"
         }
         Bug::LevelRaisedTooEarly => "versions",
+        Bug::PlainPutUnchecked
+        | Bug::CallerLostInBatch
+        | Bug::ClientIdWithoutOwner
+        | Bug::StalePolicyAfterSnapshot => "auth",
         Bug::DefragmentLosesFlush | Bug::DefragmentNotSynced => "defragmentation",
         Bug::OldAddressIsKept
         | Bug::CopiedFolderIsAccepted

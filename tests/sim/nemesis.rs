@@ -168,7 +168,8 @@ impl Nemesis {
         let is_takeover = group.setup.is_takeover;
         let mut mix = if is_takeover { TAKEOVER.to_vec() } else { ALL.to_vec() };
         dice.shuffle(&mut mix);
-        mix.truncate(dice.within(if is_takeover { 2 } else { 0 }, 8) as usize);
+        let has_users = group.setup.has_users;
+        mix.truncate(dice.within(if is_takeover || has_users { 2 } else { 0 }, 8) as usize);
         let mut points = Point::ALL.to_vec();
         // Only replicas reach these.
         points.retain(|point| !crate::replicas::POINTS.contains(point));
@@ -183,7 +184,12 @@ impl Nemesis {
         if let Ok(only) = std::env::var("POINTS") {
             points.retain(|point| named(&only, point));
         }
-        let (first, quiet_max) = if group.setup.is_short { (20, 50) } else { (60, 100) };
+        let (first, quiet_max) = match group.setup.is_short {
+            // The first policy needs the newest level, which a new group reaches after about a second.
+            true if has_users => (30, 20),
+            true => (20, 50),
+            false => (60, 100),
+        };
         let quiet = group.setup.heartbeat * dice.within(10, quiet_max) as u32;
         let next = group.setup.heartbeat * first;
         let calm = group.setup.weather;
@@ -298,7 +304,9 @@ impl Nemesis {
 
     fn begin(&mut self, group: &mut Group, fault: Fault) {
         let heartbeat = group.setup.heartbeat;
-        let beats = |dice: &mut Dice, low, high| heartbeat * dice.within(low, high) as u32;
+        // A run with users is so short that most faults would otherwise last until its end.
+        let beat = if group.setup.has_users { heartbeat / 2 } else { heartbeat };
+        let beats = |dice: &mut Dice, low, high| beat * dice.within(low, high) as u32;
         let until = group.now + beats(&mut self.dice, 2, 80);
         let victim = self.dice.roll(group.members.len() as u64) as usize;
         match self.counts.iter_mut().find(|(name, _)| *name == format!("{fault:?}")) {

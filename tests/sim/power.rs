@@ -62,6 +62,7 @@ pub fn setup(seed: u64) -> Setup {
         is_tight: false,
         defragmentation_pause: None,
         is_takeover: false,
+        has_users: false,
         detects_exits: false,
         is_short: false,
         snapshot_every: *dice.pick(&[2, 5, 20, 100]),

@@ -127,6 +127,11 @@ impl Run {
         self.consensus.observe(&self.group.book, &peeks, &mut violations);
         self.note_revisions(&peeks);
         self.check_history(&peeks, &mut violations);
+        if self.group.setup.has_users {
+            let now = self.group.book.stamp();
+            let policies = &mut self.group.book.pages().access.policies;
+            policies.observe(&self.group, now, &peeks, &mut violations);
+        }
         for (member, peek) in &peeks {
             if let Some(oldest) = self.group.setup.oldest
                 && peek.level > self.group.members[oldest].level
@@ -259,17 +264,19 @@ impl Run {
 
     /// Runs all checks, and ends the group.
     pub fn report(mut self) -> Report {
-        let mut violations = Vec::new();
+        let (mut violations, mut of_users) = (Vec::new(), BTreeMap::new());
         if !self.has_violations() {
             self.truth.observe(&self.group, &mut violations);
             self.truth.check_whole(&mut violations);
             let pages = self.group.book.pages();
             violations.extend(check::all(&pages, &self.truth));
+            of_users = check::permissions::check(&pages, &self.truth, &mut violations);
         }
         self.group.stop();
         let pages = self.group.book.pages();
         violations.splice(0..0, pages.violations.iter().cloned());
-        let counts = self.counts(&pages);
+        let mut counts = self.counts(&pages);
+        counts.extend(of_users);
         let summary = format!("{:?}", self.group.setup);
         Report {
             seed: self.group.setup.seed,
@@ -298,6 +305,7 @@ impl Run {
             ),
             ("leases", pages.leases.len() as u64),
             ("writes refused because of the quota", pages.quota_refusals),
+            ("changes of the policy", pages.access.policies.last()),
             ("acts of holders", pages.acts.len() as u64),
             ("compactions asked for", pages.compactions.len() as u64),
             ("states found to differ", self.nemesis.found),

@@ -7,6 +7,7 @@
 //! | `defragmentation` | as if not set, with three members that defragment all the time |
 //! | `takeover` | shorter runs in which the clients only take locks, under the faults that concern sessions, in any combination |
 //! | `exits` | the same with `detect_exits(true)`, without the combinations for which that option gives no guarantee |
+//! | `auth` | very short runs in which users work on keys while the policy changes, under all faults |
 //! | `replicas` | has its own parameters: see [`crate::replicas`] |
 
 use crate::check;
@@ -22,8 +23,9 @@ pub fn setup(seed: u64) -> Setup {
         "defragmentation" => Setup { defragmentation_pause: None, ..general(seed, &[3]) },
         "takeover" => takeover(seed),
         "exits" => Setup { detects_exits: true, ..takeover(seed) },
+        "auth" => auth(seed),
         other => panic!(
-            "there is no scenario {other:?}: choose versions, takeover, exits, defragmentation, replicas, or none"
+            "there is no scenario {other:?}: choose versions, takeover, exits, auth, defragmentation, replicas, or none"
         ),
     }
 }
@@ -48,6 +50,25 @@ fn takeover(seed: u64) -> Setup {
         snapshot_every: 200,
         workers: 1,
         lasts: setup.lasts * 2 / 5,
+        levels: vec![NEWEST; setup.members],
+        oldest: None,
+        ..setup
+    }
+}
+
+fn auth(seed: u64) -> Setup {
+    let setup = general(seed, &[1, 2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 5]);
+    let mut dice = Dice::new(seed).fork("auth");
+    Setup {
+        has_users: true,
+        detects_exits: false,
+        is_short: true,
+        is_tight: false,
+        step: Duration::from_millis(5),
+        defragmentation_pause: Some(Duration::from_secs(3)),
+        snapshot_every: *dice.pick(&[5, 20, 20, 100, 500]),
+        workers: 2,
+        lasts: Duration::from_millis(dice.within(2600, 4200)),
         levels: vec![NEWEST; setup.members],
         oldest: None,
         ..setup
@@ -86,6 +107,7 @@ fn general(seed: u64, sizes: &[usize]) -> Setup {
             .percent(75)
             .then_some(millis(3000)),
         is_takeover: false,
+        has_users: false,
         detects_exits: Dice::new(seed).fork("exits").percent(25),
         is_short: false,
         snapshot_every: *dice.pick(&[1, 2, 5, 20, 100, 500, 2000]),

@@ -2,13 +2,18 @@
 //!
 //! Each value is written only once, so that it identifies its write.
 
+mod administration;
 mod leasing;
 mod locking;
+mod users;
 mod watching;
 
+pub use administration::{BOUNDARIES, administer};
 pub use leasing::LEASED;
 pub use locking::FENCED;
+pub use users::{Entrance, act_as_users};
 
+use crate::access::{Action, Caller, Needs, Right};
 use crate::book::{Book, RangeRead};
 use crate::dice::Dice;
 use crate::history::{Compare, Did, Do, Key, Mode, Outcome, Txn};
@@ -38,6 +43,8 @@ pub struct Worker {
     heartbeat: Duration,
     /// Whether it does nothing but take locks.
     only_locks: bool,
+    /// Its credentials, if it is the client of a user.
+    caller: Option<Caller>,
     count: u64,
     highest: u64,
 }
@@ -54,6 +61,7 @@ impl Worker {
             endpoint: String::new(),
             heartbeat,
             only_locks: false,
+            caller: None,
             count: 0,
             highest: 0,
         }
@@ -279,7 +287,11 @@ impl Worker {
         patience: Option<Duration>,
     ) -> Option<u64> {
         let operation = self.book.begin(number, mode, txn.clone());
+        let needs = || Needs::of_txn(&txn).stale_if(mode == Mode::Serializable);
+        let start = self.book.stamp();
+        self.note(needs(), start, Action::Operation(operation));
         let asked = ask(client, &txn, mode, patience).await;
+        asked.as_ref().err().into_iter().for_each(|error| self.note_error(needs(), start, error));
         if self.book.has_stopped(self.host) {
             return None;
         }
@@ -372,6 +384,8 @@ impl Worker {
         read: quorate::client::RangeRead<'_>,
     ) -> bool {
         let start = self.book.stamp();
+        let needs =
+            Needs::of([Right::Read(PREFIX.to_owned())]).stale_if(mode == Mode::Serializable);
         match read.await {
             Ok(_) if self.book.has_stopped(self.host) => false,
             Ok(page) => {
@@ -380,10 +394,15 @@ impl Worker {
                 let entries = page.entries;
                 let client = self.client;
                 let read = RangeRead { client, mode, start, end, at, revision, entries };
+                let index = self.book.pages().reads.len();
                 self.book.pages().reads.push(read);
+                self.note(needs, start, Action::Read(index));
                 true
             }
-            Err(error) => at.is_some() && error.kind() == quorate::ErrorKind::Compacted,
+            Err(error) => {
+                self.note_error(needs, start, &error);
+                at.is_some() && error.kind() == quorate::ErrorKind::Compacted
+            }
         }
     }
 }

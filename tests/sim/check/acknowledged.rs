@@ -56,7 +56,7 @@ pub fn check(pages: &Pages, truth: &Truth, violations: &mut Vec<String>) {
 }
 
 /// Whether the operation has changed a key, according to its own reply.
-fn changed(operation: &Operation) -> bool {
+pub fn changed(operation: &Operation) -> bool {
     let Outcome::Done { succeeded, results, .. } = &operation.outcome else { return false };
     let branch = if *succeeded { &operation.txn.then } else { &operation.txn.otherwise };
     branch.iter().zip(results).any(|(op, did)| match op {

@@ -7,6 +7,7 @@ pub mod fencing;
 pub mod leases;
 pub mod linear;
 pub mod order;
+pub mod permissions;
 pub mod reads;
 pub mod replay;
 pub mod watches;

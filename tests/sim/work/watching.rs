@@ -1,6 +1,7 @@
 //! A client that watches keys from some revision on and records the events, and a client that compacts history.
 
 use super::{AtEnd, PREFIX, Worker};
+use crate::access::{Action, Needs, Right};
 use crate::book::Watched;
 use quorate::{Client, Error, ErrorKind, KeyRange, Revision, Watch};
 use std::time::Duration;
@@ -26,7 +27,10 @@ impl Worker {
             let back = self.dice.roll(60);
             builder = builder.from(Revision::from(self.highest.saturating_sub(back).max(1)));
         }
-        let mut watch = builder.await?;
+        let needs = Needs::of([Right::Read(prefix.clone())]).stale_if(true);
+        let start = self.book.stamp();
+        let mut watch =
+            builder.await.inspect_err(|it| self.note_error(needs.clone(), start, it))?;
         let from = watch.position().get();
         let (client_id, name) = (self.client, self.name.clone());
         let number = self.book.watch(Watched {
@@ -47,7 +51,9 @@ impl Worker {
         // The watch is no longer read, whether the client has stopped or its member has ended.
         let book = self.book.clone();
         let _ends = AtEnd(move || book.watched(number, |watched| watched.is_alive = false));
-        self.listen(client, &mut watch, number).await
+        self.note(needs.clone(), start, Action::Watch(number));
+        let ended = self.listen(client, &mut watch, number).await;
+        ended.inspect_err(|error| self.note_error(needs, start, error))
     }
 
     async fn listen(

@@ -1,13 +1,17 @@
-//! The table of all calls: their paths in gRPC and in the JSON gateway, and their handlers. Both protocols pass encoded
-//! protobuf messages to [`Call::run`].
+//! The table of all calls: their paths in gRPC and in the JSON gateway, their rules, and their handlers. Both protocols pass
+//! encoded protobuf messages to [`Call::run`].
 
+use crate::callers::Callers;
+use crate::callers::Rule::{self, AnyUser, ByClient, EachWatch, Needs, Open};
 use crate::codec::{Messages, decode, encode};
-use crate::connection::Connection;
+use crate::connection::{Connection, Shared};
 use crate::errors::{no_leader, no_request};
-use crate::services::{cluster, election, kv, lease, lock, maintenance, snapshot, watch};
+use crate::services::{auth, cluster, election, kv, lease, lock, maintenance, snapshot, watch};
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::stream::{self, StreamExt};
+use quorate::auth::Credentials;
+use quorate::auth::Permission::{Backup, Operate};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tonic::{Code, Status};
@@ -16,11 +20,12 @@ use tonic::{Code, Status};
 /// that a write that is slightly too large gets the error "request is too large".
 pub(crate) const MESSAGE_BYTES_MAX: usize = quorate::limits::REQUEST_BYTES_MAX + (512 << 10);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) grpc_path: &'static str,
     /// The paths in the JSON gateway, after `/v3/`.
     json_paths: &'static [&'static str],
+    rule: Rule,
     handler: Handler,
 }
 
@@ -31,10 +36,11 @@ enum Handler {
 }
 
 macro_rules! unary {
-    ($grpc_path:literal, $json_paths:expr, $handler:path) => {
+    ($grpc_path:literal, $json_paths:expr, $rule:expr, $handler:path) => {
         Call {
             grpc_path: $grpc_path,
             json_paths: &$json_paths,
+            rule: $rule,
             handler: Handler::Unary(|connection, request| {
                 Box::pin(async move { Ok(encode(&$handler(&connection, decode(request)?).await?)) })
             }),
@@ -43,10 +49,11 @@ macro_rules! unary {
 }
 
 macro_rules! streaming {
-    ($grpc_path:literal, $json_paths:expr, $handler:path) => {
+    ($grpc_path:literal, $json_paths:expr, $rule:expr, $handler:path) => {
         Call {
             grpc_path: $grpc_path,
             json_paths: &$json_paths,
+            rule: $rule,
             handler: Handler::Streaming(|connection, requests| {
                 let requests = requests.map(|request| decode(request?)).boxed();
                 $handler(connection, requests).map(|answer| Ok(encode(&answer?))).boxed()
@@ -56,44 +63,56 @@ macro_rules! streaming {
 }
 
 #[rustfmt::skip]
-const CALLS: &[Call] = &[
-    unary!("/etcdserverpb.KV/Range", ["kv/range"], kv::range),
-    unary!("/etcdserverpb.KV/Put", ["kv/put"], kv::put),
-    unary!("/etcdserverpb.KV/Txn", ["kv/txn"], kv::txn),
-    unary!("/etcdserverpb.KV/DeleteRange", ["kv/deleterange"], kv::delete_range),
-    unary!("/etcdserverpb.KV/Compact", ["kv/compaction"], kv::compact),
-    streaming!("/etcdserverpb.Watch/Watch", ["watch"], watch::watch),
-    unary!("/etcdserverpb.Lease/LeaseGrant", ["lease/grant"], lease::grant),
-    unary!("/etcdserverpb.Lease/LeaseRevoke", ["lease/revoke", "kv/lease/revoke"], lease::revoke),
-    streaming!("/etcdserverpb.Lease/LeaseKeepAlive", ["lease/keepalive"], lease::keep_alive),
-    unary!("/etcdserverpb.Lease/LeaseTimeToLive", ["lease/timetolive", "kv/lease/timetolive"], lease::time_to_live),
-    unary!("/etcdserverpb.Lease/LeaseLeases", ["lease/leases", "kv/lease/leases"], lease::list),
-    unary!("/etcdserverpb.Cluster/MemberList", ["cluster/member/list"], cluster::list),
-    unary!("/etcdserverpb.Cluster/MemberPromote", ["cluster/member/promote"], cluster::promote),
-    unary!("/etcdserverpb.Cluster/MemberRemove", ["cluster/member/remove"], cluster::remove),
-    unary!("/etcdserverpb.Maintenance/Alarm", ["maintenance/alarm"], maintenance::alarm),
-    unary!("/etcdserverpb.Maintenance/Status", ["maintenance/status"], maintenance::status),
-    unary!("/etcdserverpb.Maintenance/Defragment", ["maintenance/defragment"], maintenance::defragment),
-    unary!("/etcdserverpb.Maintenance/Hash", ["maintenance/hash"], maintenance::hash),
-    unary!("/etcdserverpb.Maintenance/HashKV", ["maintenance/hashkv"], maintenance::hash_kv),
-    streaming!("/etcdserverpb.Maintenance/Snapshot", ["maintenance/snapshot"], snapshot::snapshot),
-    unary!("/etcdserverpb.Maintenance/MoveLeader", ["maintenance/transfer-leadership"], maintenance::move_leader),
-    unary!("/v3lockpb.Lock/Lock", ["lock/lock"], lock::lock),
-    unary!("/v3lockpb.Lock/Unlock", ["lock/unlock"], lock::unlock),
-    unary!("/v3electionpb.Election/Campaign", ["election/campaign"], election::campaign),
-    unary!("/v3electionpb.Election/Proclaim", ["election/proclaim"], election::proclaim),
-    unary!("/v3electionpb.Election/Leader", ["election/leader"], election::leader),
-    streaming!("/v3electionpb.Election/Observe", ["election/observe"], election::observe),
-    unary!("/v3electionpb.Election/Resign", ["election/resign"], election::resign),
+static CALLS: &[Call] = &[
+    unary!("/etcdserverpb.KV/Range", ["kv/range"], ByClient, kv::range),
+    unary!("/etcdserverpb.KV/Put", ["kv/put"], ByClient, kv::put),
+    unary!("/etcdserverpb.KV/Txn", ["kv/txn"], ByClient, kv::txn),
+    unary!("/etcdserverpb.KV/DeleteRange", ["kv/deleterange"], ByClient, kv::delete_range),
+    unary!("/etcdserverpb.KV/Compact", ["kv/compaction"], Needs(Operate), kv::compact),
+    streaming!("/etcdserverpb.Watch/Watch", ["watch"], EachWatch, watch::watch),
+    unary!("/etcdserverpb.Lease/LeaseGrant", ["lease/grant"], ByClient, lease::grant),
+    unary!("/etcdserverpb.Lease/LeaseRevoke", ["lease/revoke", "kv/lease/revoke"], ByClient, lease::revoke),
+    streaming!("/etcdserverpb.Lease/LeaseKeepAlive", ["lease/keepalive"], ByClient, lease::keep_alive),
+    unary!("/etcdserverpb.Lease/LeaseTimeToLive", ["lease/timetolive", "kv/lease/timetolive"], ByClient, lease::time_to_live),
+    unary!("/etcdserverpb.Lease/LeaseLeases", ["lease/leases", "kv/lease/leases"], ByClient, lease::list),
+    unary!("/etcdserverpb.Cluster/MemberList", ["cluster/member/list"], AnyUser, cluster::list),
+    unary!("/etcdserverpb.Cluster/MemberPromote", ["cluster/member/promote"], Needs(Operate), cluster::promote),
+    unary!("/etcdserverpb.Cluster/MemberRemove", ["cluster/member/remove"], Needs(Operate), cluster::remove),
+    unary!("/etcdserverpb.Maintenance/Alarm", ["maintenance/alarm"], AnyUser, maintenance::alarm),
+    unary!("/etcdserverpb.Maintenance/Status", ["maintenance/status"], AnyUser, maintenance::status),
+    unary!("/etcdserverpb.Maintenance/Defragment", ["maintenance/defragment"], Needs(Operate), maintenance::defragment),
+    unary!("/etcdserverpb.Maintenance/Hash", ["maintenance/hash"], Needs(Operate), maintenance::hash),
+    unary!("/etcdserverpb.Maintenance/HashKV", ["maintenance/hashkv"], Needs(Operate), maintenance::hash_kv),
+    streaming!("/etcdserverpb.Maintenance/Snapshot", ["maintenance/snapshot"], Needs(Backup), snapshot::snapshot),
+    unary!("/etcdserverpb.Maintenance/MoveLeader", ["maintenance/transfer-leadership"], Needs(Operate), maintenance::move_leader),
+    unary!("/v3lockpb.Lock/Lock", ["lock/lock"], ByClient, lock::lock),
+    unary!("/v3lockpb.Lock/Unlock", ["lock/unlock"], ByClient, lock::unlock),
+    unary!("/v3electionpb.Election/Campaign", ["election/campaign"], ByClient, election::campaign),
+    unary!("/v3electionpb.Election/Proclaim", ["election/proclaim"], ByClient, election::proclaim),
+    unary!("/v3electionpb.Election/Leader", ["election/leader"], ByClient, election::leader),
+    streaming!("/v3electionpb.Election/Observe", ["election/observe"], ByClient, election::observe),
+    unary!("/v3electionpb.Election/Resign", ["election/resign"], ByClient, election::resign),
+    unary!("/etcdserverpb.Auth/AuthEnable", ["auth/enable"], ByClient, auth::enable),
+    unary!("/etcdserverpb.Auth/AuthDisable", ["auth/disable"], ByClient, auth::disable),
+    unary!("/etcdserverpb.Auth/AuthStatus", ["auth/status"], Open, auth::status),
+    unary!("/etcdserverpb.Auth/Authenticate", ["auth/authenticate"], Open, auth::authenticate),
+    unary!("/etcdserverpb.Auth/UserAdd", ["auth/user/add"], ByClient, auth::add_user),
+    unary!("/etcdserverpb.Auth/UserGet", ["auth/user/get"], ByClient, auth::user),
+    unary!("/etcdserverpb.Auth/UserList", ["auth/user/list"], ByClient, auth::users),
+    unary!("/etcdserverpb.Auth/UserDelete", ["auth/user/delete"], ByClient, auth::remove_user),
+    unary!("/etcdserverpb.Auth/UserChangePassword", ["auth/user/changepw"], ByClient, auth::set_password),
+    unary!("/etcdserverpb.Auth/UserGrantRole", ["auth/user/grant"], ByClient, auth::grant_role),
+    unary!("/etcdserverpb.Auth/UserRevokeRole", ["auth/user/revoke"], ByClient, auth::revoke_role),
+    unary!("/etcdserverpb.Auth/RoleAdd", ["auth/role/add"], ByClient, auth::add_role),
+    unary!("/etcdserverpb.Auth/RoleGet", ["auth/role/get"], ByClient, auth::role),
+    unary!("/etcdserverpb.Auth/RoleList", ["auth/role/list"], ByClient, auth::roles),
+    unary!("/etcdserverpb.Auth/RoleDelete", ["auth/role/delete"], ByClient, auth::remove_role),
+    unary!("/etcdserverpb.Auth/RoleGrantPermission", ["auth/role/grant"], ByClient, auth::grant),
+    unary!("/etcdserverpb.Auth/RoleRevokePermission", ["auth/role/revoke"], ByClient, auth::revoke),
 ];
 
 /// The calls of etcd that quorate refuses: how their paths begin in gRPC and in the JSON gateway, and the reason.
 const REFUSED: &[(&str, &str, &str)] = &[
-    (
-        "/etcdserverpb.Auth/",
-        "auth/",
-        "quorate has no users and roles. Connect without a user name, and restrict access with client certificates",
-    ),
     (
         "/etcdserverpb.Cluster/MemberAdd",
         "cluster/member/add",
@@ -112,15 +131,20 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ),
 ];
 
+/// The path of each call in gRPC, and its first path in the JSON gateway. It is public for the tests of this crate.
+pub fn call_paths() -> impl Iterator<Item = (&'static str, &'static str)> {
+    CALLS.iter().map(|call| (call.grpc_path, call.json_paths[0]))
+}
+
 impl Call {
-    pub(crate) fn by_grpc_path(path: &str) -> Result<Self, Status> {
+    pub(crate) fn by_grpc_path(path: &str) -> Result<&'static Self, Status> {
         let call = CALLS.iter().find(|call| call.grpc_path == path);
-        call.copied().ok_or_else(|| refusal(path, REFUSED.iter().find(|it| path.starts_with(it.0))))
+        call.ok_or_else(|| refusal(path, REFUSED.iter().find(|it| path.starts_with(it.0))))
     }
 
-    pub(crate) fn by_json_path(path: &str) -> Result<Self, Status> {
+    pub(crate) fn by_json_path(path: &str) -> Result<&'static Self, Status> {
         let call = CALLS.iter().find(|call| call.json_paths.contains(&path));
-        call.copied().ok_or_else(|| refusal(path, REFUSED.iter().find(|it| path.starts_with(it.1))))
+        call.ok_or_else(|| refusal(path, REFUSED.iter().find(|it| path.starts_with(it.1))))
     }
 
     /// Handles the call. The answers end with the first error. An error of a unary call is the result itself.
@@ -128,20 +152,18 @@ impl Call {
     /// If `requires_leader` is set, the call fails as soon as the member is without a leader. The client then tries another
     /// member, instead of waiting at one that is cut off.
     pub(crate) async fn run(
-        self,
-        connection: Arc<Connection>,
+        &self,
+        callers: &Callers,
+        token: Option<Credentials>,
         requests: Messages,
         requires_leader: bool,
     ) -> Result<Messages, Status> {
-        let mut record = CallRecord {
-            connection: Arc::clone(&connection),
-            path: self.grpc_path,
-            code: Code::Cancelled,
-        };
-        if requires_leader && *connection.shared.is_leaderless.borrow() {
+        let shared = Arc::clone(&callers.anonymous.shared);
+        let mut record =
+            CallRecord { shared: Arc::clone(&shared), path: self.grpc_path, code: Code::Cancelled };
+        if requires_leader && *shared.is_leaderless.borrow() {
             return record.answer(Err(no_leader())).map(|_| stream::empty().boxed());
         }
-        let shared = Arc::clone(&connection.shared);
         let mut requests = requests.inspect(move |request| {
             let bytes = request.as_ref().map_or(0, Bytes::len);
             shared.counters.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -154,13 +176,15 @@ impl Call {
                     if requests.next().await.transpose()?.is_some() {
                         return Err(Status::invalid_argument("this call takes only one request"));
                     }
-                    handler(connection, request).await
+                    handler(callers.admit(&self.rule, token).await?, request).await
                 };
                 let answer = record.answer(answer.await)?;
                 record.code = Code::Ok;
                 Ok(stream::once(ready(Ok(answer))).boxed())
             }
             Handler::Streaming(handler) => {
+                let admitted = callers.admit(&self.rule, token).await;
+                let connection = admitted.inspect_err(|status| record.code = status.code())?;
                 let leaderless =
                     requires_leader.then(|| connection.shared.is_leaderless.subscribe());
                 Ok(record.follow(handler(connection, requests.boxed()), leaderless))
@@ -178,7 +202,7 @@ fn refusal(path: &str, refused: Option<&(&str, &str, &str)>) -> Status {
 
 /// Counts a call for `/metrics` when it is dropped.
 struct CallRecord {
-    connection: Arc<Connection>,
+    shared: Arc<Shared>,
     path: &'static str,
     code: Code,
 }
@@ -187,11 +211,7 @@ impl CallRecord {
     fn answer(&mut self, answer: Result<Bytes, Status>) -> Result<Bytes, Status> {
         match &answer {
             Ok(bytes) => {
-                self.connection
-                    .shared
-                    .counters
-                    .sent_bytes
-                    .fetch_add(bytes.len() as u64, Ordering::Relaxed);
+                self.shared.counters.sent_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
             }
             Err(status) => self.code = status.code(),
         }
@@ -230,6 +250,6 @@ impl CallRecord {
 
 impl Drop for CallRecord {
     fn drop(&mut self) {
-        self.connection.shared.counters.count_call(self.path, self.code);
+        self.shared.counters.count_call(self.path, self.code);
     }
 }

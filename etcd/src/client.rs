@@ -10,6 +10,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::body::Body;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status};
 
 #[derive(Clone, Debug)]
@@ -18,6 +19,7 @@ pub struct GrpcClient {
     origin: Uri,
     /// Whether calls carry `hasleader`, which makes them fail at a member without a leader.
     pub requires_leader: bool,
+    token: Option<AsciiMetadataValue>,
 }
 
 impl GrpcClient {
@@ -33,7 +35,15 @@ impl GrpcClient {
             reason = "the task ends with the last user of the connection"
         )]
         tokio::spawn(connection);
-        Ok(Self { sender, origin, requires_leader: false })
+        Ok(Self { sender, origin, requires_leader: false, token: None })
+    }
+
+    /// A client on the same connection whose calls carry this token. `None` if a header cannot hold the token.
+    pub fn with_token(&self, token: &str) -> Option<Self> {
+        let mut token = AsciiMetadataValue::try_from(token).ok()?;
+        // `Debug` does not show a sensitive value.
+        token.set_sensitive(true);
+        Some(Self { token: Some(token), ..self.clone() })
     }
 
     /// Makes a call with one request and one answer, such as `/etcdserverpb.KV/Put`.
@@ -72,6 +82,9 @@ impl GrpcClient {
             request
                 .metadata_mut()
                 .insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
+        }
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
         }
         let mut grpc = grpc.max_decoding_message_size(usize::MAX);
         Ok(grpc.streaming(request, PathAndQuery::from_static(path), Encoded).await?.into_inner())

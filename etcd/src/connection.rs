@@ -4,7 +4,8 @@ use crate::errors::{to_status, too_many_requests};
 use crate::messages::ResponseHeader;
 use bytes::Bytes;
 use prost_reflect::DescriptorPool;
-use quorate::{Client, Consistency, Revision};
+use quorate::auth::{Authenticator, Login, Permission};
+use quorate::{Client, Consistency, Node, Revision};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -29,6 +30,8 @@ const TURN_TIME: Duration = Duration::from_secs(10);
 /// The state that all connections of a server share.
 #[derive(Debug)]
 pub(crate) struct Shared {
+    /// The only source of clients, so that no handler gets one that is exempt from the checks.
+    pub(crate) authenticator: Authenticator,
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
     /// The version of etcd that the server reports.
@@ -58,12 +61,10 @@ pub(crate) struct Counters {
 }
 
 impl Shared {
-    pub(crate) fn new(
-        status: &quorate::Status,
-        version: String,
-        peer_scheme: &'static str,
-    ) -> Self {
+    pub(crate) fn new(node: &Node, version: String, peer_scheme: &'static str) -> Self {
+        let status = node.status();
         Self {
+            authenticator: node.authenticator(),
             cluster_id: status.group as u64,
             member_id: status.id.get(),
             version,
@@ -85,13 +86,21 @@ impl Counters {
     }
 }
 
-/// The state of one connection.
+/// One connection, as one caller uses it. Each call brings its own token, so a connection can have several callers.
 #[derive(Debug)]
 pub(crate) struct Connection {
     /// Each connection has a client of its own. A client's serializable reads wait for all revisions that it has seen, so
     /// a shared one would make them wait for the writes of other connections.
     pub(crate) client: Client,
+    /// The caller, whose rights `client` has. After refused credentials, this has the error, and `client` is anonymous.
+    pub(crate) login: Result<Login, Status>,
     pub(crate) shared: Arc<Shared>,
+    pub(crate) limits: Arc<Limits>,
+}
+
+/// The limits that all callers of one connection share.
+#[derive(Debug)]
+pub(crate) struct Limits {
     /// One permit for each watch that the connection may still open.
     pub(crate) watches: Arc<Semaphore>,
     ranges: Semaphore,
@@ -100,7 +109,7 @@ pub(crate) struct Connection {
     unsent_bytes: watch::Sender<usize>,
 }
 
-/// A part of an answer that counts for `Connection::unsent_bytes`.
+/// A part of an answer that counts for `Limits::unsent_bytes`.
 struct Unsent {
     bytes: Bytes,
     counter: watch::Sender<usize>,
@@ -119,15 +128,35 @@ impl Drop for Unsent {
 }
 
 impl Connection {
-    pub(crate) fn new(client: Client, shared: Arc<Shared>) -> Self {
-        Self {
-            client,
-            shared,
+    /// A new connection, as an anonymous caller uses it.
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        let limits = Arc::new(Limits {
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
             ranges: Semaphore::new(RANGES_MAX),
             large_read: Semaphore::new(1),
             unsent_bytes: watch::Sender::new(0),
-        }
+        });
+        let login = Login::anonymous();
+        Self { client: shared.authenticator.client_as(&login), login: Ok(login), shared, limits }
+    }
+
+    /// The same connection, as another caller uses it.
+    pub(crate) fn with_login(&self, login: Result<Login, Status>) -> Self {
+        let client =
+            self.shared.authenticator.client_as(login.as_ref().unwrap_or(&Login::anonymous()));
+        Self { client, login, shared: Arc::clone(&self.shared), limits: Arc::clone(&self.limits) }
+    }
+
+    /// Fails unless the caller has this permission.
+    pub(crate) async fn require(&self, permission: Permission) -> Result<(), Status> {
+        let login = self.login.as_ref().map_err(Status::clone)?;
+        self.shared.authenticator.require(login, permission).await.map_err(to_status)
+    }
+
+    /// Fails unless the caller is a user, or the policy has a role for anonymous callers.
+    pub(crate) async fn require_user(&self) -> Result<(), Status> {
+        let login = self.login.as_ref().map_err(Status::clone)?;
+        self.shared.authenticator.require_user(login).await.map_err(to_status)
     }
 
     pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
@@ -155,12 +184,12 @@ impl Connection {
     /// Waits until the connection may read a range: until few of its ranges are running, and its client has read most
     /// of the earlier answers. That limits the memory of a client that sends requests and does not read.
     pub(crate) async fn range_turn(&self) -> Result<SemaphorePermit<'_>, Status> {
-        self.turn(&self.ranges).await
+        self.turn(&self.limits.ranges).await
     }
 
     /// Waits until the connection may read more than a page. The permits are those of the connection and of the server.
     pub(crate) async fn large_read_turn(&self) -> Result<[SemaphorePermit<'_>; 2], Status> {
-        let own = self.turn(&self.large_read).await?;
+        let own = self.turn(&self.limits.large_read).await?;
         let shared = timeout(TURN_TIME, self.shared.large_reads.acquire()).await;
         Ok([own, shared.ok().and_then(Result::ok).ok_or_else(too_many_requests)?])
     }
@@ -168,7 +197,12 @@ impl Connection {
     async fn turn<'a>(&self, permits: &'a Semaphore) -> Result<SemaphorePermit<'a>, Status> {
         let turn = async {
             let permit = permits.acquire().await.ok()?;
-            self.unsent_bytes.subscribe().wait_for(|bytes| *bytes < UNSENT_BYTES_MAX).await.ok()?;
+            self.limits
+                .unsent_bytes
+                .subscribe()
+                .wait_for(|bytes| *bytes < UNSENT_BYTES_MAX)
+                .await
+                .ok()?;
             Some(permit)
         };
         timeout(TURN_TIME, turn).await.ok().flatten().ok_or_else(too_many_requests)
@@ -179,8 +213,8 @@ impl Connection {
         if bytes.len() < UNCOUNTED_BYTES {
             return bytes;
         }
-        self.unsent_bytes.send_modify(|unsent| *unsent += bytes.len());
-        Bytes::from_owner(Unsent { bytes, counter: self.unsent_bytes.clone() })
+        self.limits.unsent_bytes.send_modify(|unsent| *unsent += bytes.len());
+        Bytes::from_owner(Unsent { bytes, counter: self.limits.unsent_bytes.clone() })
     }
 
     /// A header with the revision of this member.

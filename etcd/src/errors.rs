@@ -1,5 +1,6 @@
 //! The errors of etcd's protocol. Clients recognize them by their text, so each text is exactly etcd's.
 
+use quorate::auth::{LoginRefusal, PolicyRefusal};
 use quorate::{Error, ErrorKind, Reason};
 use tonic::{Code, Status};
 
@@ -33,6 +34,26 @@ pub(crate) fn no_leader() -> Status {
 
 pub(crate) fn member_not_found() -> Status {
     etcd_error(Code::NotFound, "member not found")
+}
+
+pub(crate) fn empty_user() -> Status {
+    etcd_error(Code::InvalidArgument, "user name is empty")
+}
+
+pub(crate) fn wrong_password() -> Status {
+    etcd_error(Code::InvalidArgument, "authentication failed, invalid user ID or password")
+}
+
+pub(crate) fn not_enabled() -> Status {
+    etcd_error(Code::FailedPrecondition, "authentication is not enabled")
+}
+
+pub(crate) fn invalid_management() -> Status {
+    etcd_error(Code::InvalidArgument, "invalid auth management")
+}
+
+fn denied() -> Status {
+    etcd_error(Code::PermissionDenied, "permission denied")
 }
 
 pub(crate) fn no_request() -> Status {
@@ -86,6 +107,32 @@ pub(crate) fn to_status(error: Error) -> Status {
         Reason::LeaderChanged => (Unavailable, "leader changed"),
         Reason::DeadlinePassed { .. } => (Unavailable, "request timed out"),
         Reason::Closed | Reason::MemberRemoved { .. } => (Unavailable, "server stopped"),
+        Reason::PermissionDenied { .. } => return denied(),
+        Reason::Unauthenticated { cause } => match cause {
+            LoginRefusal::NoCredentials => return empty_user(),
+            LoginRefusal::WrongPassword => return wrong_password(),
+            // etcd takes any common name for a user, which then has no rights.
+            LoginRefusal::BadCertificate { .. } => return denied(),
+            // After this text, clients log in again.
+            _ => (Code::Unauthenticated, "invalid auth token"),
+        },
+        Reason::PolicyRefused { cause } => match cause {
+            PolicyRefusal::UserExists => (FailedPrecondition, "user name already exists"),
+            PolicyRefusal::UserNotFound => (FailedPrecondition, "user name not found"),
+            PolicyRefusal::RoleExists => (FailedPrecondition, "role name already exists"),
+            PolicyRefusal::RoleNotFound => (FailedPrecondition, "role name not found"),
+            PolicyRefusal::RoleNotGranted => {
+                (FailedPrecondition, "role is not granted to the user")
+            }
+            PolicyRefusal::PermissionNotGranted => {
+                (FailedPrecondition, "permission is not granted to the role")
+            }
+            PolicyRefusal::NoRootUser => (FailedPrecondition, "root user does not exist"),
+            PolicyRefusal::NoRootRole => (FailedPrecondition, "root user does not have root role"),
+            PolicyRefusal::RootIsNeeded => return invalid_management(),
+            PolicyRefusal::NotEnabled => return not_enabled(),
+            _ => return Status::invalid_argument(format!("quorate: {error}")),
+        },
         _ => return Status::new(code_of(error.kind()), format!("quorate: {error}")),
     };
     etcd_error(code, text)

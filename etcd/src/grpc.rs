@@ -1,12 +1,11 @@
 //! Answers gRPC requests: tonic reads and writes the frames, and [`Call`] handles the messages.
 
+use crate::callers::{Callers, token_of};
 use crate::calls::{Call, MESSAGE_BYTES_MAX};
 use crate::codec::{Encoded, Messages};
-use crate::connection::Connection;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use hyper::body::Incoming;
-use std::sync::Arc;
 use tonic::body::Body;
 use tonic::{Code, Response, Status, Streaming};
 
@@ -16,7 +15,7 @@ pub(crate) fn is_grpc(request: &http::Request<Incoming>) -> bool {
 }
 
 pub(crate) async fn answer(
-    connection: Arc<Connection>,
+    callers: &Callers,
     request: http::Request<Incoming>,
 ) -> http::Response<Body> {
     let call = match Call::by_grpc_path(request.uri().path()) {
@@ -24,9 +23,10 @@ pub(crate) async fn answer(
         Err(status) => return status.into_http(),
     };
     let requires_leader = request.headers().get("hasleader").is_some_and(|it| it == "true");
+    let mut token = token_of(request.headers());
     let service = tower::service_fn(move |request: tonic::Request<Streaming<Bytes>>| {
         let requests: Messages = request.into_inner().map_err(with_etcds_code).boxed();
-        let answers = call.run(Arc::clone(&connection), requests, requires_leader);
+        let answers = call.run(callers, token.take(), requests, requires_leader);
         async move { answers.await.map(Response::new) }
     });
     let mut grpc = tonic::server::Grpc::new(Encoded).max_decoding_message_size(MESSAGE_BYTES_MAX);

@@ -4,6 +4,7 @@
 //! Numbers of 64 bits are strings, bytes are base64, and fields with default values are left out. In a call with a stream
 //! of answers, each answer is a line `{"result":…}`, and an error is a last line `{"error":…}`.
 
+use crate::callers::{Callers, token_of};
 use crate::calls::{Call, MESSAGE_BYTES_MAX};
 use crate::codec::{Messages, encode};
 use crate::connection::Connection;
@@ -19,7 +20,6 @@ use prost_reflect::{
     SerializeOptions,
 };
 use serde_json::json;
-use std::sync::Arc;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -32,11 +32,8 @@ pub(crate) fn path_of_call(path: &str) -> Option<&str> {
     ["/v3/", "/v3beta/", "/v3alpha/"].into_iter().find_map(|version| path.strip_prefix(version))
 }
 
-pub(crate) async fn answer(
-    connection: Arc<Connection>,
-    request: Request<Incoming>,
-) -> Response<Body> {
-    try_answer(connection, request).await.unwrap_or_else(|status| {
+pub(crate) async fn answer(callers: &Callers, request: Request<Incoming>) -> Response<Body> {
+    try_answer(callers, request).await.unwrap_or_else(|status| {
         let (text, code) = (status.message(), i32::from(status.code()));
         let body = json!({ "error": text, "code": code, "message": text }).to_string();
         response(http_status(status.code()), Body::new(Full::new(Bytes::from(body))))
@@ -44,7 +41,7 @@ pub(crate) async fn answer(
 }
 
 async fn try_answer(
-    connection: Arc<Connection>,
+    callers: &Callers,
     request: Request<Incoming>,
 ) -> Result<Response<Body>, Status> {
     let call = Call::by_json_path(path_of_call(request.uri().path()).unwrap_or_default())?;
@@ -58,15 +55,16 @@ async fn try_answer(
             "requests of web pages are refused: send no Origin header",
         ));
     }
-    let method = method_of(&connection, call)
+    let method = method_of(&callers.anonymous, call)
         .ok_or_else(|| Status::internal("the call has no definition"))?;
     let requires_leader =
         request.headers().get("grpc-metadata-hasleader").is_some_and(|it| it == "true");
+    let token = token_of(request.headers());
     let reader = RequestReader::new(request.into_body(), method.input());
     let requests = stream::try_unfold(reader, async |mut reader| {
         Ok(reader.next().await?.map(|it| (it, reader)))
     });
-    let mut answers = call.run(connection, requests.boxed(), requires_leader).await?;
+    let mut answers = call.run(callers, token, requests.boxed(), requires_leader).await?;
     let output = method.output();
     let body = match method.is_server_streaming() {
         true => lines(answers, output),
@@ -79,7 +77,7 @@ async fn try_answer(
     Ok(response(StatusCode::OK, body))
 }
 
-fn method_of(connection: &Connection, call: Call) -> Option<MethodDescriptor> {
+fn method_of(connection: &Connection, call: &Call) -> Option<MethodDescriptor> {
     let pool =
         connection.shared.descriptors.get_or_init(|| DescriptorPool::decode(DESCRIPTORS).ok());
     let (service, method) = call.grpc_path.strip_prefix('/')?.split_once('/')?;
@@ -128,6 +126,7 @@ fn http_status(code: Code) -> StatusCode {
         Code::FailedPrecondition => StatusCode::PRECONDITION_FAILED,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::Aborted => StatusCode::CONFLICT,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
@@ -184,10 +183,15 @@ impl RequestReader {
         let mut json = serde_json::Deserializer::from_slice(&object);
         let message =
             DynamicMessage::deserialize_with_options(self.input.clone(), &mut json, &options);
-        let invalid = |error| {
-            format!(
+        let invalid = |error| match self.input.get_field_by_name("password") {
+            // The parser's error can quote the password.
+            Some(_) => {
+                "The request must be a JSON object, with the name and the password as strings"
+                    .to_owned()
+            }
+            None => format!(
                 "{error:.300}. The request must be a JSON object, with keys and values in base64"
-            )
+            ),
         };
         message
             .map(|it| encode(&it))

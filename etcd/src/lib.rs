@@ -13,13 +13,14 @@
 //! differ from etcd's.
 //!
 //! ```text
-//! server: accepts connections ─┬─ grpc ───────────┬─▶ calls ─▶ services ─▶ the node's public API
+//! server: accepts connections ─┬─ grpc ───────────┬─▶ calls ─▶ callers ─▶ services ─▶ the node's public API
 //!                              ├─ json: /v3/… ────┘
 //!                              └─ probes: /health, /livez, /readyz, /version, /metrics
 //! ```
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
 mod authority;
+mod callers;
 mod calls;
 #[doc(hidden)]
 pub mod client;
@@ -34,6 +35,8 @@ mod probes;
 mod server;
 mod services;
 
+#[doc(hidden)]
+pub use calls::call_paths;
 pub use server::{REPORTED_VERSION, ServeError, Server, serve};
 /// The version of rustls whose `ServerConfig` [`Server::tls`] takes.
 pub use tokio_rustls::rustls;

@@ -1,6 +1,7 @@
 //! Accepts connections, and passes each request to gRPC, the JSON gateway or the probes.
 
 use crate::authority::RepairedAuthority;
+use crate::callers::Callers;
 use crate::connection::{Connection, Shared};
 use crate::{grpc, json, probes};
 use bytes::Bytes;
@@ -128,8 +129,8 @@ impl<'a> Server<'a> {
         self.with(listener, None, true)
     }
 
-    /// Adds a listener for TLS. Every client that `config` accepts may read and change all keys, so let it demand client
-    /// certificates.
+    /// Adds a listener for TLS. While authentication is off, every client that `config` accepts may do everything. While
+    /// it is on, a client certificate names the user of each call without a token, so `config` must verify it.
     pub fn tls(self, listener: TcpListener, config: ServerConfig) -> Self {
         self.with(listener, Some(config), true)
     }
@@ -149,7 +150,8 @@ impl<'a> Server<'a> {
         self
     }
 
-    /// Allows plain text on addresses that are not loopback. Every host that reaches them can read and change all keys.
+    /// Allows plain text on addresses that are not loopback. While authentication is off, every host that reaches them
+    /// can read and change all keys. While it is on, passwords and tokens cross the network unencrypted.
     pub fn plaintext(mut self) -> Self {
         self.allows_plaintext = true;
         self
@@ -187,8 +189,8 @@ impl<'a> Server<'a> {
                 return Err(ServeError::PlaintextRefused(address));
             }
         }
-        let shared = Arc::new(Shared::new(&self.node.status(), self.version, self.peer_scheme));
-        let accepts = self.listeners.into_iter().map(|it| Box::pin(it.accept(self.node, &shared)));
+        let shared = Arc::new(Shared::new(self.node, self.version, self.peer_scheme));
+        let accepts = self.listeners.into_iter().map(|it| Box::pin(it.accept(&shared)));
         tokio::select! {
             (never, ..) = select_all(accepts) => match never {},
             never = follow_leader(self.node, &shared) => match never {},
@@ -223,7 +225,7 @@ async fn follow_leader(node: &Node, shared: &Shared) -> Infallible {
 }
 
 impl Listener {
-    async fn accept(self, node: &Node, shared: &Arc<Shared>) -> Infallible {
+    async fn accept(self, shared: &Arc<Shared>) -> Infallible {
         let mut connections = JoinSet::new();
         let mut warned_at: Option<Instant> = None;
         let mut warn = |cause: &dyn fmt::Display| {
@@ -251,7 +253,7 @@ impl Listener {
                     warn(&"the listener has 10,000 connections")
                 }
                 Ok((stream, caller)) => {
-                    let connection = Arc::new(Connection::new(node.client(), Arc::clone(shared)));
+                    let connection = Connection::new(Arc::clone(shared));
                     let served =
                         serve_connection(stream, self.tls.clone(), connection, self.has_api);
                     connections.spawn(async move {
@@ -277,19 +279,24 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 async fn serve_connection(
     stream: TcpStream,
     tls: Option<Arc<ServerConfig>>,
-    connection: Arc<Connection>,
+    connection: Connection,
     has_api: bool,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     stream.set_nodelay(true)?;
     // HTTP/1 has no pings. With this, the kernel notices a vanished host while a watch of the JSON gateway is idle.
     socket2::SockRef::from(&stream)
         .set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(PING_TIME))?;
-    let io: Box<dyn Io> = match tls {
+    let (io, certificate): (Box<dyn Io>, _) = match tls {
         Some(config) => {
-            Box::new(timeout(HANDSHAKE_TIME, TlsAcceptor::from(config).accept(stream)).await??)
+            let stream =
+                timeout(HANDSHAKE_TIME, TlsAcceptor::from(config).accept(stream)).await??;
+            let certificate =
+                stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+            (Box::new(stream), certificate)
         }
-        None => Box::new(stream),
+        None => (Box::new(stream), None),
     };
+    let callers = Arc::new(Callers::new(connection, certificate));
     let mut http = auto::Builder::new(TokioExecutor::new());
     http.http1().timer(TokioTimer::new()).header_read_timeout(HANDSHAKE_TIME);
     http.http2()
@@ -306,11 +313,12 @@ async fn serve_connection(
     // connection.
     http.http2().max_pending_accept_reset_streams(CALLS_MAX as usize);
     let service = hyper::service::service_fn(move |request| {
-        let connection = Arc::clone(&connection);
+        let callers = Arc::clone(&callers);
         async move {
-            let answer = route(Arc::clone(&connection), request, has_api).await;
-            let count =
-                move |frame: Frame<Bytes>| frame.map_data(|bytes| connection.count_unsent(bytes));
+            let answer = route(&callers, request, has_api).await;
+            let count = move |frame: Frame<Bytes>| {
+                frame.map_data(|bytes| callers.anonymous.count_unsent(bytes))
+            };
             Ok::<_, Infallible>(answer.map(|body| body.map_frame(count)))
         }
     });
@@ -321,15 +329,15 @@ async fn serve_connection(
 }
 
 async fn route(
-    connection: Arc<Connection>,
+    callers: &Callers,
     request: http::Request<Incoming>,
     has_api: bool,
 ) -> http::Response<Body> {
     if has_api && grpc::is_grpc(&request) {
-        grpc::answer(connection, request).await
+        grpc::answer(callers, request).await
     } else if has_api && json::path_of_call(request.uri().path()).is_some() {
-        Box::pin(json::answer(connection, request)).await
+        Box::pin(json::answer(callers, request)).await
     } else {
-        probes::answer(&connection, &request.uri().clone()).await
+        probes::answer(&callers.anonymous, &request.uri().clone()).await
     }
 }

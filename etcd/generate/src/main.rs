@@ -4,12 +4,21 @@
 use prost::Message;
 use std::path::Path;
 
+/// The messages with a password or a token. `messages.rs` gives them a `Debug` that does not show it.
+const WITH_SECRETS: [&str; 4] = [
+    ".etcdserverpb.AuthenticateRequest",
+    ".etcdserverpb.AuthenticateResponse",
+    ".etcdserverpb.AuthUserAddRequest",
+    ".etcdserverpb.AuthUserChangePasswordRequest",
+];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let out = root.join("src/generated");
-    let mut files = protox::compile(["election.proto", "lock.proto"], [root.join("proto")])?;
+    let names = ["auth.proto", "election.proto", "lock.proto"];
+    let mut files = protox::compile(names, [root.join("proto")])?;
     files.file.iter_mut().for_each(|file| file.source_code_info = None);
     std::fs::create_dir_all(&out)?;
     std::fs::write(out.join("descriptors.bin"), files.encode_to_vec())?;
-    Ok(prost_build::Config::new().bytes(["."]).out_dir(out).compile_fds(files)?)
+    Ok(prost_build::Config::new().bytes(["."]).skip_debug(WITH_SECRETS).out_dir(out).compile_fds(files)?)
 }

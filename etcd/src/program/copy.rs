@@ -1,4 +1,5 @@
-//! The command `copy`: reads all keys and leases of an etcd at one revision, and writes them as a backup of quorate.
+//! The command `copy`: reads all keys and leases of an etcd at one revision, and writes them with its users and roles as a
+//! backup of quorate.
 //!
 //! ```text
 //! etcd ── pages of one revision ──▶ a temporary group of one ──▶ backup file ── quorate restore ──▶ the new group
@@ -7,10 +8,11 @@
 //! The way through a backup has two reasons. The new group never serves a part of the keys. And a restore can begin the
 //! revisions above those of etcd, so that no client sees them go back.
 
-use crate::flags::Kind::Text;
+use crate::copy_users::copy_users;
+use crate::flags::Kind::{Switch, Text};
 use crate::flags::{Flag, Flags};
 use crate::process::{Failure, end_signal, print};
-use crate::tls;
+use crate::source::{self, Authentication, PATIENCE, ask};
 use crate::urls::Url;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -20,17 +22,14 @@ use quorate_etcd::messages::{
     KeyValue, LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest,
 };
 use quorate_etcd::messages::{LeaseTimeToLiveResponse, RangeRequest, RangeResponse};
-use quorate_etcd::rustls::pki_types::ServerName;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 pub(crate) const USAGE: &str = "\
-Reads all keys and leases of an etcd, and writes them to a file from which `quorate restore` prepares a new group.
+Reads all keys, leases, users and roles of an etcd, and writes them to a file from which `quorate restore` prepares a new
+group. etcd gives out no passwords, so only the user of --user keeps its password.
 
 Usage: quorate-etcd copy --from URL --to FILE
 ";
@@ -41,6 +40,17 @@ pub(crate) const FLAGS: &[Flag] = &[
     ("cacert", Text, "the authority of etcd's certificate, for https://"),
     ("cert", Text, "the client certificate"),
     ("key", Text, "its private key"),
+    (
+        "user",
+        Text,
+        "a user with the role root, if authentication is on and the certificate names no such user",
+    ),
+    ("password-file", Text, "a file with its password [the variable ETCDCTL_PASSWORD]"),
+    (
+        "without-auth",
+        Switch,
+        "copies no users and roles. Authentication is then off in the new group",
+    ),
 ];
 
 /// The first page has this many keys. Later ones grow or shrink, so that a page has about `PAGE_BYTES`.
@@ -49,8 +59,6 @@ const PAGE_KEYS_MAX: i64 = 8192;
 const PAGE_BYTES: usize = 8 << 20;
 /// How many writes to the temporary group, or questions about leases, run at the same time.
 const AT_ONCE: usize = 256;
-const CONNECT_TIME: Duration = Duration::from_secs(10);
-const PATIENCE: Duration = limits::CALL_TIMEOUT_MAX;
 /// The shortest time to live that the new group gets for a lease. The temporary group would refuse a shorter one.
 const TTL_MIN: Duration = Duration::from_secs(3);
 /// How far `quorate restore` raises the revision by default.
@@ -66,7 +74,9 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
         |error: std::io::Error| Failure::Other(format!("cannot write {}: {error}", path.display()));
     let parent = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let signal = end_signal()?;
-    let etcd = connect(flags, &url).await?;
+    let (login, is_without_auth) = (source::credentials(flags)?, flags.switch("without-auth")?);
+    let mut etcd = source::connect(flags, &url).await?;
+    let authentication = source::log_in(&mut etcd, login.as_ref()).await?;
     // Beside the result, because the folder for temporary files may be too small.
     let folder =
         tempfile::Builder::new().prefix(".quorate-copy-").tempdir_in(parent).map_err(unwritable)?;
@@ -75,13 +85,19 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     let node = builder.solo().await?;
     let target = node.client();
     let copied = async {
+        let notes = match is_without_auth || authentication == Authentication::Missing {
+            true => vec![
+                "no users and roles were copied: authentication is off in the new group".to_owned(),
+            ],
+            false => copy_users(&etcd, &target, authentication, login).await?,
+        };
         let Copied { revision, keys, leases } = copy_all(&etcd, &target).await?;
         let mut writer = tokio::fs::File::from_std(file.reopen().map_err(unwritable)?);
         node.backup(&mut writer).await?;
         writer.sync_all().await.map_err(unwritable)?;
         let info = Backup::inspect(file.path()).await?;
         match (info.keys, info.leases) == (keys, leases) {
-            true => Ok((revision, info)),
+            true => Ok((revision, info, notes)),
             false => Err(Failure::Other(
                 "a lease has expired during the copy: repeat it on a less busy host".to_owned(),
             )),
@@ -93,49 +109,18 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
         () = signal => Err(Failure::Other("interrupted; no file was written".to_owned())),
     };
     node.shutdown().await?;
-    let (revision, info) = copied?;
+    let (revision, info, notes) = copied?;
     file.persist_noclobber(path).map_err(|error| unwritable(error.error))?;
     #[cfg(unix)]
     std::fs::File::open(parent).and_then(|parent| parent.sync_all()).map_err(unwritable)?;
     let (keys, leases, path, bump) =
         (info.keys, info.leases, path.display(), revision + DEFAULT_BUMP);
     print(&format!("copied revision {revision} of etcd. Keys: {keys}, leases: {leases}"));
+    notes.iter().for_each(|note| print(note));
     print(&format!(
         "on each member of the new group, run: quorate restore {path} DATA_DIR --bump {bump}"
     ));
     Ok(())
-}
-
-async fn connect(flags: &Flags, url: &Url) -> Result<GrpcClient, Failure> {
-    let tls = url.is_tls.then(|| tls::client_config(flags)).transpose()?;
-    let connected = async {
-        let (stream, origin) = (TcpStream::connect(url.address()).await?, url.to_string().parse()?);
-        stream.set_nodelay(true)?;
-        let Some(config) = tls else { return Ok(GrpcClient::new(stream, origin).await?) };
-        let name = ServerName::try_from(url.host_name().to_owned())?;
-        let stream =
-            tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
-        Ok::<_, Box<dyn std::error::Error>>(GrpcClient::new(stream, origin).await?)
-    };
-    let connected = timeout(CONNECT_TIME, connected).await.unwrap_or_else(|late| Err(late.into()));
-    connected.map_err(|error| Failure::Other(format!("cannot connect to {url}: {error}")))
-}
-
-async fn ask<A: prost::Message + Default + 'static>(
-    etcd: &GrpcClient,
-    path: &'static str,
-    request: impl prost::Message + 'static,
-) -> Result<A, Failure> {
-    let answer = timeout(PATIENCE, etcd.call(path, request)).await;
-    let answer =
-        answer.map_err(|_| Failure::Other(format!("etcd has not answered within {PATIENCE:?}")))?;
-    answer.map_err(|status| {
-        let next_step = match status.code() {
-            tonic::Code::OutOfRange => "Turn its compaction off during the copy",
-            _ => "Check that the URL is a client URL with the right scheme, and that the certificate may read all keys",
-        };
-        Failure::Other(format!("cannot read etcd: {}. {next_step}", status.message()))
-    })
 }
 
 /// What was read from etcd, and at which of its revisions.

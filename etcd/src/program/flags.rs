@@ -45,6 +45,7 @@ pub(crate) const MEMBER: &[Flag] = &[
     ("peer-trusted-ca-file", Text, "the authority of the members' certificates"),
     ("peer-client-cert-auth", Switch, "with an https:// peer URL, members need a certificate even without this"),
     ("peer-cert-allowed-hostname", Text, "the names that mark a certificate as a member's [the hosts in initial-cluster, and member.quorate.internal]"),
+    ("auth-token-ttl", Text, "a token ends when it has not been used for this many seconds. It holds for the whole group [300, or as set before]"),
     ("log-level", Text, "debug, info, warn or error [info]"),
     ("plaintext", Switch, "allows http:// on addresses that are not loopback. Every host that reaches them may then do everything"),
     ("reported-version", Text, "the version of etcd that clients are told"),
@@ -53,7 +54,7 @@ pub(crate) const MEMBER: &[Flag] = &[
 /// etcd's flags that have no effect here, because quorate does the same without them or has nothing that they could tune.
 #[rustfmt::skip]
 const IGNORED_TEXTS: &[&str] = &[
-    "auth-token", "auth-token-ttl", "backend-batch-interval", "backend-batch-limit", "backend-bbolt-freelist-type",
+    "auth-token", "backend-batch-interval", "backend-batch-limit", "backend-bbolt-freelist-type",
     "bcrypt-cost", "cors", "discovery-fallback", "election-timeout", "feature-gates", "grpc-keepalive-interval",
     "grpc-keepalive-min-time", "grpc-keepalive-timeout", "log-format", "log-outputs", "log-package-levels",
     "log-rotation-config-json", "logger", "max-concurrent-streams", "max-learners", "max-request-bytes", "max-snapshots",

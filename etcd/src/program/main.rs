@@ -1,10 +1,12 @@
 //! The program `quorate-etcd`: a member of a quorate group that takes etcd's flags, and serves etcd's API.
 
 mod copy;
+mod copy_users;
 mod flags;
 mod member;
 mod process;
 mod settings;
+mod source;
 mod text;
 mod tls;
 mod urls;

@@ -5,9 +5,12 @@ use crate::process::{Failure, end_signal};
 use crate::settings::NodeSettings;
 use crate::tls;
 use crate::urls::Url;
+use quorate::Client;
 use quorate_etcd::rustls::ServerConfig;
 use quorate_etcd::{ServeError, Server};
+use std::convert::Infallible;
 use std::pin::pin;
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
@@ -23,11 +26,17 @@ Each flag can also be a variable: --data-dir is ETCD_DATA_DIR. Other flags of et
 refused with the reason. Defaults are in brackets.
 ";
 
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
 pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     begin_log(flags)?;
     if !flags.ignored.is_empty() {
         tracing::warn!(settings = flags.ignored.join(", "), "these settings have no effect");
     }
+    warn_about_logins(flags);
+    let token_idle = flags.parsed("auth-token-ttl", "a number of seconds above 0", |text| {
+        text.parse::<u32>().ok().filter(|seconds| *seconds > 0)
+    })?;
     let mut client_urls = Url::list(flags, "listen-client-urls")?;
     if client_urls.is_empty() {
         client_urls.push(Url::local(2379));
@@ -69,6 +78,7 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     tracing::info!(node = node_id, etcd_id, urls = urls.join(","), "serving client requests");
     let failure = tokio::select! {
         Err(error) = server.serve() => Some(error),
+        never = set_token_idle(node.client(), token_idle) => match never {},
         () = signal => None,
     };
     let ended = node.shutdown().await;
@@ -76,6 +86,35 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
         Some(error) => Err(Failure::Other(error.to_string())),
         None => Ok(ended?),
     }
+}
+
+/// Says what happens instead of etcd's settings for tokens and passwords.
+fn warn_about_logins(flags: &Flags) {
+    if flags.text("auth-token").is_some_and(|kind| kind != "simple") {
+        tracing::warn!(
+            "--auth-token has no effect: the group signs no JSON Web Tokens, and refuses those that etcd has signed. Its own \
+             tokens work at all members and after a restart, and end when they have been idle for --auth-token-ttl"
+        );
+    }
+    if flags.text("bcrypt-cost").is_some() {
+        tracing::warn!(
+            "--bcrypt-cost has no effect: passwords are hashed with Argon2id, at a fixed cost"
+        );
+    }
+}
+
+/// Puts `--auth-token-ttl` into the policy. That needs a majority, so the member serves in the meantime.
+async fn set_token_idle(client: Client, seconds: Option<u32>) -> Infallible {
+    let (auth, mut has_warned) = (client.auth(), false);
+    while let Some(seconds) = seconds
+        && let Err(error) = auth.set_token_idle(seconds).await
+    {
+        if !std::mem::replace(&mut has_warned, true) {
+            tracing::warn!(%error, "--auth-token-ttl is not in force yet; the member keeps trying");
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    std::future::pending().await
 }
 
 /// Refuses an authority that no URL uses. The operator would believe that certificates are demanded.

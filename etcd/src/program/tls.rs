@@ -103,7 +103,9 @@ pub(crate) fn server_config(flags: &Flags) -> Result<ServerConfig, Failure> {
         );
         builder.with_client_cert_verifier(verifier.build().map_err(|error| unusable(&error))?)
     } else {
-        tracing::warn!("clients need no certificate, and may do everything: set --trusted-ca-file");
+        tracing::warn!(
+            "clients need no certificate, and may do everything unless authentication is on: set --trusted-ca-file, or run `etcdctl auth enable`"
+        );
         builder.with_no_client_auth()
     };
     Ok(builder

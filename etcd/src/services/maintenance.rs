@@ -12,6 +12,7 @@ use crate::messages::{
 };
 use futures::TryStreamExt;
 use prost::Message;
+use quorate::auth::Permission;
 use quorate::{Alarm, Consistency, KeyRange, NodeId, Role};
 use tonic::{Code, Status};
 
@@ -34,6 +35,9 @@ pub(crate) async fn alarm(
     connection: &Connection,
     request: AlarmRequest,
 ) -> Result<AlarmResponse, Status> {
+    if request.action() != AlarmAction::Get {
+        connection.require(Permission::Operate).await?;
+    }
     let status = connection.status().await?;
     let alarms = match request.action() {
         AlarmAction::Get => {

@@ -1,5 +1,6 @@
 //! The handlers of etcd's services. Each one translates its request into calls of quorate's public API.
 
+pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod election;
 pub(crate) mod kv;

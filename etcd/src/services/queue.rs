@@ -9,6 +9,7 @@ use super::numbers::lease;
 use crate::connection::Connection;
 use crate::errors::{to_status, unexpected_result};
 use bytes::Bytes;
+use quorate::auth::Permission;
 use quorate::{
     Client, Compare, ErrorKind, KeyRange, KeyValue, Op, OpResult, Revision, SortBy, TxnOutcome,
 };
@@ -56,6 +57,8 @@ pub(super) async fn wait_for_turn(
     lease: i64,
     value: Bytes,
 ) -> Result<(Entry, Revision), Status> {
+    // Check first, so that a denied call leaves no lease behind.
+    connection.require(Permission::read_write(entries(&name))).await?;
     let (client, (mut answer, answered)) = (connection.client.clone(), oneshot::channel());
     #[expect(
         clippy::disallowed_methods,

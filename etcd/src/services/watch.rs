@@ -24,7 +24,8 @@ use futures::future::{BoxFuture, OptionFuture};
 use futures::task::ArcWake;
 use futures::{StreamExt, stream};
 use prost::Message;
-use quorate::{Reason, Revision, Watch};
+use quorate::auth::Permission;
+use quorate::{ErrorKind, Reason, Revision, Watch};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -114,7 +115,7 @@ struct CountedWatch {
 
 impl CountedWatch {
     fn new(connection: &Connection) -> Option<Self> {
-        let _permit = Arc::clone(&connection.watches).try_acquire_owned().ok()?;
+        let _permit = Arc::clone(&connection.limits.watches).try_acquire_owned().ok()?;
         connection.shared.counters.watches.fetch_add(1, Ordering::Relaxed);
         Some(Self { shared: Arc::clone(&connection.shared), _permit })
     }
@@ -140,6 +141,11 @@ impl ArcWake for Signal {
             let _ = signal.wake.send(signal.id);
         }
     }
+}
+
+/// The reason for a denied watch. etcd sends the error as Go prints it, and clients compare the whole text.
+fn denial_reason(status: &Status) -> String {
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
 impl WatchStream {
@@ -230,6 +236,9 @@ impl WatchStream {
         if request.watch_id != 0 && self.watches.contains_key(&request.watch_id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         }
+        // A watch with a start revision opens without a request, so the client would report a denial only later.
+        let allowed = self.connection.require(Permission::read(key_range(key, end))).await;
+        allowed.map_err(|status| denial_reason(&status))?;
         let counted = CountedWatch::new(&self.connection)
             .ok_or_else(|| too_many_requests().message().to_owned())?;
         let start = revision(request.start_revision).unwrap_or(present.next());
@@ -298,15 +307,17 @@ impl WatchStream {
             self.send_events(self.answer(id, last), events, limit);
         }
         let Some(error) = end else { return Ok(()) };
-        // Any other error means that the member has stopped. Ending the stream makes the client continue at another one.
-        let Reason::Compacted { at } = *error.reason() else { return Err(to_status(error)) };
+        let mut answer = WatchResponse { canceled: true, ..self.answer(id, 0.into()) };
+        match (error.reason(), error.kind()) {
+            (Reason::Compacted { at }, _) => answer.compact_revision = at.get().cast_signed(),
+            (_, ErrorKind::PermissionDenied | ErrorKind::Unauthenticated) => {
+                answer.cancel_reason = denial_reason(&to_status(error));
+            }
+            // The member has stopped. Ending the stream makes the client continue at another one.
+            _ => return Err(to_status(error)),
+        }
         self.watches.remove(&id);
-        let compact_revision = at.get().cast_signed();
-        self.outbox.push_back(WatchResponse {
-            canceled: true,
-            compact_revision,
-            ..self.answer(id, 0.into())
-        });
+        self.outbox.push_back(answer);
         Ok(())
     }
 

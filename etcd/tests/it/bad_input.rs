@@ -62,7 +62,6 @@ async fn keys_that_quorate_cannot_store_and_calls_that_it_lacks_are_refused_with
         assert!(error.code() == Code::InvalidArgument && error.message().contains(text), "{error}");
     }
     for (path, text) in [
-        ("/etcdserverpb.Auth/UserAdd", "no users and roles"),
         ("/etcdserverpb.Cluster/MemberAdd", "joins by itself"),
         ("/etcdserverpb.KV/RangeStream", "unknown call"),
     ] {

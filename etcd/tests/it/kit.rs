@@ -5,6 +5,7 @@ use futures::StreamExt;
 use futures::channel::mpsc;
 use futures::stream::BoxStream;
 use quorate::Node;
+use quorate::auth::{Policy, User};
 use quorate_etcd::client::GrpcClient;
 use quorate_etcd::messages::watch_request::RequestUnion;
 use quorate_etcd::messages::*;
@@ -26,6 +27,10 @@ pub const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate-etcd");
 /// Enough for anything on a busy machine.
 pub const LONG: Duration = Duration::from_secs(90);
 
+pub const DENIED: &str = "etcdserver: permission denied";
+pub const BAD_TOKEN: &str = "etcdserver: invalid auth token";
+pub const NO_USER: &str = "etcdserver: user name is empty";
+
 pub fn bytes(text: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(text.as_ref())
 }
@@ -38,7 +43,7 @@ pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// A group of one in this process, with a server.
+/// A member in this process, with a server.
 pub struct Embedded {
     pub port: u16,
     pub node: Arc<Node>,
@@ -47,10 +52,15 @@ pub struct Embedded {
 }
 
 impl Embedded {
+    /// Starts a group of one.
     pub async fn start() -> Self {
         let _folder = tempfile::tempdir().unwrap();
         let builder = Node::builder(_folder.path()).heartbeat(Duration::from_millis(100));
-        let node = Arc::new(builder.keep_all_history().solo().await.unwrap());
+        Self::serve(builder.keep_all_history().solo().await.unwrap(), _folder).await
+    }
+
+    pub async fn serve(node: Node, _folder: TempDir) -> Self {
+        let node = Arc::new(node);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (port, served, mut _server) =
             (listener.local_addr().unwrap().port(), node.clone(), JoinSet::new());
@@ -60,6 +70,16 @@ impl Embedded {
 
     pub async fn client(&self) -> Etcd {
         Etcd::connect(self.port).await
+    }
+
+    /// Switches authentication on, with `policy` and the user root. Each user gets the password `<name>'s secret`.
+    pub async fn protect(&self, policy: Policy) {
+        let (auth, policy) = (self.node.client().auth(), policy.user(User::root()));
+        auth.apply(policy.clone()).await.unwrap();
+        for User { name, .. } in policy.users {
+            auth.set_password(&name, format!("{name}'s secret")).await.unwrap();
+        }
+        auth.enable().await.unwrap();
     }
 
     /// The value of a metric without labels.
@@ -107,6 +127,15 @@ impl Process {
 
     pub async fn alone(program: &str, folder: &Path, name: &str) -> Self {
         let process = Self::start(program, folder, name, (free_port(), free_port()), &[]);
+        process.ready().await;
+        process
+    }
+
+    /// Starts the etcd that `ETCD_BIN` names, or else the one in `PATH`. It hashes passwords at the lowest cost.
+    pub async fn etcd(folder: &Path) -> Self {
+        let program = std::env::var("ETCD_BIN").unwrap_or_else(|_| "etcd".to_owned());
+        let flags = ["--bcrypt-cost=4".to_owned()];
+        let process = Self::start(&program, folder, "etcd", (free_port(), free_port()), &flags);
         process.ready().await;
         process
     }
@@ -234,6 +263,37 @@ impl Etcd {
         proclaim(ProclaimRequest) -> ProclaimResponse = "/v3electionpb.Election/Proclaim";
         leader(LeaderRequest) -> LeaderResponse = "/v3electionpb.Election/Leader";
         resign(ResignRequest) -> ResignResponse = "/v3electionpb.Election/Resign";
+        enable(AuthEnableRequest) -> AuthEnableResponse = "/etcdserverpb.Auth/AuthEnable";
+        disable(AuthDisableRequest) -> AuthDisableResponse = "/etcdserverpb.Auth/AuthDisable";
+        auth_status(AuthStatusRequest) -> AuthStatusResponse = "/etcdserverpb.Auth/AuthStatus";
+        authenticate(AuthenticateRequest) -> AuthenticateResponse = "/etcdserverpb.Auth/Authenticate";
+        add_user(AuthUserAddRequest) -> AuthUserAddResponse = "/etcdserverpb.Auth/UserAdd";
+        user(AuthUserGetRequest) -> AuthUserGetResponse = "/etcdserverpb.Auth/UserGet";
+        users(AuthUserListRequest) -> AuthUserListResponse = "/etcdserverpb.Auth/UserList";
+        remove_user(AuthUserDeleteRequest) -> AuthUserDeleteResponse = "/etcdserverpb.Auth/UserDelete";
+        set_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse = "/etcdserverpb.Auth/UserChangePassword";
+        grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse = "/etcdserverpb.Auth/UserGrantRole";
+        revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse = "/etcdserverpb.Auth/UserRevokeRole";
+        add_role(AuthRoleAddRequest) -> AuthRoleAddResponse = "/etcdserverpb.Auth/RoleAdd";
+        role(AuthRoleGetRequest) -> AuthRoleGetResponse = "/etcdserverpb.Auth/RoleGet";
+        roles(AuthRoleListRequest) -> AuthRoleListResponse = "/etcdserverpb.Auth/RoleList";
+        remove_role(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = "/etcdserverpb.Auth/RoleDelete";
+        grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse = "/etcdserverpb.Auth/RoleGrantPermission";
+        revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse = "/etcdserverpb.Auth/RoleRevokePermission";
+    }
+
+    /// The token of a user whose password is `<name>'s secret`.
+    pub async fn token(&self, name: &str) -> String {
+        let login = AuthenticateRequest { name: name.into(), password: format!("{name}'s secret") };
+        self.authenticate(login).await.unwrap().token
+    }
+
+    pub async fn log_in(&self, name: &str) -> Self {
+        self.with_token(&self.token(name).await)
+    }
+
+    pub fn with_token(&self, token: &str) -> Self {
+        Self(self.0.with_token(token).unwrap())
     }
 
     /// Puts a key, and returns the revision.

@@ -1,7 +1,9 @@
 //! Tests of `quorate-etcd` as its users meet it. They need `etcd` and `etcdctl` in `PATH`.
 #![expect(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 
+mod auth;
 mod bad_input;
+mod callers;
 mod documents;
 mod json;
 mod kit;

@@ -1,5 +1,5 @@
 //! Sends the same random requests to etcd and to quorate, and compares the answers, with the codes and texts of errors.
-//! `SEED` repeats a run, and `REQUESTS` sets its length.
+//! `SEED` repeats a run, and `REQUESTS` sets its length. `ETCD_BIN` names another etcd than the one in `PATH`.
 //!
 //! Where the two may differ, the test avoids the request or removes the field. `docs/etcd.md` has each such case in the table
 //! "Answers that differ".
@@ -294,6 +294,9 @@ macro_rules! same {
     }};
 }
 
+// It is declared here so that it sees the macro.
+mod users;
+
 /// Opens a watch, and returns its answers up to the end of the history: the answer to its creation, all its events, and the
 /// answer that ends it.
 async fn history(
@@ -333,10 +336,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 async fn start_pair(folder: &std::path::Path, seed: u64) -> (Pair, [Process; 2]) {
-    let servers = tokio::join!(
-        Process::alone("etcd", folder, "etcd"),
-        Process::alone(PROGRAM, folder, "quorate")
-    );
+    let servers = tokio::join!(Process::etcd(folder), Process::alone(PROGRAM, folder, "quorate"));
     let clients = [Etcd::connect(servers.0.port).await, Etcd::connect(servers.1.port).await];
     (Pair { clients, seed, outcomes: BTreeMap::new() }, [servers.0, servers.1])
 }

@@ -16,9 +16,7 @@ use crate::messages::{
     AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, Permission,
 };
-use bytes::Bytes;
-use quorate::KeyRange;
-use quorate::auth::{Access, AccessRole, Credentials, ROOT, User};
+use quorate::auth::{AccessRole, Credentials, User};
 use quorate::limits::{NAME_BYTES_MAX, PASSWORD_BYTES_MAX};
 use tonic::{Code, Status};
 
@@ -159,10 +157,6 @@ pub(crate) async fn role(
     let mut perm: Vec<_> =
         keys.map(|(range, access)| Permission::of_keys(&range, access)).collect();
     perm.sort_by(|one, other| one.key.cmp(&other.key));
-    if role.name == ROOT {
-        let all = Permission::of_keys(&KeyRange::all(), Access::ReadWrite);
-        perm = vec![Permission { key: Bytes::new(), ..all }];
-    }
     Ok(AuthRoleGetResponse { header: connection.present_header().await?, perm })
 }
 

@@ -90,7 +90,8 @@ pub(crate) async fn hash(connection: &Connection, _: HashRequest) -> Result<Hash
     Ok(HashResponse { header: connection.header(status.revision), hash: status.state_hash as u32 })
 }
 
-/// Hashes the keys as they were at a revision. The hash is the same on all members, but is not etcd's.
+/// Hashes the keys as they were at a revision. The hash is the same on all members, but is not etcd's. It reveals
+/// something about the values, so the caller also needs read on all keys.
 pub(crate) async fn hash_kv(
     connection: &Connection,
     request: HashKvRequest,

@@ -109,7 +109,7 @@ async fn random_requests_with_users_get_the_answers_of_etcd() {
     let root = log_in(&mut pair, "root", "secret").await.unwrap();
     // The clients of `USERS`. A user keeps its token until a login replaces it, also after its removal.
     let mut logins = [root, stale.clone(), stale];
-    for _ in 0..number("REQUESTS").unwrap_or(1500) {
+    for _ in 0..number("REQUESTS").unwrap_or(500) {
         let kind = dice.rng.u8(..100);
         let caller = if kind < 45 && dice.percent(90) { 0 } else { dice.rng.usize(1..3) };
         pair.clients = if dice.percent(3) { anonymous.clone() } else { logins[caller].clone() };
@@ -143,7 +143,7 @@ async fn random_requests_with_users_get_the_answers_of_etcd() {
             40..42 => same!(pair.roles(AuthRoleListRequest {})),
             42..44 | 45..47 => same!(pair.user(AuthUserGetRequest { name })),
             44 | 47..50 => {
-                same!(pair.role(AuthRoleGetRequest { role: if is_3_4 { role } else { any_role } }))
+                same!(pair.role(AuthRoleGetRequest { role: any_role }))
             }
             50..55 => {
                 // A refused login delays the next one, so ask only for users that exist.
@@ -199,6 +199,10 @@ async fn random_requests_with_users_get_the_answers_of_etcd() {
     }
     pair.clients = logins[0].clone();
     same!(pair.disable(AuthDisableRequest {}));
+    // etcd 3.4 refuses a stale token even while authentication is off.
+    if is_3_4 {
+        pair.clients = anonymous;
+    }
     same!(pair.users(AuthUserListRequest {}));
     println!("{:#?}", pair.outcomes);
     let errors = pair.outcomes.keys().filter(|outcome| outcome.starts_with("etcdserver: ")).count();

@@ -16,10 +16,12 @@ use crate::access::{Action, Call, Caller, Password, Policies, Right, Window};
 use crate::book::Pages;
 use crate::history::{Do, Outcome};
 use crate::work::BOUNDARIES;
+use quorate::auth::LoginRefusal::{BadToken, WrongPassword};
 use quorate::auth::{Access, Permission};
 use quorate::sim::PolicyCopy;
 use quorate::{Event, Reason};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Checks all calls of users. Returns how many results of each kind were checked.
 pub fn check(pages: &Pages, truth: &Truth, violations: &mut Vec<String>) -> BTreeMap<String, u64> {
@@ -157,7 +159,7 @@ impl<'a> Judge<'a> {
 
     fn denied(&self, reason: &Reason) -> (Window, Verdict) {
         let Call { caller, needs, .. } = self.call;
-        let Reason::PermissionDenied { user, .. } = reason else { return self.not_known() };
+        let Reason::PermissionDenied { user, .. } = reason else { return self.not_known(reason) };
         let window = self.during(needs.may_be_stale);
         let denies = |number| {
             let policy = self.policies.get(number)?;
@@ -171,9 +173,15 @@ impl<'a> Judge<'a> {
     }
 
     /// Judges the answer that the group does not know the caller.
-    fn not_known(&self) -> (Window, Verdict) {
+    fn not_known(&self, reason: &Reason) -> (Window, Verdict) {
         let Call { caller: Caller { password, token, local_login }, start, end, .. } = self.call;
-        let oldest = self.policies.oldest_between(local_login.unwrap_or(*start), *end);
+        let since = match reason {
+            Reason::Unauthenticated { cause: WrongPassword | BadToken { .. } } => {
+                start.saturating_sub(REFUSAL_REPEATED)
+            }
+            _ => *start,
+        };
+        let oldest = self.policies.oldest_between(local_login.unwrap_or(since), *end);
         let (mut first, last) = (oldest.policy, *self.during(true).end());
         if let Some((asked, given)) = *token {
             first = first.min(*self.policies.between(asked, given).start());
@@ -239,6 +247,10 @@ impl<'a> Judge<'a> {
         }))
     }
 }
+
+/// After a refused login, a remote client pauses for up to this time before it connects again. Its calls meanwhile fail
+/// with that refusal.
+const REFUSAL_REPEATED: Duration = Duration::from_secs(2);
 
 /// With this idle time, in seconds, no token ends within a run.
 const LONG_IDLE: u32 = 300;

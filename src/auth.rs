@@ -33,5 +33,5 @@ pub use crate::error::{LoginRefusal, MissingRight, PolicyRefusal};
 pub use crate::node::{Authenticator, Login};
 pub use crate::types::{
     Access, AccessRole, AuthStatus, BadPermission, Credentials, Issuer, Permission, Policy, ROOT,
-    RecipeUse, Subject, User,
+    RecipeUse, Subject, User, recipe_prefix,
 };

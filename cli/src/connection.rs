@@ -2,11 +2,10 @@
 
 use crate::failure::Failure;
 use crate::login::Login;
+use crate::paths::{file, given};
 use crate::typed;
-use clap::builder::{OsStringValueParser, TypedValueParser};
 use quorate::{Client, ClientBuilder, Tls, limits};
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -120,19 +119,6 @@ impl Connection {
         let names: Vec<_> = self.member_names.iter().flat_map(|it| typed::list(it)).collect();
         Ok(Some(if names.is_empty() { tls } else { tls.member_names(names) }))
     }
-}
-
-pub(crate) fn given(path: &Option<PathBuf>) -> Option<PathBuf> {
-    path.clone().filter(|it| !it.as_os_str().is_empty())
-}
-
-/// Parses a path that may be empty. Quotes and white space around it are removed, unless a file has them in its name.
-pub(crate) fn file() -> impl TypedValueParser<Value = PathBuf> {
-    OsStringValueParser::new().map(|text: OsString| {
-        let path = PathBuf::from(text);
-        let trimmed = path.to_str().filter(|_| !path.exists()).map(typed::trim).map(PathBuf::from);
-        trimmed.unwrap_or(path)
-    })
 }
 
 fn timeout(text: &str) -> Result<Duration, String> {

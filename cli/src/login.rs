@@ -3,8 +3,8 @@
 //! Secrets come only from files and from the terminal. Other users of a host can see the arguments of a process, and
 //! `lock` passes its environment on.
 
-use crate::connection::{file, given};
 use crate::failure::Failure;
+use crate::paths::{file, given};
 use crate::{input, typed};
 use quorate::auth::Credentials;
 use std::fmt;

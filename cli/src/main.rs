@@ -22,6 +22,7 @@ mod login;
 mod members;
 mod names;
 mod output;
+mod paths;
 mod progress;
 mod replicas;
 mod resilience;

@@ -127,7 +127,10 @@ pub(super) fn write_denial(
             "does not own lease {lease}, which has no keys or a key that it may not write: use a lease of its own"
         ),
         MissingRight::LeaseKeys(lease) => {
-            write!(f, "may not read all keys of lease {lease}: ask without the keys")
+            write!(
+                f,
+                "may not read all keys of lease {lease}: ask without them, or for a list of leases grant `monitor`"
+            )
         }
         MissingRight::Root | MissingRight::NotKept => f.write_str("lacks the role root"),
     }

@@ -26,15 +26,17 @@
 //! - A rejected command changes only the answers that are kept for its client.
 //! - After an `Err(Fault)` the changes of the failed call never become visible to readers and are never flushed.
 
-use super::auth::{AuthState, NO_OWNER, PolicyRecord, PolicyState, client_owner};
+use super::auth::{AuthState, PolicyRecord};
 use super::dedup::{Clients, Outcome};
 use super::head::Head;
 use super::memtable::{Memtable, MemtableChange, Memtables, RecentFlushes};
 use super::plan::{LeaseKeyCounts, Plan, PlanStep, check_budget};
+use super::policy::PolicyState;
 use super::read::{OpError, Reader, ScanLimit, split_rejection};
 use super::records::{
     FIRST_SEQUENCE, Image, LogPosition, MembershipRow, StoredValue, next_sequence,
 };
+use super::rights::{NO_OWNER, client_owner};
 use super::store::{Flush, StateVersion, Store};
 use super::tables::{self, Tables};
 use crate::api::auth::{Caller, PolicyChange};

@@ -24,10 +24,10 @@
 //! - The error for a damaged backup contains the byte offset of the damage, and the row if it is known.
 //! - A verifier holds only the current piece, the header and one row in memory.
 
-use super::auth::{PolicyRow, TokenRow};
 use super::dedup::ClientRow;
 use super::hash;
 use super::head::Head;
+use super::policy::PolicyRow;
 use super::records::{
     Format, Image, KeyChange, LargeValue, LeaseRow, MembershipRow, MetaRow, StoredValue, Table,
     TableRow,
@@ -35,6 +35,7 @@ use super::records::{
 use super::snapshot::{SnapshotParser, SnapshotReader, SnapshotRefusal, SnapshotRow};
 use super::store::Store;
 use super::tables;
+use super::tokens::TokenRow;
 use super::view::View;
 use crate::api::{Position, check_key};
 use crate::codec::layout::{Input, Layout, Malformed};

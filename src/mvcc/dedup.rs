@@ -63,7 +63,7 @@ pub(super) struct ClientRow {
     /// The value of [`Head::client_ticks`], the count of `ClientTick` commands, at the client's last write.
     pub(super) active_tick: u64,
     pub(super) answers: Vec<(u64, Bytes)>,
-    /// The id of the user that has registered the client, or one of the owners in `auth::rights`.
+    /// The id of the user that has registered the client, or one of the owners in `rights.rs`.
     pub(super) owner: u64,
 }
 

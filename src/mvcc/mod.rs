@@ -41,7 +41,7 @@
 //! | files | |
 //! |---|---|
 //! | `apply`, `plan`, `lease`, `compact`, `dedup` | the rules for commands |
-//! | `auth` | users, roles and tokens, and the right that each operation needs |
+//! | `auth`, `policy`, `policy_changes`, `rights`, `tokens` | users, roles and tokens, and the right that each operation needs |
 //! | `memtable`, `versioned_map`, `store` | the state in memory and on disk, and flushes from one to the other |
 //! | `records`, `tables`, `hash` | the format of the tables |
 //! | `view`, `read`, `page`, `events` | reads and watches |
@@ -66,13 +66,17 @@ mod lease;
 mod memtable;
 mod page;
 mod plan;
+mod policy;
+mod policy_changes;
 mod read;
 
 mod records;
 mod restore;
+mod rights;
 mod snapshot;
 mod store;
 mod tables;
+mod tokens;
 mod verify;
 mod versioned_map;
 mod view;
@@ -80,16 +84,19 @@ mod view;
 pub(crate) use apply::{
     CommittedEntry, Core, EntryBody, HASH_CHECKPOINT_INTERVAL, HashCheckpoint, LeaseChange,
 };
-pub(crate) use auth::{PolicyRecord, PolicyState, Rights, StoredUser};
+pub(crate) use auth::PolicyRecord;
 pub(crate) use backup::{BackupOrigin, BackupReader, BackupVerifier};
 pub(crate) use events::Events;
 pub(crate) use first_revision::{hash_at_first_revision, set_first_revision};
 pub(crate) use generation::{Generations, RestoreFolder};
 pub(crate) use hash::HASH_FORMAT;
 pub(crate) use memtable::RecentFlushes;
+pub(crate) use policy::PolicyState;
+pub(crate) use policy::StoredUser;
 pub(crate) use read::LISTED_KEY_BYTES;
 pub(crate) use records::LogPosition;
 pub(crate) use restore::Restorer;
+pub(crate) use rights::Rights;
 pub(crate) use snapshot::{ANOTHER_VERSION, LoadError, SnapshotLoader, SnapshotReader};
 pub(crate) use store::{Flush, StateVersion, Store};
 pub(crate) use verify::{FullScan, VERIFIED_BYTES};

@@ -456,7 +456,7 @@ impl TableRow for LargeValue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeaseRow {
     pub(super) ttl: Duration,
-    /// The id of the user that has granted the lease, or one of the owners in `auth::rights`.
+    /// The id of the user that has granted the lease, or one of the owners in `rights.rs`.
     pub(super) owner: u64,
 }
 

@@ -19,16 +19,17 @@
 //! - The new state can be opened only after the whole backup was verified. It is durable when `finish` returns.
 //! - The same backup and the same bump always give the same state with the same hash.
 
-use super::auth::{PolicyRow, TokenRow};
 use super::backup::{BackupVerifier, VerifiedBackup};
 use super::dedup::ClientRow;
 use super::head::Head;
+use super::policy::PolicyRow;
 use super::records::{
     COUNT_MAX, Format, Image, KeyChange, LargeValue, MembershipRow, MetaRow, Table, TableRow,
 };
 use super::snapshot::{LoadError, SnapshotRow, check_sums};
 use super::store::{Store, open_environment};
 use super::tables::{self, Tables};
+use super::tokens::TokenRow;
 use super::verify::VERIFIED_BYTES;
 use crate::api::Position;
 use crate::error::{Fault, Reason};

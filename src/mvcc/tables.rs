@@ -29,13 +29,14 @@
 //! - `ev` and `val` grow only at their end, so that LMDB fills their pages and does not write them again.
 //! - An empty state is created with the row `format`. Opening a state checks this row before any other row is read.
 
-use super::auth::{PolicyRow, TokenRow};
 use super::dedup::ClientRow;
 use super::head::Head;
+use super::policy::PolicyRow;
 use super::records::{
     COUNT_MAX, Format, Image, KeyChange, LargeValue, LeaseRow, MembershipRow, MetaRow, Table,
     TableRow, Tombstone, content,
 };
+use super::tokens::TokenRow;
 use crate::api::Position;
 use crate::api::level::Level;
 use crate::error::Fault;

@@ -33,16 +33,17 @@
 //! per range of rows, and to scan each range in a short-lived view. But then every flush would have to track which rows
 //! of which range it changes.
 
-use super::auth::{PolicyRow, TokenRow};
 use super::dedup::ClientRow;
 use super::hash;
 use super::head::Head;
+use super::policy::PolicyRow;
 use super::read::Reader;
 use super::records::{
     FIRST_SEQUENCE, Format, Image, KeyChange, LeaseRow, MembershipRow, MetaRow, StoredValue, Table,
     TableRow, Tombstone, next_sequence,
 };
 use super::tables::{self, check_row};
+use super::tokens::TokenRow;
 use super::view::View;
 use crate::api::Position;
 use crate::error::Fault;

@@ -13,15 +13,18 @@
 //! While a view exists, LMDB cannot reuse the pages of its transaction, and the file grows. Drop each view soon. The
 //! number of simultaneous views is limited, so callers must also limit the number of requests that hold a view.
 
-use super::auth::{AuthState, PolicyState, Rights, TokenRow};
+use super::auth::AuthState;
 use super::events::Events;
 use super::head::Head;
 use super::plan::{Plan, PlanStep, check_budget};
+use super::policy::PolicyState;
 #[cfg(any(test, feature = "fuzz"))]
 use super::read::Lease;
 use super::read::{OpError, Reader, ScanLimit, key_value, split_rejection};
 use super::records::{LogPosition, StoredValue};
+use super::rights::Rights;
 use super::store::{StateVersion, Store, ViewPermit};
+use super::tokens::TokenRow;
 use crate::api::level::Level;
 use crate::api::{Cursor, check_txn};
 use crate::error::{Fault, Reason};

@@ -5,7 +5,8 @@ use crate::api::auth::Caller;
 use crate::client::runtime::RuntimeHandle;
 use crate::client::{Client, SharedWrites};
 use crate::error::Result;
-use crate::raft::auth::login::{self, CallerProof};
+use crate::raft::auth::login;
+use crate::raft::auth::proof::{CallerProof, Verified};
 use crate::raft::context::MemberContext;
 use crate::raft::requests::gateway::Gateway;
 use crate::types::{Credentials, Permission};
@@ -63,13 +64,13 @@ pub struct Authenticator {
 /// assert_eq!(quorate::auth::Login::anonymous(), quorate::auth::Login::anonymous());
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Login(login::Verified);
+pub struct Login(Verified);
 
 impl Login {
     /// A caller that has shown no credentials.
     #[must_use]
     pub fn anonymous() -> Self {
-        Self(login::Verified::of(Caller::Anonymous { is_local: false }))
+        Self(Verified::of(Caller::Anonymous { is_local: false }))
     }
 }
 
@@ -96,7 +97,7 @@ impl Authenticator {
         let proof = CallerProof::Certificate(crate::wire::CertificateNames::read(verified));
         let gateway = Gateway::as_caller(Arc::clone(&self.context), proof);
         let caller = self.inside(async |deadline| gateway.identify(deadline).await).await?;
-        Ok(Login(login::Verified::of(caller)))
+        Ok(Login(Verified::of(caller)))
     }
 
     /// Returns a client of this member that has only the rights of `login`. Each such client has background tasks of its

@@ -12,7 +12,7 @@
 use super::addresses::table::Addresses;
 use super::addresses::tasks::{Announcer, record_addresses};
 use super::auth::AuthContext;
-use super::auth::tokens::manage_tokens;
+use super::auth::token_ticks::manage_tokens;
 use super::autopilot::manager::manage_members;
 use super::autopilot::roster::Roster;
 use super::backup::client_backups::ClientBackups;

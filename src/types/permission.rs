@@ -211,8 +211,13 @@ impl Permission {
 }
 
 /// The prefix of all keys of the lock, election or service `name`. The name is percent-encoded, so that it has no
-/// slash, and the prefixes of two names never overlap.
-pub(crate) fn recipe_prefix(kind: &str, name: &str) -> String {
+/// slash, and the prefixes of two names never overlap. A recipe of your own can use it too, with a kind of its own.
+///
+/// ```
+/// assert_eq!(quorate::auth::recipe_prefix("lock", "a/b"), "quorate/lock/a%2Fb/");
+/// ```
+#[must_use]
+pub fn recipe_prefix(kind: &str, name: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     format!("quorate/{kind}/{}/", encode(name.as_bytes(), is_plain))
 }

@@ -1,10 +1,11 @@
 //! `auth export` and `auth apply`: the policy as a file of TOML or JSON.
 
 use super::changes;
-use crate::connection::{Connection, file};
+use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::input;
 use crate::output::Output;
+use crate::paths::file;
 use quorate::auth::Policy;
 use quorate::{Node, limits};
 use serde_json::json;

@@ -1,10 +1,11 @@
 //! `user`: adds, shows, changes and removes users.
 
 use super::{is_root, listed};
-use crate::connection::{Connection, file};
+use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::input;
 use crate::output::{Output, Table};
+use crate::paths::file;
 use quorate::auth::{Auth, User};
 use serde_json::json;
 use std::path::{Path, PathBuf};

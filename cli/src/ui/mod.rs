@@ -25,8 +25,6 @@ use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::TcpListener;
 
-const DENIED: &str = "the page needs a user with the permission `monitor`";
-
 /// The arguments of `quorate ui`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -69,7 +67,7 @@ async fn check(builder: ClientBuilder) -> Result<(), Failure> {
     let error = match builder.connect().await {
         Ok(client) => {
             let denial = client.recent_events().await.err().filter(is_denial);
-            return denial.map_or(Ok(()), |it| Err(Failure::from(it).context(DENIED)));
+            return denial.map_or(Ok(()), |it| Err(Failure::from(it).context(verdict::DENIED)));
         }
         Err(error) => error,
     };

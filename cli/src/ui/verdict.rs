@@ -7,6 +7,8 @@ use quorate::{Alarm, NodeId, Status};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(super) const DENIED: &str = "the page needs a user with the permission `monitor`";
+
 /// How urgent a finding is. The page chooses a colour by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -19,7 +21,7 @@ pub(super) enum Level {
 
 pub(super) fn verdict(survey: &Survey, members: &[MemberState<'_>]) -> (Level, String) {
     if let Some(denial) = &survey.denial {
-        return (Level::Bad, format!("Not allowed: {}: {denial}.", super::DENIED));
+        return (Level::Bad, format!("Not allowed: {DENIED}: {denial}."));
     }
     let asking = || (Level::Neutral, "Asking the members…".to_owned());
     match survey.leader() {

@@ -46,7 +46,8 @@ impl Session {
     /// other session writes this key.
     ///
     /// The future stays pending during an outage and after the client has ended, so also wait for [`lost`](Self::lost).
-    /// The future does not keep the session alive. If the key is invalid, it returns the validation error.
+    /// The future does not keep the session alive. If the key is invalid, or the client may not read it, it returns that
+    /// error.
     ///
     /// # Cancel safety
     ///
@@ -73,7 +74,7 @@ impl Session {
         Box::pin(async move {
             let taken = match own.until_taken(&client).await {
                 Ok(taken) => taken,
-                Err(invalid) => return invalid,
+                Err(refusal) => return refusal,
             };
             let (lost, key) = (Error::new(Reason::SessionLost), own.key.escape_ascii());
             match taken {
@@ -93,7 +94,7 @@ impl Session {
 }
 
 impl OwnKey {
-    /// Waits until the key is taken away, and retries after errors. Fails only if the key is invalid.
+    /// Waits until the key is taken away, and retries after errors. Fails only if the key is invalid or may not be read.
     async fn until_taken(&self, client: &Client) -> Result<Taken> {
         client.sleep(WATCH_AFTER).await;
         let mut backoff = Backoff::outage();
@@ -102,6 +103,8 @@ impl OwnKey {
             match Box::pin(self.watch(client)).await {
                 Ok(taken) => return Ok(taken),
                 Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(error),
+                // The holder would not notice that its key is deleted, and so has to stop.
+                Err(error) if error.reason().is_denial() => return Err(error),
                 Err(error) if client.is_final(&error) => pending().await,
                 // `Compacted` shows that the group is reachable, so read the key again after a short pause.
                 Err(error) if error.kind() == ErrorKind::Compacted => backoff.reset(),

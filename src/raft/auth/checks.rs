@@ -1,15 +1,13 @@
 //! The rule for each request, and the checks with which the gateway enforces the rules.
 
-use super::login::CallerProof;
-use crate::api::auth::Caller;
+use super::proof::CallerProof;
+use crate::api::auth::{AuthRequest, AuthResponse, Caller};
+use crate::api::level::Level;
 use crate::api::{CursorUpdate, Request, Response, WatchRequest, WatchResponse};
 use crate::error::{Error, LoginRefusal, MissingRight, Reason};
 use crate::mvcc::{PolicyState, Rights};
 use crate::raft::requests::gateway::Gateway;
-use crate::raft::state::watches::RangeCheck;
 use crate::types::{Access, LeaseId, LeaseStatus, Permission, TxnOp};
-use arc_swap::ArcSwap;
-use std::sync::Arc;
 use tokio::time::Instant;
 
 /// What a request needs from a caller that is not a member.
@@ -50,14 +48,6 @@ pub(crate) fn rule(request: &Request) -> Rule {
         }
         Request::Backup { .. } => Rule::Needs(Permission::Backup),
     }
-}
-
-/// The check for the watches of a caller.
-pub(crate) fn range_check(proof: Arc<ArcSwap<CallerProof>>) -> RangeCheck {
-    RangeCheck(Box::new(move |policy, range| match policy.is_enabled() {
-        true => policy.rights(proof.load().caller(policy)?)?.require_range(range, Access::Read),
-        false => Ok(()),
-    }))
 }
 
 impl Gateway {
@@ -138,12 +128,36 @@ impl Gateway {
             Request::ChangeMembers { .. } | Request::MoveLeader { .. }
                 if !self.context.leader.current().is_me =>
             {
-                self.applied(self.confirm_leader(deadline).await?.index, deadline).await?;
+                if self.leader_has_auth(deadline).await? {
+                    self.applied(self.confirm_leader(deadline).await?.index, deadline).await?;
+                } else {
+                    return Ok(());
+                }
             }
             Request::Events | Request::Autopilot { .. } | Request::Backup { offset: 1.., .. } => {}
             _ => drop(self.context.catch_up_if_possible(deadline).await?),
         }
         self.check(deadline, |policy| self.rights(policy)?.require(needed)).await
+    }
+
+    /// Whether authentication is on at the leader. If it is off, a follower that lags or was removed need not catch up.
+    async fn leader_has_auth(&self, deadline: Instant) -> Result<bool, Error> {
+        let own = || async {
+            let status = self.answer_auth(AuthRequest::Status, deadline).await?;
+            Ok(Response::Auth(Box::new(status)))
+        };
+        let request = Request::Auth(Box::new(AuthRequest::Status));
+        match self.on_leader(own, request, false, deadline).await {
+            Ok(Response::Auth(it)) => {
+                Ok(!matches!(*it, AuthResponse::Status(it) if !it.is_enabled))
+            }
+            Ok(_) => Ok(true),
+            // A leader of an older version does not know the request.
+            Err(error) if matches!(error.reason(), Reason::Malformed { .. }) => {
+                Ok(self.context.level.current() >= Level::AUTH)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Catches up if this member's policy denies a new watch. The stream then ends only the watches that stay denied.

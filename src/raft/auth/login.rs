@@ -1,54 +1,10 @@
-//! Verifies passwords and tokens, and remembers the caller of a connection.
+//! Verifies passwords and tokens.
 
-use crate::api::auth::{Caller, LoginRequest, TokenDigest};
+use super::proof::Verified;
+use crate::api::auth::{Caller, LoginRequest};
 use crate::error::{Error, LoginRefusal, Reason};
-use crate::mvcc::PolicyState;
 use crate::raft::context::MemberContext;
-use crate::wire::{CertificateNames, Shown};
 use tokio::time::Instant;
-
-/// A caller whose credentials were checked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Verified {
-    pub(crate) caller: Caller,
-    /// The token of the group that the caller has shown. Each call of the caller counts as a use of it.
-    pub(super) token: Option<TokenDigest>,
-}
-
-/// How a gateway knows its caller.
-#[derive(Clone, Debug)]
-pub(crate) enum CallerProof {
-    Login(Verified),
-    /// The user is looked up for each call, so a change of the policy needs no new connection.
-    Certificate(CertificateNames),
-}
-
-impl Verified {
-    pub(crate) fn of(caller: Caller) -> Self {
-        Self { caller, token: None }
-    }
-}
-
-impl CallerProof {
-    /// The caller of a new connection. `from` is the member id in its preamble, or 0.
-    pub(crate) fn of_connection(shown: &Shown, from: u64) -> Self {
-        Self::Login(Verified::of(match shown {
-            Shown::ClientCertificate(names) => return Self::Certificate(names.clone()),
-            Shown::MemberCertificate => Caller::Member,
-            Shown::Plain if from != 0 => Caller::Member,
-            Shown::Plain | Shown::Nothing => Caller::Anonymous { is_local: false },
-        }))
-    }
-
-    pub(super) fn caller(&self, policy: &PolicyState) -> Result<Caller, Reason> {
-        match self {
-            Self::Login(verified) => Ok(verified.caller),
-            Self::Certificate(CertificateNames { common_name, alternative }) => {
-                policy.caller_of_certificate(common_name.as_deref(), alternative)
-            }
-        }
-    }
-}
 
 /// Verifies a password or a token. While authentication is off, wrong credentials give [`Caller::UNVERIFIED`].
 pub(crate) async fn verify(

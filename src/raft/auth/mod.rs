@@ -12,7 +12,8 @@
 //! | [`writes`] | names the caller in each proposal, and refuses forbidden writes before the log |
 //! | [`requests`] | answers the requests about users and roles |
 //! | [`login`], `passwords`, `jwt` | verify credentials. The last two need the feature `auth` |
-//! | [`tokens`] | the task that reports tokens in use, and ends idle ones |
+//! | [`proof`] | how a gateway knows its caller |
+//! | [`tokens`], [`token_ticks`] | the group's own tokens, and the task that ends idle ones |
 //! | [`audit`] | the audit log |
 //!
 //! Invariants
@@ -27,7 +28,9 @@ mod jwt;
 pub(crate) mod login;
 #[cfg(feature = "auth")]
 mod passwords;
+pub(crate) mod proof;
 mod requests;
+pub(crate) mod token_ticks;
 pub(crate) mod tokens;
 pub(crate) mod writes;
 

@@ -1,6 +1,7 @@
 //! Answers the requests about users and roles. Changes of the policy are writes, and do not come here.
 
-use super::login::{self, CallerProof, Verified};
+use super::login;
+use super::proof::{CallerProof, Verified};
 use crate::api::auth::{AuthRequest, AuthResponse, Caller, LoginRequest};
 use crate::error::{Error, LoginRefusal, PolicyRefusal, Reason};
 use crate::mvcc::{PolicyState, Rights};
@@ -79,7 +80,8 @@ impl Gateway {
         own: Option<crate::mvcc::StoredUser>,
         deadline: Instant,
     ) -> Result<AuthResponse, Error> {
-        use super::tokens::{new_token, propose_as_member};
+        use super::token_ticks::propose_as_member;
+        use super::tokens::new_token;
         use crate::api::Command;
         use crate::api::auth::{PolicyChange, Proof, TokenChange};
 

@@ -29,8 +29,7 @@ use crate::api::{
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::Payload;
-use crate::raft::auth::checks::range_check;
-use crate::raft::auth::login::CallerProof;
+use crate::raft::auth::proof::{CallerProof, range_check};
 use crate::raft::autopilot::manager;
 use crate::raft::context::MemberContext;
 use crate::raft::exits::connections::ClientConnection;

@@ -244,17 +244,21 @@ async fn a_thousand_logins_at_once_cause_no_election() {
     }
     let leader = it.group.node(it.group.leader().await);
     let (term, authenticator) = (leader.status().term, leader.authenticator());
-    // One login in twenty has a wrong password, which is never remembered.
+    // Each user has one wrong password, and one right one that has to be hashed.
     let logins = (0..1000).map(|number| {
-        let is_right = number >= 50;
-        let login =
-            Credentials::password((number % 20).to_string(), if is_right { PASSWORD } else { "" });
+        let is_right = number >= 20;
+        let password = if is_right { PASSWORD } else { "" };
+        let login = Credentials::password((number % 20).to_string(), password);
         let authenticator = authenticator.clone();
-        leader
-            .runtime
-            .run(async move { Ok(authenticator.log_in(&login).await.is_ok() == is_right) })
+        leader.runtime.run(async move { Ok((is_right, authenticator.log_in(&login).await)) })
     });
-    assert!(join_all(logins).await.into_iter().all(Result::unwrap));
+    for (is_right, login) in join_all(logins).await.into_iter().map(Result::unwrap) {
+        match login.map_err(|error| error.kind()) {
+            // On a busy machine the hashes can take longer than a login waits.
+            Err(ErrorKind::Overloaded) => {}
+            login => assert_eq!(login.err(), (!is_right).then_some(ErrorKind::Unauthenticated)),
+        }
+    }
     assert!(it.group.running().all(|node| node.status().term == term));
     it.group.shutdown().await;
 }

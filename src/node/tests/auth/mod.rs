@@ -6,9 +6,10 @@ mod running;
 mod secrets;
 
 use super::*;
-use crate::auth::{
-    AccessRole, Auth, Credentials, Issuer, LoginRefusal, MissingRight, Permission, Policy, User,
-};
+use crate::client::ClientBuilder;
+use crate::client::auth::Auth;
+use crate::error::{LoginRefusal, MissingRight};
+use crate::types::{AccessRole, Credentials, Issuer, Permission, Policy, User};
 use crate::wire::Tls;
 use crate::wire::tests::authority::{Authority, MEMBER};
 
@@ -62,7 +63,7 @@ impl Protected {
     /// A client of only this member.
     async fn connect(&self, member: usize, tls: Tls, login: Option<Credentials>) -> Result<Client> {
         let builder = Client::builder().endpoints([&self.group.addresses[member]]).only_endpoints();
-        login.into_iter().fold(builder.tls(tls), crate::ClientBuilder::credentials).connect().await
+        login.into_iter().fold(builder.tls(tls), ClientBuilder::credentials).connect().await
     }
 
     async fn log_in(&self, member: usize, login: Credentials) -> Result<Client> {

@@ -1,7 +1,6 @@
 //! Tests of changes of the policy under running clients, of recipes, and of restored groups.
 
 use super::*;
-use crate::auth::Login;
 use crate::types::{Alarm, Compare};
 use futures::future::join_all;
 
@@ -90,7 +89,7 @@ async fn recipes_are_allowed_by_name_and_another_user_cannot_end_a_session() {
     let lock = session.lock("nightly").await.unwrap();
     let second = ann.session(TTL).await.unwrap();
     let (next, released) = futures::join!(second.lock("nightly"), lock.release());
-    let _held = (next.unwrap(), released.unwrap());
+    let (held, ()) = (next.unwrap(), released.unwrap());
     ann.namespace("shop/")
         .session(TTL)
         .await
@@ -124,6 +123,9 @@ async fn recipes_are_allowed_by_name_and_another_user_cannot_end_a_session() {
     assert!(!error.to_string().contains("nightly"), "{error}");
     // A denied lock leaves no cleanup behind that is repeated for ever.
     bob.clear_up().await.unwrap();
+    // A holder that may no longer watch its key has to stop.
+    it.auth().revoke("ann", Permission::lock("nightly")).await.unwrap();
+    timeout(LONG, held.lost()).await.expect("the holder goes on");
     it.group.shutdown().await;
 }
 

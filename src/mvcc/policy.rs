@@ -1,18 +1,18 @@
 //! The policy as it is stored, and the indexes with which a member finds users and their grants.
 
+use super::hash;
+use super::records::{COUNT_MAX, HASHED_POLICY, MetaRow, Table, TableRow};
 use crate::api::auth::{Caller, PasswordHash, Proof};
 use crate::api::canonical_certificate_name;
 use crate::codec::layout::{Layout, layout};
 use crate::error::{LoginRefusal, Reason};
-use crate::mvcc::hash;
-use crate::mvcc::records::{COUNT_MAX, HASHED_POLICY, MetaRow, Table, TableRow};
 use crate::types::{AccessRole, Issuer, KeyRange, Permission, Policy, Subject, User};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The row of the policy. All lists are sorted by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::mvcc) struct PolicyRow {
+pub(super) struct PolicyRow {
     pub(super) is_enabled: bool,
     /// The number of changes so far.
     pub(super) revision: u64,
@@ -95,7 +95,7 @@ impl MetaRow for PolicyRow {
 
 impl PolicyRow {
     /// What the policy adds to the hash of the state. A policy that was never changed has no row, and adds nothing.
-    pub(in crate::mvcc) fn hash(&self) -> u128 {
+    pub(super) fn hash(&self) -> u128 {
         match self.revision {
             0 => 0,
             _ => hash::of_row(HASHED_POLICY, |bytes| self.write(bytes)),
@@ -103,7 +103,7 @@ impl PolicyRow {
     }
 
     /// Whether the lists are sorted, and the counters are far from overflow.
-    pub(in crate::mvcc) fn is_possible(&self) -> bool {
+    pub(super) fn is_possible(&self) -> bool {
         let has_id = |it: &StoredUser| (LAST_RESERVED_ID + 1..=self.last_user).contains(&it.id);
         (1..=COUNT_MAX).contains(&self.revision)
             && (LAST_RESERVED_ID..=COUNT_MAX).contains(&self.last_user)
@@ -115,7 +115,7 @@ impl PolicyRow {
     }
 
     /// The same policy with authentication off.
-    pub(in crate::mvcc) fn disabled(self) -> Self {
+    pub(super) fn disabled(self) -> Self {
         Self { is_enabled: false, ..self }
     }
 
@@ -146,7 +146,7 @@ impl StoredUser {
 }
 
 impl PolicyState {
-    pub(in crate::mvcc) fn new(row: PolicyRow) -> Self {
+    pub(super) fn new(row: PolicyRow) -> Self {
         let mut state = Self::default();
         for (at, StoredUser { id, user, .. }) in row.users.iter().enumerate() {
             state.by_id.insert(*id, at);
@@ -157,7 +157,7 @@ impl PolicyState {
         Self { grants: row.roles.iter().map(RoleGrants::new).collect(), row, ..state }
     }
 
-    pub(in crate::mvcc) fn row(&self) -> &PolicyRow {
+    pub(super) fn row(&self) -> &PolicyRow {
         &self.row
     }
 

@@ -6,28 +6,20 @@
 //!
 //! | file | |
 //! |---|---|
-//! | [`policy`] | the stored policy, and its indexes |
-//! | [`changes`] | the rules for changes of the policy |
-//! | [`rights`] | the right that each operation needs |
-//! | [`tokens`] | the tokens, and their end |
+//! | [`policy`](super::policy) | the stored policy, and its indexes |
+//! | [`policy_changes`] | the rules for changes of the policy |
+//! | [`rights`](super::rights) | the right that each operation needs |
+//! | [`tokens`](super::tokens) | the tokens, and their end |
 //!
 //! Invariants
 //! - The indexes are built from the stored row alone, after each change and whenever a state is opened.
 //! - A refused change leaves the policy as it was.
 
-mod changes;
-mod policy;
-mod rights;
-mod tokens;
-
-pub(super) use policy::PolicyRow;
-pub(crate) use policy::{PolicyState, StoredUser};
-pub(crate) use rights::Rights;
-pub(super) use rights::{NO_OWNER, client_owner};
-pub(crate) use tokens::TokenRow;
-
 use super::head::Head;
+use super::policy::PolicyState;
+use super::policy_changes;
 use super::tables::Tables;
+use super::tokens::TokenRow;
 use crate::api::auth::{Caller, PolicyChange, TokenChange};
 use crate::error::{Fault, PolicyRefusal, Reason};
 use heed::{RoTxn, RwTxn};
@@ -80,7 +72,7 @@ impl AuthState {
         caller: Caller,
         change: &PolicyChange,
     ) -> Result<Option<PolicyRecord>, Reason> {
-        let Some(row) = changes::changed(&self.policy, change)? else { return Ok(None) };
+        let Some(row) = policy_changes::changed(&self.policy, change)? else { return Ok(None) };
         let asking = match change {
             PolicyChange::ChangePassword { caller, .. } => *caller,
             _ => caller,

@@ -3,11 +3,11 @@
 //! The state machine reads no clock. The leader proposes `TokenTick` commands at intervals, members report the tokens
 //! that they have seen in use, and a token ends when too many ticks have passed since its last use.
 
+use super::hash;
+use super::head::Head;
+use super::records::{COUNT_MAX, HASHED_TOKEN, MetaRow, Table, TableRow};
 use crate::api::auth::{Caller, TOKEN_TICKS, TokenDigest};
 use crate::codec::layout::{Input, Layout, Malformed, layout};
-use crate::mvcc::hash;
-use crate::mvcc::head::Head;
-use crate::mvcc::records::{COUNT_MAX, HASHED_TOKEN, MetaRow, Table, TableRow};
 use crate::types::limits;
 use std::collections::BTreeMap;
 
@@ -71,7 +71,7 @@ impl Token {
 
 impl TokenRow {
     /// What the row adds to the hash of the state. A row that was never changed adds nothing.
-    pub(in crate::mvcc) fn hash(&self) -> u128 {
+    pub(super) fn hash(&self) -> u128 {
         let each = self.all.iter().map(|(digest, token)| token.hash(*digest));
         each.fold(u128::from(self.ticks), u128::wrapping_add)
     }
@@ -132,7 +132,7 @@ impl TokenRow {
     }
 
     /// Applies a `TokenTick`. A token gets one tick more than its idle time, which leaves time to report its use.
-    pub(in crate::mvcc) fn tick(&mut self, head: &mut Head) {
+    pub(super) fn tick(&mut self, head: &mut Head) {
         self.ticks += 1;
         head.add(1);
         let oldest = self.ticks.saturating_sub(u64::from(TOKEN_TICKS) + 1);

@@ -10,15 +10,15 @@
 //! | a change of the policy | the role `root` |
 
 use super::policy::{KeySet, PolicyState, RoleGrants};
+use super::read::Reader;
 use crate::api::auth::Caller;
 use crate::api::{Command, EncodedProposal};
 use crate::error::{Fault, LoginRefusal, MissingRight, Reason};
 use crate::fault::{Bug, bug};
-use crate::mvcc::read::Reader;
 use crate::types::{Access, KeyRange, LeaseId, OpKind, Permission, ROOT, TxnOp};
 
 /// The owner of the leases and client ids that were created while authentication was off.
-pub(in crate::mvcc) const NO_OWNER: u64 = 0;
+pub(super) const NO_OWNER: u64 = 0;
 const MEMBERS: u64 = 1;
 /// All anonymous callers count as one owner.
 const ANONYMOUS: u64 = 2;
@@ -33,12 +33,12 @@ pub(crate) struct Rights<'a> {
     user: Option<&'a str>,
     roles: &'a [String],
     /// The owner of the leases that the caller grants.
-    pub(in crate::mvcc) owner: u64,
+    pub(super) owner: u64,
     is_root: bool,
 }
 
 /// The owner that the client id in a caller's write must have. `None` if the caller may use any id.
-pub(in crate::mvcc) fn client_owner(caller: Caller) -> Option<u64> {
+pub(super) fn client_owner(caller: Caller) -> Option<u64> {
     match caller {
         _ if caller.is_local() || bug(Bug::ClientIdWithoutOwner) => None,
         Caller::User { id, .. } if id > ANONYMOUS => Some(id),
@@ -154,7 +154,7 @@ impl<'a> Rights<'a> {
     }
 
     /// Checks the right to use a lease. Returns `false` if the lease does not exist. For its owner, this reads no keys.
-    pub(in crate::mvcc) fn require_lease(
+    pub(super) fn require_lease(
         &self,
         state: &Reader<'_>,
         id: LeaseId,

@@ -263,6 +263,9 @@ impl ClientBuilder {
         })?;
         let endpoints = checked(&endpoints)?;
         check_runtime()?;
+        if let Some(credentials) = &credentials {
+            crate::wire::read_credentials(credentials).await?;
+        }
         let renewals = detects_exits.then(|| RenewalConnections::new(security.clone()));
         let security = (security, credentials);
         let mut asked: FuturesUnordered<_> = endpoints

@@ -40,7 +40,7 @@ use super::request_ids::{RequestId, RequestIds};
 use super::runtime::RuntimeHandle;
 use crate::api::auth::Caller;
 use crate::api::{self, Applied, Call, Command, EncodedProposal, Request, RequestOrigin, Response};
-use crate::error::{Error, Reason, Result};
+use crate::error::{Error, LoginRefusal, Reason, Result};
 use crate::types::{Consistency, OpKind, PutOp, Revision, TxnOp, TxnOutcome, limits};
 use crate::wire::{BatchLimits, Batcher};
 use futures::{FutureExt, select_biased};
@@ -409,8 +409,13 @@ impl RequestSender {
                     return failure(error);
                 }
             }
+            // The login has ended while the write was on its way. The group keeps that answer under the request id, so
+            // the write needs a new id. The next attempt logs in again.
+            let logs_in =
+                self.is_remote && !is_unknown && *error.reason() == LoginRefusal::Ended.into();
+            id.take_if(|_| logs_in);
             let may_be_sent_again = origin.is_some() || !is_unknown;
-            if !may_be_sent_again || !is_transient(&error) {
+            if !may_be_sent_again || !is_transient(&error) && !logs_in {
                 return failure(error);
             }
             // A member in this process rejects a batch at once if it has no leader, but lets a single write wait for a

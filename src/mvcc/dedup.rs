@@ -63,7 +63,8 @@ pub(super) struct ClientRow {
     /// The value of [`Head::client_ticks`], the count of `ClientTick` commands, at the client's last write.
     pub(super) active_tick: u64,
     pub(super) answers: Vec<(u64, Bytes)>,
-    /// The id of the user that has registered the client, or one of the owners in `rights.rs`.
+    /// The id of the user that has registered the client. 1 stands for a member, 2 for an anonymous caller, and 0 for
+    /// no owner, because authentication was off.
     pub(super) owner: u64,
 }
 

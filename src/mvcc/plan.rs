@@ -341,7 +341,10 @@ impl LeaseKeyCounts {
             return Ok(*count);
         }
         let mut count = 0;
-        state.each_lease_key(lease, &mut |_| count += 1)?;
+        state.each_lease_key(lease, &mut |_| {
+            count += 1;
+            true
+        })?;
         self.0.insert(lease, count);
         Ok(count)
     }

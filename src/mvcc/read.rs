@@ -316,7 +316,7 @@ impl<'a> RowCursor<'a> {
     }
 
     /// The key of the next row.
-    fn key(&self) -> Option<&'a [u8]> {
+    pub(super) fn key(&self) -> Option<&'a [u8]> {
         self.next.map(|(key, _)| key)
     }
 
@@ -337,7 +337,7 @@ impl<'a> RowCursor<'a> {
     }
 
     /// Takes the next row if its key is `key`, and returns its content.
-    fn take_at(&mut self, key: &[u8]) -> Result<Option<&'a [u8]>, Fault> {
+    pub(super) fn take_at(&mut self, key: &[u8]) -> Result<Option<&'a [u8]>, Fault> {
         match self.key() {
             Some(next) if next == key => Ok(self.take()?.map(|(_, row)| row)),
             _ => Ok(None),
@@ -458,59 +458,6 @@ impl Reader<'_> {
             add(row_key, LeaseRow::decode(row_key, row)?)?;
         }
         Ok(leases)
-    }
-
-    pub(super) fn lease_keys(&self, id: LeaseId) -> Result<Vec<Bytes>, Fault> {
-        Ok(self.lease_keys_within(id, usize::MAX)?.unwrap_or_default())
-    }
-
-    /// The keys of a lease, or `None` if they take more than `bytes_max` bytes. The size of a key is its length plus
-    /// [`LISTED_KEY_BYTES`].
-    pub(super) fn lease_keys_within(
-        &self,
-        id: LeaseId,
-        bytes_max: usize,
-    ) -> Result<Option<Vec<Bytes>>, Fault> {
-        let (mut keys, mut left) = (Vec::new(), Some(bytes_max));
-        self.each_lease_key(id, &mut |key| {
-            left = left.and_then(|left| left.checked_sub(LISTED_KEY_BYTES + key.len()));
-            if left.is_some() {
-                keys.push(Bytes::copy_from_slice(key));
-            }
-        })?;
-        Ok(left.map(|_| keys))
-    }
-
-    pub(super) fn each_lease_key(
-        &self,
-        id: LeaseId,
-        visit: &mut dyn FnMut(&[u8]),
-    ) -> Result<(), Fault> {
-        let start = tables::lease_key(id);
-        let end = id.get().checked_add(1).map(|next| tables::lease_key(LeaseId::from(next)));
-        let start = Bound::Included(&start[..]);
-        let end = end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
-        let mut rows =
-            RowCursor::new(self.tables.range(self.txn, Table::Attachments, start, end)?)?;
-        let mut add = |row_key: &[u8]| {
-            let pair = tables::parse_attachment_key(row_key).filter(|(lease, _)| *lease == id);
-            let (_, key) = pair.ok_or_else(|| Table::Attachments.corrupt(row_key))?;
-            visit(key);
-            Ok::<_, Fault>(())
-        };
-        for (row_key, is_attached) in self.memtables.attachments((start, end)) {
-            while let Some((below, _)) = rows.take_below(row_key)? {
-                add(below)?;
-            }
-            rows.skip(row_key)?;
-            if *is_attached {
-                add(row_key)?;
-            }
-        }
-        while let Some((row_key, _)) = rows.take()? {
-            add(row_key)?;
-        }
-        Ok(())
     }
 }
 

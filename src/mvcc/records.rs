@@ -456,7 +456,8 @@ impl TableRow for LargeValue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeaseRow {
     pub(super) ttl: Duration,
-    /// The id of the user that has granted the lease, or one of the owners in `rights.rs`.
+    /// The id of the user that has granted the lease. 1 stands for a member, 2 for an anonymous caller, and 0 for
+    /// no owner, because authentication was off.
     pub(super) owner: u64,
 }
 

@@ -154,6 +154,7 @@ impl<'a> Rights<'a> {
     }
 
     /// Checks the right to use a lease. Returns `false` if the lease does not exist. For its owner, this reads no keys.
+    /// For other callers it stops at the first key that they may not write.
     pub(super) fn require_lease(
         &self,
         state: &Reader<'_>,
@@ -166,7 +167,8 @@ impl<'a> Rights<'a> {
         let (mut has_keys, mut writes_all) = (false, true);
         state.each_lease_key(id, &mut |key| {
             has_keys = true;
-            writes_all = writes_all && self.allows_key(key, Access::Write);
+            writes_all = self.allows_key(key, Access::Write);
+            writes_all
         })?;
         let is_allowed = writes_all && (has_keys || lease.owner == NO_OWNER);
         Ok(if is_allowed { Ok(true) } else { Err(self.denial(MissingRight::Lease(id))) })

@@ -86,7 +86,8 @@ fn exported() -> BTreeSet<(String, String)> {
     let of_client = public("src/client/mod.rs").into_iter().map(|path| format!("client::{path}"));
     let ends =
         |path: String| Some((words(&path).next()?.to_owned(), words(&path).last()?.to_owned()));
-    public("src/lib.rs").into_iter().chain(of_client).filter_map(ends).collect()
+    let of_auth = public("src/auth.rs").into_iter().map(|path| path.replacen("crate::", "", 1));
+    public("src/lib.rs").into_iter().chain(of_client).chain(of_auth).filter_map(ends).collect()
 }
 
 /// The paths in `use` statements, with the numbers of their lines. A path that is renamed ends in `… as …`, and so is

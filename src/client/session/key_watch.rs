@@ -104,7 +104,7 @@ impl OwnKey {
                 Ok(taken) => return Ok(taken),
                 Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(error),
                 // The holder would not notice that its key is deleted, and so has to stop.
-                Err(error) if error.reason().is_denial() => return Err(error),
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(error),
                 Err(error) if client.is_final(&error) => pending().await,
                 // `Compacted` shows that the group is reachable, so read the key again after a short pause.
                 Err(error) if error.kind() == ErrorKind::Compacted => backoff.reset(),

@@ -6,6 +6,7 @@ use crate::api::level::Level;
 use crate::api::{CursorUpdate, Request, Response, WatchRequest, WatchResponse};
 use crate::error::{Error, LoginRefusal, MissingRight, Reason};
 use crate::mvcc::{PolicyState, Rights};
+use crate::raft::bootstrap::identity::{FOUNDERS_MAX, id_after};
 use crate::raft::requests::gateway::Gateway;
 use crate::types::{Access, LeaseId, LeaseStatus, Permission, TxnOp};
 use tokio::time::Instant;
@@ -124,9 +125,11 @@ impl Gateway {
         deadline: Instant,
     ) -> Result<(), Error> {
         match request {
-            // A follower forwards these as a member, whenever it finds a leader. So it must not decide by an old policy.
+            // A follower or a deposed leader forwards these as a member, whenever it finds a leader. So it must not
+            // decide by an old policy.
             Request::ChangeMembers { .. } | Request::MoveLeader { .. }
-                if !self.context.leader.current().is_me =>
+                if !self.context.leader.current().is_me
+                    || self.context.version()?.policy().is_enabled() =>
             {
                 if self.leader_has_auth(deadline).await? {
                     self.applied(self.confirm_leader(deadline).await?.index, deadline).await?;
@@ -135,6 +138,8 @@ impl Gateway {
                 }
             }
             Request::Events | Request::Autopilot { .. } | Request::Backup { offset: 1.., .. } => {}
+            // A state below this level has nothing that was written under a policy.
+            Request::Backup { .. } if self.context.level.current() < Level::AUTH => {}
             _ => drop(self.context.catch_up_if_possible(deadline).await?),
         }
         self.check(deadline, |policy| self.rights(policy)?.require(needed)).await
@@ -229,15 +234,33 @@ impl Gateway {
 
     /// Whether the answer about leases must have their keys: the list of all leases needs `Monitor`, or else read on all
     /// attached keys.
-    pub(crate) async fn needs_lease_keys(
+    pub(crate) fn needs_lease_keys(
         &self,
+        policy: &PolicyState,
         is_list: bool,
-        deadline: Instant,
-    ) -> Result<bool, Error> {
-        self.context.catch_up_if_possible(deadline).await?;
-        let version = self.context.version()?;
-        let rights = self.rights(version.policy())?;
+    ) -> Result<bool, Reason> {
+        let rights = self.rights(policy)?;
         Ok(is_list && rights.require(&Permission::Monitor).is_err())
+    }
+
+    /// Whether this member has applied the entry that has added it to the group. Before that, its policy can be much
+    /// older than the group's, and authentication can seem to be off. A founder always has.
+    pub(crate) fn has_joined(&self) -> bool {
+        let node = self.context.identity.node;
+        let applied = || self.context.state.version().map(|it| it.membership());
+        node <= FOUNDERS_MAX as u64
+            || !applied()
+                .is_ok_and(|members| members.is_none_or(|(at, _)| id_after(at.index) <= node))
+    }
+
+    /// Fails if a member that may lack a grant has ended a watch with a denial. The client then asks another member.
+    pub(crate) fn check_stale_denials(&self, response: &WatchResponse) -> Result<(), Error> {
+        let WatchResponse::Step { updates, .. } = response else { return Ok(()) };
+        let is_denial = |it: &CursorUpdate| matches!(it, CursorUpdate::Ended(it) if it.is_denial());
+        match updates.iter().any(|(_, it)| is_denial(it)) && !self.context.health().is_ready {
+            true => Err(Reason::NoLeader.into()),
+            false => Ok(()),
+        }
     }
 
     /// Checks that the caller may read all keys in the leader's answer about leases.

@@ -16,8 +16,8 @@ use std::time::SystemTime;
 /// How far the clocks of the issuer and this member may differ, in seconds.
 const CLOCK_SKEW: f64 = 30.0;
 
-/// Returns the caller for which a token stands. The error says what is wrong, and quotes only verified claims and the
-/// beginning of the issuer's name.
+/// Returns the caller for which a token stands. The error says what is wrong. It goes to the audit log, so of an
+/// unverified token it quotes at most 100 characters of the issuer's name.
 pub(super) fn verify(policy: &PolicyState, Secret(token): &Secret) -> Result<Caller, String> {
     let malformed = || "it is not a signed JSON Web Token".to_owned();
     let (signed, signature) = token.rsplit_once('.').ok_or_else(malformed)?;

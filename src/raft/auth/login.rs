@@ -20,6 +20,7 @@ pub(crate) async fn verify(
     if is_refused(&verified) && !is_enabled {
         return Ok(Verified::of(Caller::UNVERIFIED));
     }
+    let mut is_unsure = false;
     // The user or the token may be newer than this member's state. Hash a password again only if the policy has changed.
     if is_refused(&verified) {
         // Also without a majority, this member may have applied a change while the first attempt was slowed down.
@@ -29,6 +30,7 @@ pub(crate) async fn verify(
         {
             verified = attempt(context, request, deadline).await;
         }
+        is_unsure = !is_current && !context.health().is_ready;
     }
     let (audit, node) = (&context.auth.audit, context.identity.node);
     let (claimed, with) = match request {
@@ -46,7 +48,8 @@ pub(crate) async fn verify(
         Err(error) if error.reason().is_denial() => audit.denial(node, "login", claimed, error),
         Err(_) => {}
     }
-    verified
+    // A member that has just started, or is cut off, may lack a new password. Let the client ask another one.
+    if is_unsure && is_refused(&verified) { Err(Reason::NoLeader.into()) } else { verified }
 }
 
 #[cfg(feature = "auth")]

@@ -47,6 +47,9 @@ struct Attempts {
     next: Option<Instant>,
     /// The last correct password under [`Passwords::key`], and the caller that it has proved.
     known: Option<(hmac::Tag, Caller)>,
+    /// The same for the last wrong password. Repeating it is no new guess, so it causes no pause. Otherwise clients that
+    /// still have the old password would delay those with the new one.
+    wrong: Option<(hmac::Tag, Caller)>,
 }
 
 impl Default for Passwords {
@@ -91,15 +94,22 @@ impl Passwords {
         let key = self.key.get_or_init(|| key);
         let verify = async {
             let mut attempts = attempts.lock().await;
+            let (caller, text) = (user.map(StoredUser::by_password), password.0.as_bytes());
+            let is = |remembered: Option<(hmac::Tag, Caller)>| {
+                remembered.is_some_and(|(tag, of)| {
+                    Some(of) == caller && hmac::verify(key, text, tag.as_ref()).is_ok()
+                })
+            };
+            let refusal = || Error::from(Reason::from(LoginRefusal::WrongPassword));
+            if is(attempts.wrong) {
+                return Err(refusal());
+            }
             if let Some(next) = attempts.next {
                 sleep_until(next).await;
             }
             // Count the attempt as failed until it has succeeded, so that cancelling it does not avoid the pause.
             attempts.next = Some(Instant::now() + PAUSE);
-            let (caller, text) = (user.map(StoredUser::by_password), password.0.as_bytes());
-            let is_known = attempts.known.is_some_and(|(tag, known)| {
-                Some(known) == caller && hmac::verify(key, text, tag.as_ref()).is_ok()
-            });
+            let is_known = is(attempts.known);
             let is_right = is_known || {
                 let stored = user.and_then(|user| parts(user.password.as_ref()?));
                 let found =
@@ -108,10 +118,12 @@ impl Passwords {
                 let found = hmac::sign(key, &found);
                 stored.is_some_and(|(_, hash)| hmac::verify(key, hash, found.as_ref()).is_ok())
             };
-            let caller = caller.filter(|_| is_right);
-            let caller = caller.ok_or_else(|| Reason::from(LoginRefusal::WrongPassword))?;
-            *attempts = Attempts { next: None, known: Some((hmac::sign(key, text), caller)) };
-            Ok(caller)
+            let remembered = caller.map(|caller| (hmac::sign(key, text), caller));
+            match is_right {
+                true => (attempts.next, attempts.known) = (None, remembered),
+                false => attempts.wrong = remembered,
+            }
+            caller.filter(|_| is_right).ok_or_else(refusal)
         };
         self.queued(deadline, verify).await
     }

@@ -106,8 +106,9 @@ const TIMEOUT_FACTOR_MAX: u32 = 64;
 const PAUSE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 /// The time limit for a call that carries one chunk.
 pub(crate) const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time limit for one `SNAPSHOT_END` call. The sender repeats the call until `INSTALL_LIMIT` has passed.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time limit for one `SNAPSHOT_END` call. The sender repeats the call until `INSTALL_LIMIT` has passed. If the
+/// connection has broken unnoticed, the receiver stays without its snapshot for this long.
+const INSTALL_TIMEOUT: Duration = CHUNK_TIMEOUT;
 /// The time limit for the validation and installation of a snapshot. Without it, a receiver that hangs would block the
 /// sender for ever.
 const INSTALL_LIMIT: Duration = Duration::from_secs(1800);

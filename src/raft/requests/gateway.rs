@@ -93,6 +93,19 @@ impl tower::Service<Call> for Gateway {
     }
 
     fn call(&mut self, call: Call) -> Self::Future {
+        if self.waits_for_join(&call.request) {
+            let (mut gateway, deadline) =
+                (self.clone(), Instant::now() + call.timeout.min(limits::CALL_TIMEOUT_MAX));
+            return Box::pin(async move {
+                // Leave half of the time for the request, or for another member.
+                let joined = gateway.context.reached(|_| gateway.has_joined());
+                tokio::time::timeout(call.timeout / 2, joined)
+                    .await
+                    .map_err(|_| Reason::Starting)??;
+                let timeout = deadline.saturating_duration_since(Instant::now());
+                gateway.call(Call { timeout, ..call }).await
+            });
+        }
         // Reads that need not wait are answered here, without a timer or a large future.
         if let Some(answer) = self.try_immediately(&call.request) {
             return ready(answer).boxed();
@@ -303,6 +316,7 @@ impl Gateway {
         }
         let response = self.watch_streams.follow(watch).await?;
         self.check_login()?;
+        self.check_stale_denials(&response)?;
         // Clear the stale flag if this member has become ready. The monitor task does that only once per heartbeat, so
         // a watch that is opened right after `Node::ready` would otherwise be reported as stale.
         let watches = &self.context.state.watches;

@@ -37,6 +37,15 @@ impl Gateway {
         })
     }
 
+    /// Whether a request has to wait until this member [has joined](Self::has_joined).
+    pub(super) fn waits_for_join(&self, request: &Request) -> bool {
+        self.proof.is_some()
+            && !self.has_joined()
+            && !self.is_trusted()
+            && !matches!(request, Request::Propose { .. })
+            && !matches!(rule(request), Rule::Open | Rule::MembersOnly)
+    }
+
     /// Renews the leases that the caller may use, and puts a refusal in the place of each other one.
     async fn renew_own(self, mut request: Request, times: RequestTimes) -> Result<Response, Error> {
         let (Request::KeepAlive { leases, .. }
@@ -68,12 +77,18 @@ impl Gateway {
             return Err(Reason::Malformed { what: "request about leases".to_owned() }.into());
         };
         let deadline = self.before_answer(times.deadline);
-        let keys = self.needs_lease_keys(only.is_none(), deadline).await? || shows_keys;
+        let is_list = only.is_none();
+        let keys =
+            self.check(deadline, |it| self.needs_lease_keys(it, is_list)).await? || shows_keys;
         let mut response =
             self.clone().answer(Request::Leases { only, keys, forwarded }, times).await?;
         if let Response::Leases { leases, .. } = &mut response {
             // The answer is the leader's. Check it by a policy that is at least as new.
             self.applied(self.confirm_leader(deadline).await?.index, deadline).await?;
+            if !keys && self.needs_lease_keys(self.context.version()?.policy(), is_list)? {
+                // The policy has changed meanwhile. The client asks again.
+                return Err(Reason::LeaderChanged.into());
+            }
             self.check_lease_keys(leases)?;
             leases.iter_mut().flatten().filter(|_| !shows_keys).for_each(|it| it.keys.clear());
         }

@@ -321,7 +321,9 @@ async fn log_in(
     channel: &Channel,
     credentials: &Credentials,
 ) -> Result<(), Error> {
-    let request = Request::Auth(Box::new(AuthRequest::Login(read_credentials(credentials).await?)));
+    // The file was readable when the client was created, and may just be being replaced. So let the client retry.
+    let login = read_credentials(credentials).await.map_err(|it| server.dialer.unreachable(&it))?;
+    let request = Request::Auth(Box::new(AuthRequest::Login(login)));
     api::check(&request)?;
     let mut payload = vec![0; TIMEOUT_BYTES];
     request.write_body(&mut payload);

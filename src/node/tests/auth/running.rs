@@ -1,6 +1,7 @@
 //! Tests of changes of the policy under running clients, of recipes, and of restored groups.
 
 use super::*;
+use crate::api::{Applied, Proposal, RequestOrigin};
 use crate::types::{Alarm, Compare};
 use futures::future::join_all;
 
@@ -172,6 +173,10 @@ async fn a_member_without_a_majority_logs_in_and_denies_by_its_last_policy() {
     ann.get("a/1").consistency(Consistency::Serializable).await.unwrap();
     assert_denied(ann.get("b/1").consistency(Consistency::Serializable).await);
     assert_denied(ann.backup(Vec::new()).await);
+    // It cannot know that a password is wrong, because the password may be newer than its state.
+    until("the loss of the leader", || !it.group.node(0).health().is_ready).await;
+    let login = it.group.node(0).authenticator().log_in(&Credentials::password("ann", "new")).await;
+    assert!(login.unwrap_err().is_retryable());
     it.by_certificate(0, "root").await.backup(Vec::new()).await.unwrap();
     it.group.shutdown().await;
 }
@@ -223,4 +228,52 @@ async fn a_change_is_refused_while_a_member_holds_an_older_level() {
     let error = node.client().auth().add_user(User::root()).await.unwrap_err();
     assert!(matches!(error.reason(), Reason::VersionsDiffer { .. }), "{error}");
     node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_of_a_write_from_before_a_revocation_gets_its_result() {
+    let mut it = Protected::start(1, policy()).await;
+    let tls = Security::Tls(it.authority.as_named("ann", Some("ann"), &[]));
+    let stub =
+        RpcClient::new(it.group.addresses[0].clone(), Endpoint::client(), tls, Handle::current());
+    let propose = async |proposal: Proposal| {
+        let request = Request::Propose { proposals: vec![proposal.into()], forwarded: false };
+        match stub.call(Call { request, timeout: LONG }).await.unwrap() {
+            Response::Propose(mut outcomes) => outcomes.remove(0),
+            other => panic!("{other:?}"),
+        }
+    };
+    let Ok(Applied::Registered { client, .. }) = propose(Command::Register.into()).await else {
+        panic!()
+    };
+    let put = |sequence, again| Proposal {
+        origin: Some(RequestOrigin { client, sequence, lowest_outstanding: 1, again }),
+        command: Command::Txn(TxnOp::single(Op::put("a/1", "").0)),
+    };
+    let first = propose(put(1, false)).await.unwrap();
+    it.auth().revoke_role("ann", "ann").await.unwrap();
+    assert_eq!(propose(put(1, true)).await.unwrap(), first);
+    assert_denied(propose(put(2, true)).await);
+    it.group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_joining_member_serves_nothing_from_before_authentication_while_it_replays_the_log() {
+    let mut it = Protected::prepared(1, policy()).await;
+    for _ in 0..20 {
+        join_all(
+            (0..50)
+                .map(|_| it.trusted())
+                .map(async |it| it.put("secret", vec![7; 2000]).await.unwrap()),
+        )
+        .await;
+    }
+    it.auth().enable().await.unwrap();
+    it.group.addresses.push(free_address());
+    let joined = it.group.builder(1).join(&it.group.addresses[..1]).await.unwrap();
+    let anonymous = joined.authenticator().client_as(&Login::anonymous());
+    let error = anonymous.get("secret").consistency(Consistency::Serializable).await.unwrap_err();
+    assert!(error.reason().is_denial() || *error.reason() == Reason::Starting, "{error}");
+    it.group.nodes.push(Some(joined));
+    it.group.shutdown().await;
 }

@@ -1,0 +1,67 @@
+//! Reads the keys that are attached to a lease.
+
+use super::read::{LISTED_KEY_BYTES, Reader, RowCursor};
+use super::records::Table;
+use super::tables;
+use crate::error::Fault;
+use crate::types::LeaseId;
+use bytes::Bytes;
+use std::ops::Bound;
+
+impl Reader<'_> {
+    pub(super) fn lease_keys(&self, id: LeaseId) -> Result<Vec<Bytes>, Fault> {
+        Ok(self.lease_keys_within(id, usize::MAX)?.unwrap_or_default())
+    }
+
+    /// The keys of a lease, or `None` if they take more than `bytes_max` bytes. The size of a key is its length plus
+    /// [`LISTED_KEY_BYTES`].
+    pub(super) fn lease_keys_within(
+        &self,
+        id: LeaseId,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<Bytes>>, Fault> {
+        let (mut keys, mut left) = (Vec::new(), Some(bytes_max));
+        self.each_lease_key(id, &mut |key| {
+            left = left.and_then(|left| left.checked_sub(LISTED_KEY_BYTES + key.len()));
+            keys.push(Bytes::copy_from_slice(key));
+            left.is_some()
+        })?;
+        Ok(left.map(|_| keys))
+    }
+
+    /// Calls `visit` for the keys of a lease in ascending order, until it returns `false`.
+    pub(super) fn each_lease_key(
+        &self,
+        id: LeaseId,
+        visit: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> Result<(), Fault> {
+        let start = tables::lease_key(id);
+        let end = id.get().checked_add(1).map(|next| tables::lease_key(LeaseId::from(next)));
+        let start = Bound::Included(&start[..]);
+        let end = end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
+        let mut rows =
+            RowCursor::new(self.tables.range(self.txn, Table::Attachments, start, end)?)?;
+        let mut add = |row_key: &[u8]| {
+            let pair = tables::parse_attachment_key(row_key).filter(|(lease, _)| *lease == id);
+            let (_, key) = pair.ok_or_else(|| Table::Attachments.corrupt(row_key))?;
+            Ok::<_, Fault>(visit(key))
+        };
+        for (row_key, is_attached) in self.memtables.attachments((start, end)) {
+            while let Some((below, _)) = rows.take_below(row_key)? {
+                if !add(below)? {
+                    return Ok(());
+                }
+            }
+            rows.skip(row_key)?;
+            if *is_attached && !add(row_key)? {
+                return Ok(());
+            }
+        }
+        while let Some((row_key, _)) = rows.take()? {
+            if !add(row_key)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,4 +1,4 @@
-//! Answers the requests of a caller that is not a member: applies the [rule](crate::raft::auth::checks::rule) of the
+//! Answers the requests of a caller that is not a member: applies the [`rule`] of the
 //! request, and records denials.
 
 use super::gateway::{Gateway, ResponseFuture};

@@ -1,7 +1,7 @@
 //! Fault injection: named points where a test can crash or pause a member, and known bugs that a test can switch on.
 //!
 //! With the feature `sim`, the functions `point` and `bug` call a *hook*: callbacks that the test has installed
-//! (`src/testing/sim.rs`). Without the feature both functions are empty, and the compiler removes them.
+//! (`src/tooling/sim.rs`). Without the feature both functions are empty, and the compiler removes them.
 //!
 //! - When the code reaches a [`Point`], the hook counts the visit, and can crash or suspend the member there. The code
 //!   must work the same with and without its points. At a point the code must hold no lock that another thread needs.

@@ -43,7 +43,7 @@ mod api;
 pub mod auth;
 #[cfg(feature = "bench")]
 #[doc(hidden)]
-#[path = "testing/bench.rs"]
+#[path = "tooling/bench.rs"]
 pub mod bench;
 pub mod client;
 mod codec;
@@ -51,7 +51,7 @@ mod error;
 mod fault;
 #[cfg(all(feature = "node", any(test, feature = "fuzz")))]
 #[doc(hidden)]
-#[path = "testing/fuzz/mod.rs"]
+#[path = "tooling/fuzz/mod.rs"]
 pub mod fuzz;
 #[cfg(all(feature = "node", unix))]
 mod lmdb;
@@ -66,7 +66,7 @@ mod raft;
 pub mod recipes;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
-#[path = "testing/sim.rs"]
+#[path = "tooling/sim.rs"]
 pub mod sim;
 mod types;
 mod wire;

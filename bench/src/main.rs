@@ -24,7 +24,7 @@ mod meter;
 mod ours;
 mod pair;
 mod plan;
-#[path = "../../src/testing/ports.rs"]
+#[path = "../../src/tooling/ports.rs"]
 mod ports;
 mod proc;
 mod report;

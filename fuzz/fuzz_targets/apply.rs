@@ -1,4 +1,4 @@
-//! `apply` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `apply` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! `backup` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `backup` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

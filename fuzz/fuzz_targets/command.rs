@@ -1,4 +1,4 @@
-//! `command` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `command` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! `entry` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `entry` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

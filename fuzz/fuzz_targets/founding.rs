@@ -1,4 +1,4 @@
-//! `founding` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `founding` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! `frames` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `frames` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! `lmdb_file` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `lmdb_file` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! `log` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `log` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! `log_record` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `log_record` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! `peer_call` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `peer_call` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

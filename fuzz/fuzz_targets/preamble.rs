@@ -1,4 +1,4 @@
-//! `preamble` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `preamble` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

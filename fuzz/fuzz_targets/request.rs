@@ -1,4 +1,4 @@
-//! `request` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `request` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! `response` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `response` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! `snapshot` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `snapshot` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

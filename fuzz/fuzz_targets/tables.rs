@@ -1,4 +1,4 @@
-//! `tables` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `tables` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

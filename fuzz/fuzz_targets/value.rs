@@ -1,4 +1,4 @@
-//! `value` of `src/testing/fuzz/mod.rs`, for libFuzzer.
+//! `value` of `src/tooling/fuzz/mod.rs`, for libFuzzer.
 
 #![no_main]
 

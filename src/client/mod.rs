@@ -44,7 +44,7 @@ pub(crate) mod auth;
 mod background;
 pub(crate) mod backoff;
 #[cfg(test)]
-#[path = "../testing/fake_group/mod.rs"]
+#[path = "../tooling/fake_group/mod.rs"]
 pub(crate) mod fake;
 #[cfg(test)]
 pub(crate) mod fixtures;

@@ -57,7 +57,7 @@ mod dedup;
 mod events;
 mod first_revision;
 #[cfg(any(test, feature = "fuzz"))]
-#[path = "../testing/fuzz/mvcc/mod.rs"]
+#[path = "../tooling/fuzz/mvcc/mod.rs"]
 pub(crate) mod fuzz;
 mod generation;
 mod hash;

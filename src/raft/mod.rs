@@ -53,7 +53,7 @@ pub(crate) mod backup;
 pub(crate) mod bootstrap;
 pub(crate) mod config;
 #[cfg(test)]
-#[path = "../testing/conformance.rs"]
+#[path = "../tooling/conformance.rs"]
 mod conformance;
 pub(crate) mod context;
 mod entry;
@@ -61,7 +61,7 @@ pub(crate) mod exits;
 pub(crate) mod folders;
 pub(crate) mod format;
 #[cfg(any(test, feature = "fuzz"))]
-#[path = "../testing/fuzz/raft.rs"]
+#[path = "../tooling/fuzz/raft.rs"]
 pub(crate) mod fuzz;
 pub(crate) mod integrity;
 pub(crate) mod leadership;
@@ -73,7 +73,7 @@ pub(crate) mod member;
 mod membership;
 pub(crate) mod observation;
 #[cfg(feature = "sim")]
-#[path = "../testing/peek.rs"]
+#[path = "../tooling/peek.rs"]
 pub(crate) mod peek;
 pub(crate) mod replication;
 pub(crate) mod requests;

@@ -52,7 +52,7 @@ mod connection;
 mod dial;
 mod frame;
 #[cfg(any(test, feature = "fuzz"))]
-#[path = "../testing/fuzz/wire.rs"]
+#[path = "../tooling/fuzz/wire.rs"]
 pub(crate) mod fuzz;
 mod handler;
 pub(crate) mod limits;
@@ -60,7 +60,7 @@ mod listener;
 mod login;
 mod peer;
 #[cfg(test)]
-#[path = "../testing/ports.rs"]
+#[path = "../tooling/ports.rs"]
 pub(crate) mod ports;
 mod preamble;
 mod rpc;

@@ -49,7 +49,7 @@ macro_rules! delegate_io {
 }
 
 #[cfg(feature = "sim")]
-#[path = "../testing/simulated_socket.rs"]
+#[path = "../tooling/simulated_socket.rs"]
 mod simulated;
 #[cfg(feature = "sim")]
 pub(super) use simulated::{SimulatedListener as Listener, Stream};

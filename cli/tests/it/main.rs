@@ -13,7 +13,7 @@ mod keys;
 mod kit;
 mod members;
 mod names;
-#[path = "../../../src/testing/ports.rs"]
+#[path = "../../../src/tooling/ports.rs"]
 mod ports;
 mod replicas;
 mod signals;

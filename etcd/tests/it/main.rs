@@ -9,7 +9,7 @@ mod json;
 mod kit;
 mod large;
 mod locks;
-#[path = "../../../src/testing/ports.rs"]
+#[path = "../../../src/tooling/ports.rs"]
 mod ports;
 mod program;
 mod same_as_etcd;

@@ -13,7 +13,7 @@
 pub(super) mod compare;
 mod damage;
 #[cfg(test)]
-#[path = "../../testing/diverged.rs"]
+#[path = "../../tooling/diverged.rs"]
 pub(crate) mod diverged;
 pub(super) mod full_scan;
 pub(crate) mod hash_checkpoints;

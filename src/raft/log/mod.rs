@@ -25,7 +25,7 @@
 mod block;
 mod disk;
 #[cfg(any(test, feature = "fuzz"))]
-#[path = "../../testing/fuzz/log.rs"]
+#[path = "../../tooling/fuzz/log.rs"]
 pub(crate) mod fuzz;
 mod index;
 mod record;

@@ -5,7 +5,7 @@ pub(crate) mod damage;
 pub(crate) mod group;
 pub(crate) mod opener;
 pub(crate) mod os;
-#[path = "../../../src/testing/ports.rs"]
+#[path = "../../../src/tooling/ports.rs"]
 mod ports;
 pub(crate) mod process;
 pub(crate) mod proxy;

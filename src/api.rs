@@ -42,7 +42,8 @@ pub(crate) use rules::check;
 use crate::error::{Error, Reason};
 use crate::types::{
     AutopilotStatus, BackupInfo, Changes, Consistency, GetOp, KeyRange, LeaseId, LeaseStatus,
-    Member, MemberProfile, NodeId, Op, OpKind, RecentEvent, Revision, Status, TxnOp, TxnOutcome,
+    Member, MemberProfile, NodeId, Op, OpKind, Operand, RecentEvent, Revision, Status, TxnOp,
+    TxnOutcome,
 };
 use auth::{AuthRequest, AuthResponse};
 use bytes::Bytes;
@@ -360,6 +361,17 @@ impl Request {
         }
     }
 
+    /// Whether the request compares the number of keys in a range, which members before version 0.1.2 cannot decode.
+    pub(crate) fn compares_counts(&self) -> bool {
+        match self {
+            Self::Propose { proposals, .. } => {
+                proposals.iter().any(|it| it.summary.compares_counts)
+            }
+            Self::Query(query) => query.txn.compares_counts(),
+            _ => false,
+        }
+    }
+
     /// Whether the request and its answer are small enough to be batched with other requests in one call. That is true
     /// for a read of one key, a forwarded write that returns no values and few keys, or a renewal of a few leases.
     pub(crate) fn is_small(&self) -> bool {
@@ -462,6 +474,12 @@ impl TxnOp {
             OpKind::Get(_) | OpKind::Range(_) => true,
             OpKind::Txn(txn) => txn.is_read_only(),
         })
+    }
+
+    /// Whether the transaction or a nested one compares the number of keys in a range.
+    pub(crate) fn compares_counts(&self) -> bool {
+        self.when.iter().any(|compare| matches!(compare.operand, Operand::Count(_)))
+            || self.operations().any(|op| matches!(&op.0, OpKind::Txn(it) if it.compares_counts()))
     }
 
     /// The size in bytes of the largest value that the transaction can put.

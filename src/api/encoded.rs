@@ -60,8 +60,11 @@ pub(crate) struct Summary {
     pub(crate) names_leases: bool,
     /// Whether the command can change many more keys than its size suggests: it deletes a range or the keys of leases.
     pub(crate) is_wide: bool,
+    /// Whether the command compares the number of keys in a range, and so needs [`Level::COUNTS`].
+    pub(crate) compares_counts: bool,
     /// An upper bound for the size of the keys in the answer, in KiB. `None` if the command must not be batched with
-    /// the commands of other callers: its answer can be large, or it is a compaction or a leader-only command.
+    /// the commands of other callers: its answer can be large, the group's level may not allow it, or it is a compaction
+    /// or a leader-only command.
     answer_kib: Option<u8>,
 }
 
@@ -91,6 +94,7 @@ impl Summary {
         needs_space: true,
         names_leases: false,
         is_wide: false,
+        compares_counts: false,
         answer_kib: Some(0),
     };
 
@@ -109,7 +113,8 @@ impl Summary {
             | Command::SpaceAlarm { .. }
             | Command::RaiseLevel { .. } => (CommandKind::OfLeader, false, None),
         };
-        let answer = answer.filter(|bytes| *bytes <= ANSWER_BYTES_MAX);
+        let compares_counts = matches!(command, Command::Txn(txn) if txn.compares_counts());
+        let answer = answer.filter(|bytes| *bytes <= ANSWER_BYTES_MAX && !compares_counts);
         let mut names_leases = false;
         command.each_named_lease(&mut |_| names_leases = true);
         Self {
@@ -118,6 +123,7 @@ impl Summary {
             needs_space: command.needs_space(),
             names_leases,
             is_wide,
+            compares_counts,
             answer_kib: answer.map(|bytes| bytes.div_ceil(1024) as u8),
         }
     }

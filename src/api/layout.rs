@@ -49,7 +49,7 @@ layout!(enum Shows { 0 => Both, 1 => Count, 2 => Entries });
 layout!(enum Relation { 1 => Equal, 2 => NotEqual, 3 => Less, 4 => Greater });
 layout!(enum Operand {
     1 => Value(value), 2 => CreateRevision(revision), 3 => ModRevision(revision), 4 => Version(version),
-    5 => Lease(lease),
+    5 => Lease(lease), 6 => Count(keys),
 });
 layout!(struct Compare { range, relation, operand });
 layout!(struct PutOp { key, value, lease, ignore_value, ignore_lease, prev });
@@ -460,6 +460,9 @@ reasons! {
     70 => Unauthenticated { cause },
     71 => PolicyRefused { cause },
     72 => CallerMissing,
+    73 => ConditionFailed,
+    74 => ValueRefused { detail },
+    75 => NotInHistory { revision },
 }
 
 #[cfg(test)]
@@ -493,6 +496,15 @@ pub(super) mod tests {
         ];
         assert_eq!(proposal.to_bytes(), golden);
         assert_eq!(Proposal::from_bytes(Bytes::from_static(golden)).unwrap(), proposal);
+    }
+
+    #[test]
+    fn a_comparison_of_a_count_keeps_its_byte_encoding() {
+        let golden: &[u8] = &[
+            0, 0, 0, 1, b'a', 1, 0, 0, 0, 1, b'b', // the range
+            3, 6, 0, 0, 0, 0, 0, 0, 0, 9, // less, a count, 9
+        ];
+        assert_eq!(Compare::count("a".."b").below(9u64).to_bytes(), golden);
     }
 
     #[test]

@@ -18,14 +18,14 @@
 //! |---|---|---|
 //! | 1 | 0.1.0 | |
 //! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, the second part of the status, `RenewSessions`, `EndSessions`, `LAST_LEADER`, `MoveLeader`, `Events`, `Backup`, `StaleWatch`, `Introduce`, values above 1 MiB |
-//! | 3 | 0.1.2 | `GroupName`, `Locate`, `Autopilot`, `Refound`, the alarms, problems and events of replicas, and all of `api::auth`: the policy, tokens, callers, and the owners of leases and client ids |
+//! | 3 | 0.1.2 | `GroupName`, `Locate`, `Autopilot`, `Refound`, comparisons of counts, the alarms, problems and events of replicas, and all of `api::auth`: the policy, tokens, callers, and the owners of leases and client ids |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
 //! - Members and clients receive only formats that they support. A format of a new level appears in the log only after
 //!   the `RaiseLevel` entry for that level. It is sent over a connection only if both sides have agreed on that level
-//!   in the handshake. The exceptions are `Locate` and an operator's requests, such as `Events` or `GroupName`, which an
-//!   older member refuses as unknown.
+//!   in the handshake. The exceptions are `Locate`, a client's comparison of a count, and an operator's requests, such
+//!   as `Events` or `GroupName`, which an older member refuses as unknown.
 
 use crate::codec::layout::{Input, Layout, Malformed};
 use crate::types::limits;
@@ -42,6 +42,8 @@ impl Level {
     pub(crate) const NEWEST: Self = Self(3);
     /// The first level with users and roles.
     pub(crate) const AUTH: Self = Self(3);
+    /// The first level at which a write may compare the number of keys in a range.
+    pub(crate) const COUNTS: Self = Self(3);
 
     pub(crate) const fn new(number: u16) -> Self {
         Self(number)

@@ -31,7 +31,8 @@ pub(crate) use crate::wire::Service;
 pub(super) use builders::request;
 
 use super::answers::{
-    is_result_of_apply, is_transient, malformed, mark_lost_answer, unexpected, with_total_wait,
+    is_of_older_member, is_result_of_apply, is_transient, malformed, mark_lost_answer, unexpected,
+    with_total_wait,
 };
 use super::backoff::{Backoff, jitter};
 use super::namespace::Namespace;
@@ -544,6 +545,7 @@ impl RequestSender {
         api::check(&request)?;
         let timeout = self.timeout_or_default(timeout);
         let is_write = request.is_write();
+        let compares_counts = self.is_remote && request.compares_counts();
         let has_effect = is_write || matches!(request, Request::MoveLeader { .. });
         if self.has_ended() {
             return Err(self.closed());
@@ -579,6 +581,11 @@ impl RequestSender {
                     true => self.closed().unknown_outcome(),
                     false => self.closed(),
                 }
+            }
+            Some(Err(error)) if compares_counts && is_of_older_member(&error) => {
+                let detail =
+                    "comparisons of counts need quorate 0.1.2 on all members: upgrade them";
+                error.for_reason(Reason::VersionsDiffer { detail: detail.to_owned() })
             }
             // Report this call's timeout instead of the member's own wait, and never mark a read as possibly applied.
             Some(Err(error)) => {

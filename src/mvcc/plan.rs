@@ -107,6 +107,10 @@ fn check_put(put: &PutOp, state: &Reader<'_>) -> Result<(), OpError> {
 
 /// Whether a comparison holds for all keys of its range. A range without keys is compared like a missing key.
 fn holds(compare: &Compare, state: &Reader<'_>, scan_limit: &ScanLimit) -> Result<bool, OpError> {
+    if let Operand::Count(wanted) = compare.operand {
+        let count = count_up_to(&compare.range, wanted.saturating_add(1), state, scan_limit)?;
+        return Ok(relates(compare.relation, &count, &wanted));
+    }
     let is_of_value = matches!(compare.operand, Operand::Value(_));
     if let Some(key) = compare.range.as_key() {
         let image = state.image(key)?;
@@ -130,6 +134,22 @@ fn holds(compare: &Compare, state: &Reader<'_>, scan_limit: &ScanLimit) -> Resul
     if any { Ok(all) } else { Ok(key_holds(compare, &[], None, state)?) }
 }
 
+/// The number of keys in a range, or `most` if there are more.
+fn count_up_to(
+    range: &KeyRange,
+    most: u64,
+    state: &Reader<'_>,
+    scan_limit: &ScanLimit,
+) -> Result<u64, OpError> {
+    let mut count = 0;
+    state.scan_within(range, None, scan_limit, &mut |_, _| {
+        count += 1;
+        Ok(if count < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    scan_limit.check()?;
+    Ok(count)
+}
+
 fn key_holds(
     compare: &Compare,
     key: &[u8],
@@ -147,6 +167,7 @@ fn key_holds(
         Operand::ModRevision(wanted) => (number(|image| image.modified.revision.get()), wanted),
         Operand::Version(wanted) => (number(|image| image.version), wanted),
         Operand::Lease(wanted) => (number(|image| image.lease.map_or(0, LeaseId::get)), wanted),
+        Operand::Count(wanted) => (number(|_| 1), wanted),
     };
     Ok(relates(compare.relation, &stored, wanted))
 }

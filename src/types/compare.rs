@@ -13,7 +13,7 @@ use std::fmt;
 ///
 /// If a key is missing, its version, revisions and lease count as 0, and every comparison of its *value* is false, even
 /// `differs`. Over a range all keys must satisfy the condition. A range that contains no key is treated like one
-/// missing key.
+/// missing key. Only [`count`](Self::count) looks at the range as a whole.
 ///
 /// ```
 /// # use quorate::{Compare, KeyRange};
@@ -48,6 +48,8 @@ pub(crate) enum Operand {
     Version(u64),
     /// The id of the key's lease, where 0 stands for no lease.
     Lease(u64),
+    /// The number of keys in the range. From format level 3 on.
+    Count(u64),
 }
 
 /// The left side of a comparison: an attribute of a key. Call `equals`, `differs`, `below` or `above` to get a
@@ -108,6 +110,37 @@ impl Compare {
     /// Compares the lease that the key is attached to; 0 if there is none.
     pub fn lease(keys: impl Into<KeyRange>) -> Comparand<LeaseId> {
         Comparand { range: keys.into(), operand: |lease| Operand::Lease(lease.get()) }
+    }
+
+    /// Compares the number of keys in a range. The other comparisons look only at the keys that exist, so they can
+    /// neither keep a range below a size nor notice that one of its keys was deleted.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// use quorate::{Compare, KeyRange, Op};
+    /// for (name, gets_a_seat) in [("ada", true), ("bob", true), ("cy", false)] {
+    ///     let has_room = Compare::count(KeyRange::prefix("seats/")).below(2u64);
+    ///     let taken = client.txn().when(has_room).then(Op::put(format!("seats/{name}"), "")).await?;
+    ///     assert_eq!(taken.succeeded, gets_a_seat);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The count is that of the state before the transaction. The caller needs the right to read the whole range.
+    ///
+    /// # Errors
+    ///
+    /// The transaction fails, and changes nothing, with
+    /// - [`VersionsDiffer`](crate::Reason::VersionsDiffer) if it can write and the group is below format
+    ///   [level](crate::Status::format_level) 3, or if the member that receives it runs a version before 0.1.2;
+    /// - [`TooManyKeysRead`](crate::Reason::TooManyKeysRead) if it can write and examines more than
+    ///   [`limits::READ_KEYS_MAX`](crate::limits::READ_KEYS_MAX) keys. A comparison with `n` examines at most `n + 1`.
+    pub fn count(keys: impl Into<KeyRange>) -> Comparand<u64> {
+        Comparand { range: keys.into(), operand: Operand::Count }
     }
 }
 

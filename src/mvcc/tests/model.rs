@@ -236,6 +236,9 @@ impl Model {
     fn holds(&self, compare: &Compare) -> bool {
         let in_range: Vec<_> =
             self.now().values().filter(|kv| compare.range.contains(&kv.key)).collect();
+        if let Operand::Count(wanted) = compare.operand {
+            return is_in_order(in_range.len().cmp(&(wanted as usize)), compare.relation);
+        }
         if in_range.is_empty() {
             return relates(None, compare);
         }
@@ -285,8 +288,13 @@ fn relates(kv: Option<&KeyValue>, compare: &Compare) -> bool {
         Operand::ModRevision(wanted) => of(|kv| kv.mod_revision.get()).cmp(wanted),
         Operand::Version(wanted) => of(|kv| kv.version).cmp(wanted),
         Operand::Lease(wanted) => of(|kv| kv.lease.map_or(0, LeaseId::get)).cmp(wanted),
+        Operand::Count(_) => unreachable!("a count is not an attribute of a key"),
     };
-    match compare.relation {
+    is_in_order(order, compare.relation)
+}
+
+fn is_in_order(order: Ordering, relation: Relation) -> bool {
+    match relation {
         Relation::Equal => order == Ordering::Equal,
         Relation::NotEqual => order != Ordering::Equal,
         Relation::Less => order == Ordering::Less,

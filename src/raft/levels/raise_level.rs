@@ -52,26 +52,36 @@ pub(crate) async fn wait_for_large_values(
         let (actual, limit) = (bytes as u64, level.value_bytes_max() as u64);
         (actual > limit).then_some(Reason::ValueTooLarge { actual, limit })
     };
-    wait_for_level(local, deadline, refusal).await
+    wait_for_level(local, deadline, Instant::now, refusal).await
+}
+
+/// Like [`wait_for_large_values`], for a write that compares the number of keys in a range. The wait counts from the
+/// last change of the leader. So a group that stays at a lower level refuses at once, and the client can use other
+/// comparisons without a delay for each write.
+pub(crate) async fn wait_for_counts(local: &LocalMember, deadline: Instant) -> Result<(), Error> {
+    let refusal = |level| too_low("comparisons of counts", Level::COUNTS, level);
+    wait_for_level(local, deadline, || local.leader.changed_at(), refusal).await
 }
 
 /// Like [`wait_for_large_values`], for the commands about users and roles.
 pub(crate) async fn wait_for_auth(local: &LocalMember, deadline: Instant) -> Result<(), Error> {
-    let refusal = |level: Level| {
-        (level < Level::AUTH).then(|| Reason::VersionsDiffer {
-            detail: format!(
-                "users and roles need format level {}, and the group is at level {level}: run quorate 0.1.2 or later \
-                 on all members, start those that are down, and let none hold the level",
-                Level::AUTH
-            ),
-        })
-    };
-    wait_for_level(local, deadline, refusal).await
+    let refusal = |level| too_low("users and roles", Level::AUTH, level);
+    wait_for_level(local, deadline, Instant::now, refusal).await
+}
+
+fn too_low(what: &str, needed: Level, level: Level) -> Option<Reason> {
+    (level < needed).then(|| Reason::VersionsDiffer {
+        detail: format!(
+            "{what} need format level {needed}, and the group is at level {level}: run quorate 0.1.2 or later on all \
+             members, start those that are down, and let none hold the level"
+        ),
+    })
 }
 
 async fn wait_for_level(
     local: &LocalMember,
     deadline: Instant,
+    waits_from: impl Fn() -> Instant,
     refusal: impl Fn(Level) -> Option<Reason>,
 ) -> Result<(), Error> {
     if refusal(local.level.current()).is_none() {
@@ -79,7 +89,7 @@ async fn wait_for_level(
     }
     // Catch up with the leader first. Otherwise a member that is cut off would judge by an outdated level.
     timeout_at(deadline, local.catch_up()).await.map_err(|_| Reason::NoLeader)??;
-    let until = deadline.min(Instant::now() + CHECK_EVERY * 3);
+    let until = deadline.min(waits_from() + CHECK_EVERY * 3);
     let mut progress = local.state.progress_changes();
     while let Some(reason) = refusal(local.level.current()) {
         if !matches!(timeout_at(until, progress.changed()).await, Ok(Ok(()))) {

@@ -35,7 +35,7 @@ use crate::raft::context::MemberContext;
 use crate::raft::exits::connections::ClientConnection;
 use crate::raft::leadership::hand_over;
 use crate::raft::leadership::tracker::LeadershipTerm;
-use crate::raft::levels::raise_level::wait_for_large_values;
+use crate::raft::levels::raise_level::{wait_for_counts, wait_for_large_values};
 use crate::raft::membership::changes;
 use crate::raft::observation::meters::names::RequestKind;
 use crate::raft::observation::record::{
@@ -349,6 +349,9 @@ impl Gateway {
         // Check the size of values in forwarded proposals too, because any caller can mark its request as forwarded.
         if let Some(bytes) = proposals.iter().filter_map(EncodedProposal::large_value).max() {
             Box::pin(wait_for_large_values(&self.context, bytes, times.deadline)).await?;
+        }
+        if proposals.iter().any(|it| it.summary.compares_counts) {
+            Box::pin(wait_for_counts(&self.context, self.before_answer(times.deadline))).await?;
         }
         let mut writes = WriteRecord::begin(Arc::clone(&self.context), proposals, forwarded, times);
         writes.may_be_returned = self.returns_writes;

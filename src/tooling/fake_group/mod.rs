@@ -545,6 +545,9 @@ impl World {
 
     fn holds(&self, compare: &Compare) -> bool {
         let mut found = self.keys.values().filter(|kv| compare.range.contains(&kv.key)).peekable();
+        if let Operand::Count(wanted) = compare.operand {
+            return is_in_order((found.count() as u64).cmp(&wanted), compare.relation);
+        }
         if found.peek().is_none() {
             return holds_for(None, compare);
         }
@@ -664,8 +667,13 @@ fn holds_for(kv: Option<&KeyValue>, compare: &Compare) -> bool {
         Operand::ModRevision(it) => number(kv.map(|kv| kv.mod_revision.get()), *it),
         Operand::Version(it) => number(kv.map(|kv| kv.version), *it),
         Operand::Lease(it) => number(kv.and_then(|kv| kv.lease).map(LeaseId::get), *it),
+        Operand::Count(_) => unreachable!("a count is not an attribute of a key"),
     };
-    match compare.relation {
+    is_in_order(ordering, compare.relation)
+}
+
+fn is_in_order(ordering: Ordering, relation: Relation) -> bool {
+    match relation {
         Relation::Equal => ordering == Ordering::Equal,
         Relation::NotEqual => ordering != Ordering::Equal,
         Relation::Less => ordering == Ordering::Less,

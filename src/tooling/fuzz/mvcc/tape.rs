@@ -124,11 +124,12 @@ impl<'bytes> Tape<'bytes> {
                 Relation::Less,
                 Relation::Greater,
             ]),
-            operand: match self.below(5) {
+            operand: match self.below(6) {
                 0 => Operand::Version(number),
                 1 => Operand::CreateRevision(number),
                 2 => Operand::ModRevision(number),
                 3 => Operand::Lease(number),
+                4 => Operand::Count(number),
                 _ => Operand::Value(self.value()),
             },
         }

@@ -39,6 +39,7 @@ pub mod config;
 mod discover;
 pub mod election;
 pub mod lock;
+mod meters;
 pub mod mirror;
 mod range_watch;
 pub mod registry;

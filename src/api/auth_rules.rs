@@ -7,7 +7,7 @@ use super::auth::{AuthRequest, LoginRequest, PolicyChange};
 use super::key_set;
 use crate::codec::layout::Layout;
 use crate::error::{PolicyRefusal, Reason};
-use crate::types::{AccessRole, Issuer, Permission, Policy, ROOT, Secret, User, limits};
+use crate::types::{AccessRole, Issuer, KeyRange, Permission, Policy, ROOT, Secret, User, limits};
 use std::collections::BTreeSet;
 
 /// The longest certificate name, subject, issuer, audience or claim, in bytes.
@@ -146,7 +146,10 @@ fn check_role(role: &AccessRole) -> Result<(), Reason> {
 }
 
 fn check_permission(permission: &Permission) -> Result<(), Reason> {
-    let Some((range, _)) = permission.keys() else { return Ok(()) };
+    permission.keys().iter().try_for_each(|(range, _)| check_permitted_range(range))
+}
+
+fn check_permitted_range(range: &KeyRange) -> Result<(), Reason> {
     let longest = range.start().len().max(range.end().map_or(0, <[u8]>::len));
     if longest > limits::KEY_BYTES_MAX + 1 {
         let (actual, limit) = (longest as u64, limits::KEY_BYTES_MAX as u64);

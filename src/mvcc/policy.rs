@@ -6,7 +6,7 @@ use crate::api::auth::{Caller, PasswordHash, Proof};
 use crate::api::canonical_certificate_name;
 use crate::codec::layout::{Layout, layout};
 use crate::error::{LoginRefusal, Reason};
-use crate::types::{AccessRole, Issuer, KeyRange, Permission, Policy, Subject, User};
+use crate::types::{Access, AccessRole, Issuer, KeyRange, Permission, Policy, Subject, User};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -264,12 +264,12 @@ impl PolicyState {
 
 impl RoleGrants {
     fn new(role: &AccessRole) -> Self {
-        let mut keys: Vec<_> = role.permissions.iter().filter_map(Permission::keys).collect();
-        let others = role.permissions.iter().filter(|it| it.keys().is_none());
+        let mut keys: Vec<_> = role.permissions.iter().flat_map(Permission::keys).collect();
+        let others = role.permissions.iter().filter(|it| it.keys().is_empty());
         let others: Vec<_> = others.cloned().collect();
         if others.contains(&Permission::Monitor) {
-            let queues = ["quorate/lock/", "quorate/election/"].map(KeyRange::prefix);
-            keys.extend(queues.into_iter().filter_map(|range| Permission::read(range).keys()));
+            let queues = ["quorate/lock/", "quorate/election/", "quorate/election-priority/"];
+            keys.extend(queues.map(|prefix| (KeyRange::prefix(prefix), Access::Read)));
         }
         keys.sort_by(|(one, _), (other, _)| one.start.cmp(&other.start));
         let read = keys.iter().filter(|(_, access)| access.reads());

@@ -89,9 +89,9 @@ impl<'a> Rights<'a> {
     }
 
     pub(crate) fn require(&self, permission: &Permission) -> Result<(), Reason> {
-        let is_allowed = match permission.keys() {
-            Some((range, access)) => self.allows(&range, access),
-            None => self.is_root || self.grants().any(|it| it.others.contains(permission)),
+        let is_allowed = match &permission.keys()[..] {
+            [] => self.is_root || self.grants().any(|it| it.others.contains(permission)),
+            keys => keys.iter().all(|(range, access)| self.allows(range, *access)),
         };
         if is_allowed { Ok(()) } else { Err(self.lacks(permission.clone())) }
     }

@@ -102,14 +102,16 @@ pub enum RecipeUse {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadPermission(String);
 
-/// For each use of a recipe: its word in the text form, the kind in the recipe's keys, and the access that it needs.
-const RECIPES: [(RecipeUse, &str, &str, Access); 5] = [
-    (RecipeUse::Lock, "lock", "lock", Access::ReadWrite),
-    (RecipeUse::Election, "election", "election", Access::ReadWrite),
-    (RecipeUse::Observe, "observe", "election", Access::Read),
-    (RecipeUse::Register, "register", "service", Access::ReadWrite),
-    (RecipeUse::Discover, "discover", "service", Access::Read),
+/// For each use of a recipe: its word in the text form, the kinds in the recipe's keys, and the access that it needs.
+const RECIPES: [(RecipeUse, &str, &[&str], Access); 5] = [
+    (RecipeUse::Lock, "lock", &["lock"], Access::ReadWrite),
+    (RecipeUse::Election, "election", ELECTION_KINDS, Access::ReadWrite),
+    (RecipeUse::Observe, "observe", ELECTION_KINDS, Access::Read),
+    (RecipeUse::Register, "register", SERVICE_KINDS, Access::ReadWrite),
+    (RecipeUse::Discover, "discover", SERVICE_KINDS, Access::Read),
 ];
+const ELECTION_KINDS: &[&str] = &["election", "election-priority"];
+const SERVICE_KINDS: &[&str] = &["service", "service-down"];
 
 impl Access {
     /// Whether reading is allowed.
@@ -187,17 +189,18 @@ impl Permission {
         }
     }
 
-    /// The keys that a permission for keys or for a recipe covers, and the access to them. `None` for the others.
+    /// The ranges of keys that this permission names, and the access to each. An election and a service have two ranges.
+    /// `Monitor`, `Operate` and `Backup` name none.
     #[must_use]
-    pub fn keys(&self) -> Option<(KeyRange, Access)> {
+    pub fn keys(&self) -> Vec<(KeyRange, Access)> {
         match self {
-            Self::Keys { range, access } => Some((range.clone(), *access)),
+            Self::Keys { range, access } => vec![(range.clone(), *access)],
             Self::Recipe { usage, name, namespace } => {
-                let (_, _, kind, access) = RECIPES[*usage as usize];
-                let prefix = [&namespace[..], recipe_prefix(kind, name).as_bytes()].concat();
-                Some((KeyRange::prefix(prefix), access))
+                let (_, _, kinds, access) = RECIPES[*usage as usize];
+                let prefix = |kind| [&namespace[..], recipe_prefix(kind, name).as_bytes()].concat();
+                kinds.iter().map(|kind| (KeyRange::prefix(prefix(kind)), access)).collect()
             }
-            Self::Monitor | Self::Operate | Self::Backup => None,
+            Self::Monitor | Self::Operate | Self::Backup => Vec::new(),
         }
     }
 
@@ -385,7 +388,7 @@ mod tests {
         let all = Permission::read(..).within("shop/");
         assert_eq!(all, Permission::read(KeyRange::prefix("shop/")));
         let lock = Permission::lock("a/b").within("shop/").keys();
-        assert_eq!(lock, Some((KeyRange::prefix("shop/quorate/lock/a%2Fb/"), Access::ReadWrite)));
+        assert_eq!(lock, [(KeyRange::prefix("shop/quorate/lock/a%2Fb/"), Access::ReadWrite)]);
     }
 
     proptest! {

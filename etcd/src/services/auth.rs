@@ -153,7 +153,7 @@ pub(crate) async fn role(
     request: AuthRoleGetRequest,
 ) -> Result<AuthRoleGetResponse, Status> {
     let role = connection.client.auth().role(request.role).await.map_err(to_status)?;
-    let keys = role.permissions.iter().filter_map(|permission| permission.keys());
+    let keys = role.permissions.iter().flat_map(|permission| permission.keys());
     let mut perm: Vec<_> =
         keys.map(|(range, access)| Permission::of_keys(&range, access)).collect();
     perm.sort_by(|one, other| one.key.cmp(&other.key));

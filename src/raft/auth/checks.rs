@@ -110,7 +110,7 @@ impl Gateway {
         needed: &Permission,
         deadline: Instant,
     ) -> Result<(), Error> {
-        if needed.keys().is_none() {
+        if needed.keys().is_empty() {
             self.context.catch_up_if_possible(deadline).await?;
         }
         let checked = self.check(deadline, |policy| self.rights(policy)?.require(needed)).await;

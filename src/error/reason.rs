@@ -425,6 +425,21 @@ pub enum Reason {
     /// Authentication was switched on while the write was on its way, so the log entry did not name its caller, and had
     /// no effect. The client sends the write again by itself.
     CallerMissing,
+    /// A condition that the closure of a transaction has [required](crate::client::Transaction::require) is false. The
+    /// transaction has changed nothing.
+    ConditionFailed,
+    /// The application's [check](crate::recipes::config::ConfigBuilder::validate) of a configuration has refused a
+    /// value, or a [derived value](crate::recipes::Config::map) cannot be built from it. The value has no effect.
+    ValueRefused {
+        /// The key, and the application's explanation.
+        detail: String,
+    },
+    /// The [history](crate::recipes::Config::history) of a configuration has no value of this revision. The revision
+    /// did not write a good value of that key, or newer values have displaced it.
+    NotInHistory {
+        /// The revision that was asked for.
+        revision: Revision,
+    },
 }
 
 impl Reason {
@@ -471,11 +486,15 @@ impl Reason {
             | Self::BadOption { .. }
             | Self::QuorumAtRisk { .. }
             | Self::FolderNotEmpty { .. }
+            | Self::ValueRefused { .. }
             | Self::PlaintextRefused { .. } => ErrorKind::InvalidInput,
-            Self::KeyNotFound | Self::LeaseNotFound { .. } | Self::MemberNotFound { .. } => {
-                ErrorKind::NotFound
+            Self::KeyNotFound
+            | Self::LeaseNotFound { .. }
+            | Self::MemberNotFound { .. }
+            | Self::NotInHistory { .. } => ErrorKind::NotFound,
+            Self::LeaseExists { .. } | Self::AlreadyAnswered | Self::ConditionFailed => {
+                ErrorKind::Conflict
             }
-            Self::LeaseExists { .. } | Self::AlreadyAnswered => ErrorKind::Conflict,
             Self::Compacted { .. } | Self::FutureRevision { .. } => ErrorKind::Compacted,
             Self::SessionLost => ErrorKind::LeaseExpired,
             Self::NoSpace => ErrorKind::NoSpace,

@@ -165,6 +165,16 @@ impl fmt::Display for Reason {
             Self::CallerMissing => {
                 f.write_str("authentication was switched on while the write was on its way: send it again")
             }
+            Self::ConditionFailed => f.write_str(
+                "a condition that the transaction requires is false, so nothing was written: if it is that of a lock \
+                 or a leadership, acquire that again",
+            ),
+            Self::ValueRefused { detail } => f.write_str(detail),
+            Self::NotInHistory { revision } => write!(
+                f,
+                "the history of this configuration has no value of revision {revision}, so nothing was written: \
+                 choose a revision that the history lists"
+            ),
             Self::Closed => f.write_str("shut down"),
             Self::Unrecognized { text } => f.write_str(text),
         }

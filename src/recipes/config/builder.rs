@@ -1,0 +1,294 @@
+//! Opens a configuration: stores the default, finds the first value, and starts the task that keeps the value current.
+
+use super::handle::Config;
+use super::history::ValueHistory;
+use super::local::{ConfigMeters, LocalValue, ValueUpdater};
+use super::rules::{ValueCheck, ValueRules};
+use crate::client::{Client, Codec};
+use crate::error::{Error, ErrorKind, Reason, Result};
+use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
+use crate::types::{Event, KeyRange, KeyValue, Revision};
+use futures::future::BoxFuture;
+use futures::{FutureExt, select_biased};
+use serde::{Serialize, de::DeserializeOwned};
+use std::fmt::{self, Display};
+use std::sync::Arc;
+
+const KEPT_BY_DEFAULT: usize = 20;
+/// Each reader lists the keys of the history after each change, so the history has to be short.
+const KEPT_MAX: usize = 100;
+
+impl Client {
+    /// Opens the shared value under `key`. If the key does not exist, `default` is stored there as JSON. From then on
+    /// the stored value is used, even if a later release of your program has another `default`.
+    ///
+    /// If the stored value does not decode as a `T`, the key is left unchanged, this process uses `default`, and
+    /// [`Config::last_error`] has the reason. The same happens if `default` cannot be stored, because its JSON form
+    /// could not be decoded, as with an infinite number, or because the user may only read the key.
+    ///
+    /// This call writes no other key. [`config_with`](Self::config_with) adds a check and a history, so that a process
+    /// that starts during a bad value takes the last good one.
+    ///
+    /// # Errors
+    ///
+    /// The error of the group if it does not answer in time, or refuses a request;
+    /// [`WrongType`](crate::Reason::WrongType) if `default` cannot be written as JSON at all.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, `default` may still be written.
+    pub async fn config<T>(&self, key: impl AsRef<str>, default: T) -> Result<Config<T>>
+    where
+        T: Serialize + DeserializeOwned + Send + Sync + 'static,
+    {
+        self.config_with(key, default).keep(0).await
+    }
+
+    /// Keeps a wrong setting away from all processes, also from those that start while it is stored. Opens the shared
+    /// value under `key` like [`config`](Self::config), with a [check](ConfigBuilder::validate) and a
+    /// [history](Config::history) of the last 20 good values.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// let check = |workers: &u32| if *workers > 0 { Ok(()) } else { Err("at least one worker is needed") };
+    /// let workers = client.config_with("api/workers", 4).validate(check).await?;
+    /// workers.set(&8).await?;
+    /// assert!(workers.set(&0).await.is_err());
+    ///
+    /// client.put("api/workers", "0").await?; // an operator, whose write no check can stop
+    /// let restarted = client.config_with("api/workers", 4).validate(check).await?;
+    /// assert_eq!(*restarted.get(), 8);
+    /// assert!(restarted.last_error().is_some());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Guarantees
+    ///
+    /// - No process uses a value that its own check refuses.
+    /// - A process that starts during a refused value takes the newest earlier value that passes its check. It looks
+    ///   in the revisions that the group has not compacted, and then in the history. It takes `default` only if it finds
+    ///   none since the key was created.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`config`](Self::config), and two after which nothing is written:
+    ///
+    /// - [`ValueRefused`](crate::Reason::ValueRefused) if `default` fails the check;
+    /// - [`BadOption`](crate::Reason::BadOption) if [`keep`](ConfigBuilder::keep) is above 100, or if `key` is too long
+    ///   to be a part of the keys of the history.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, `default` may still be written.
+    pub fn config_with<T>(&self, key: impl AsRef<str>, default: T) -> ConfigBuilder<T>
+    where
+        T: Serialize + DeserializeOwned + Send + Sync + 'static,
+    {
+        ConfigBuilder {
+            client: self.clone(),
+            key: key.as_ref().to_owned(),
+            default,
+            checks: Vec::new(),
+            kept: KEPT_BY_DEFAULT,
+            label: None,
+        }
+    }
+}
+
+/// The options of a [`Config`]. Awaiting it opens the configuration. Made by [`Client::config_with`].
+///
+/// ```
+/// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+/// let workers = client.config_with("api/workers", 4u32).keep(50).metrics_label("workers").await?;
+/// # Ok(()) }
+/// ```
+#[must_use = "the configuration is not opened until this is awaited"]
+pub struct ConfigBuilder<T> {
+    client: Client,
+    key: String,
+    default: T,
+    checks: Vec<ValueCheck<T>>,
+    kept: usize,
+    label: Option<&'static str>,
+}
+
+impl<T> fmt::Debug for ConfigBuilder<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConfigBuilder")
+            .field("key", &self.key)
+            .field("keep", &self.kept)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<T> ConfigBuilder<T> {
+    /// Adds a check that a value has to pass before this process writes or uses it. A value has to pass all checks. A
+    /// check that panics refuses the value.
+    ///
+    /// The check runs on the client's runtime, so it must not block. It should depend only on the value, because a
+    /// refused value is not checked again. The text of its error is logged, so it should contain no secret.
+    /// [`Client::config_with`] has an example.
+    pub fn validate<E: Display>(
+        mut self,
+        check: impl Fn(&T) -> Result<(), E> + Send + Sync + 'static,
+    ) -> Self {
+        self.checks.push(Box::new(move |value| check(value).map_err(|error| format!("{error:#}"))));
+        self
+    }
+
+    /// Sets how many good values the [history](Config::history) keeps: 20 by default, and 100 at most. Give all
+    /// processes the same number, because each one that adds a value deletes those beyond its own number.
+    ///
+    /// With 0 this process makes no copies, which suits a secret. If it starts during a bad value, it uses its default.
+    pub fn keep(mut self, values: usize) -> Self {
+        self.kept = values;
+        self
+    }
+
+    /// Gives the [metrics](crate::_docs::metrics) of this configuration the label `config` with this text. Without it
+    /// they share the empty label, and the revision is not reported. The key is never a label, because an application
+    /// may have one for each tenant.
+    pub fn metrics_label(mut self, label: &'static str) -> Self {
+        self.label = Some(label);
+        self
+    }
+}
+
+impl<T> IntoFuture for ConfigBuilder<T>
+where
+    T: Serialize + DeserializeOwned + Send + Sync + 'static,
+{
+    type Output = Result<Config<T>>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(open(self))
+    }
+}
+
+async fn open<T>(options: ConfigBuilder<T>) -> Result<Config<T>>
+where
+    T: Serialize + DeserializeOwned + Send + Sync + 'static,
+{
+    let ConfigBuilder { client, key, default, checks, kept, label } = options;
+    if kept > KEPT_MAX {
+        let detail = format!("keep({kept}): a configuration keeps at most {KEPT_MAX} values");
+        return Err(Reason::BadOption { detail }.into());
+    }
+    let history = Arc::new(ValueHistory::new(&client, &key, kept));
+    let rules = Arc::new(ValueRules::new(key, checks));
+    rules.run_checks(&default, "the default")?;
+    history.refuse_long_key().await?;
+    let unstored = store_default(&client, &rules, &history, &default).await?;
+
+    let (range, entries, _) = RangeWatch::open(&client, KeyRange::key(&rules.key)).await?;
+    let (default, meters) = (Arc::new(default), ConfigMeters::new(label));
+    let updater = ValueUpdater::new(default.clone(), Revision::from(0), meters.clone());
+    let reload = Reload { rules: rules.clone(), history: history.clone(), default };
+    if let Some(entry) = entries.first() {
+        reload.begin_with(entry, &updater).await?;
+    } else if let Some(error) = unstored {
+        updater.report_unstored_default(error);
+    }
+    let (seen, own_client) = (entries.first().map(|entry| entry.mod_revision), client.clone());
+    let local = LocalValue::updated_by(&client, updater, async move |updater| {
+        select_biased! {
+            () = updater.run_to_end(reload.keep_current(range, seen, &updater)).fuse() => {}
+            never = reload.history.copy_in_background().fuse() => match never {},
+            never = updater.sample_staleness(&own_client).fuse() => match never {},
+        }
+    });
+    Ok(Config { local, rules, history, meters })
+}
+
+/// Writes the default if the key does not exist. Returns the error of a write that failed but does not prevent reading.
+async fn store_default<T: Serialize>(
+    client: &Client,
+    rules: &ValueRules<T>,
+    history: &ValueHistory,
+    default: &T,
+) -> Result<Option<Error>> {
+    if client.get(&rules.key).await?.is_some() {
+        return Ok(None);
+    }
+    let stored = match rules.to_stored(default) {
+        Ok(stored) => stored,
+        // JSON cannot represent `default` at all, for example because it is a map with structs as keys.
+        Err(error) if !Codec::Json.can_write(default) => return Err(error),
+        Err(error) => return Ok(Some(error)),
+    };
+    let written = match client.put_if_absent(&rules.key, stored.clone()).await {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(Some(error)),
+        written => written?,
+    };
+    if let Some(revision) = written {
+        history.remember(revision, &stored);
+        history.copy_now().await;
+    }
+    Ok(None)
+}
+
+/// Turns what is stored under the key into the local value.
+struct Reload<T> {
+    rules: Arc<ValueRules<T>>,
+    history: Arc<ValueHistory>,
+    default: Arc<T>,
+}
+
+impl<T> Reload<T> {
+    /// Puts the stored value into effect, or else the newest earlier value that is good.
+    async fn begin_with(&self, entry: &KeyValue, updater: &ValueUpdater<T>) -> Result<()> {
+        let Err(error) = self.adopt(entry, updater) else { return Ok(()) };
+        let accept = |stored: &[u8]| self.rules.accept(stored);
+        if let Some(good) = self.history.newest_before(entry, accept).await? {
+            self.history.remember(good.revision, &good.stored);
+            updater.take_effect(Arc::new(good.value), good.revision);
+        }
+        updater.report_refusal(error);
+        Ok(())
+    }
+
+    /// Applies each change of the key to the local value, until the watch fails permanently. Returns that error. `seen`
+    /// is the revision of the key's last write, if the key exists.
+    async fn keep_current(
+        &self,
+        mut range: RangeWatch,
+        mut seen: Option<Revision>,
+        updater: &ValueUpdater<T>,
+    ) -> Error {
+        loop {
+            let entry = match range.next().await {
+                Ok(RangeUpdate::Reread(mut entries, _)) => entries.pop(),
+                Ok(RangeUpdate::Changes(mut changes)) => match changes.events.pop() {
+                    Some(Event::Put { kv, .. }) => Some(kv),
+                    Some(Event::Delete { .. }) => None,
+                    None => continue,
+                },
+                Err(error) => return error,
+            };
+            // A read after a compaction can return the same value again, whose refusal must not count twice.
+            let written = entry.as_ref().map(|entry| entry.mod_revision);
+            if std::mem::replace(&mut seen, written) == written {
+                continue;
+            }
+            match entry.map(|entry| self.adopt(&entry, updater)) {
+                Some(Ok(())) => {}
+                Some(Err(error)) => updater.report_refusal(error),
+                None => updater.take_effect(self.default.clone(), Revision::from(0)),
+            }
+        }
+    }
+
+    /// Puts a stored value into effect if it is good.
+    fn adopt(&self, entry: &KeyValue, updater: &ValueUpdater<T>) -> Result<()> {
+        let value = self.rules.accept(&entry.value)?;
+        // The application may ask for the history as soon as it sees the value, so this comes first.
+        self.history.remember(entry.mod_revision, &entry.value);
+        updater.take_effect(Arc::new(value), entry.mod_revision);
+        Ok(())
+    }
+}

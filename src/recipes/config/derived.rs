@@ -1,0 +1,174 @@
+//! A value that the application builds from a configuration, and that a task builds again at each change.
+
+use super::handle::Config;
+use super::local::{LocalValue, ValueUpdater};
+use super::rules::guarded;
+use crate::error::{Error, Reason, Result};
+use crate::types::Revision;
+use std::fmt::{self, Display};
+use std::sync::Arc;
+
+impl<T: Send + Sync + 'static> Config<T> {
+    /// A program seldom uses a setting as it is stored: it parses it, or merges it with a file. `map` builds such a
+    /// value now and again after each change, so that request handlers only read it.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// let upstream = client.config_with("api/upstream", "10.0.0.1:80".to_owned()).await?;
+    /// let mut address = upstream.map(|text| text.parse::<std::net::SocketAddr>()).await?;
+    /// assert_eq!(address.get().port(), 80);
+    ///
+    /// upstream.set(&"no address".to_owned()).await?; // has no effect on `address`
+    /// upstream.set(&"10.0.0.2:8080".to_owned()).await?;
+    /// assert_eq!(address.changed().await?.port(), 8080);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Guarantees
+    ///
+    /// - If `build` fails or panics, the last derived value stays, and [`Derived::last_error`] has the reason.
+    /// - If it fails for the current value at this call, it gets the earlier good values, the newest first. That needs a
+    ///   configuration with a history.
+    /// - Changes in quick succession may cause one call of `build`, with the newest value.
+    ///
+    /// `build` runs on the client's runtime, so it must not block: read files before. It is no
+    /// [check](super::ConfigBuilder::validate), so [`set`](Self::set) and the history accept a value for which it fails.
+    ///
+    /// # Errors
+    ///
+    /// [`ValueRefused`](Reason::ValueRefused) if `build` fails for all these values. The error of the group if earlier
+    /// values are needed and it does not answer.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn map<U, E, F>(&self, build: F) -> Result<Derived<U>>
+    where
+        U: Send + Sync + 'static,
+        E: Display,
+        F: Fn(&T) -> Result<U, E> + Send + Sync + 'static,
+    {
+        let key = self.rules.key.escape_debug().to_string();
+        let build = move |value: &T| {
+            guarded(|| build(value)).map(Arc::new).map_err(|why| {
+                let detail = format!("nothing can be derived from the value of {key}: {why}");
+                Error::from(Reason::ValueRefused { detail })
+            })
+        };
+        // Clone before the read. In the other order, a change between the two steps would not be reported.
+        let mut source = self.local.clone();
+        let (value, mut seen) = source.current();
+        let meters = self.meters.of_derived();
+        let updater = match build(&value) {
+            Ok(derived) => ValueUpdater::new(derived, seen, meters),
+            Err(error) => {
+                let Some(entry) = source.client.get(&self.rules.key).await? else {
+                    return Err(error);
+                };
+                let accept = |stored: &[u8]| build(&self.rules.accept(stored)?);
+                let Some(good) = self.history.newest_before(&entry, accept).await? else {
+                    return Err(error);
+                };
+                let updater = ValueUpdater::new(good.value, good.revision, meters);
+                updater.report_refusal(error);
+                updater
+            }
+        };
+        let local = LocalValue::updated_by(&self.local.client, updater, async move |updater| {
+            let updates = async {
+                loop {
+                    if let Err(error) = source.changed().await {
+                        return error;
+                    }
+                    let (value, revision) = source.current();
+                    if std::mem::replace(&mut seen, revision) == revision {
+                        continue;
+                    }
+                    match build(&value) {
+                        Ok(derived) => updater.take_effect(derived, revision),
+                        Err(error) => updater.report_refusal(error),
+                    }
+                }
+            };
+            updater.run_to_end(updates).await;
+        });
+        Ok(Derived { local })
+    }
+}
+
+/// A value that is built from a [`Config`] again at each change. Made by [`Config::map`].
+///
+/// All clones share one value. It stays current until the last clone is dropped, also if the `Config` is dropped first.
+///
+/// ```
+/// # fn f(address: quorate::recipes::config::Derived<std::net::SocketAddr>) {
+/// println!("forwarding to {}, as revision {} says", address.get(), address.revision());
+/// let has_problem = address.is_stale() || address.last_error().is_some() || address.ended().is_some();
+/// # }
+/// ```
+pub struct Derived<U> {
+    local: LocalValue<U>,
+}
+
+impl<U> Clone for Derived<U> {
+    fn clone(&self) -> Self {
+        Self { local: self.local.clone() }
+    }
+}
+
+impl<U> fmt::Debug for Derived<U> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Derived").field("revision", &self.revision()).finish_non_exhaustive()
+    }
+}
+
+impl<U> Derived<U> {
+    /// The last value that could be built. Does not wait. It follows [`Config::get`] a moment later.
+    #[must_use]
+    pub fn get(&self) -> Arc<U> {
+        self.local.current().0
+    }
+
+    /// The [revision](Config::revision) of the configuration from which the value was built.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.local.revision()
+    }
+
+    /// Why nothing could be built from the configuration's current value; `None` if the last build has succeeded.
+    /// [`Config::last_error`] reports a value that the configuration itself has refused.
+    #[must_use]
+    pub fn last_error(&self) -> Option<Error> {
+        self.local.last_error()
+    }
+
+    /// Why the value gets no more updates, like [`Config::ended`].
+    #[must_use]
+    pub fn ended(&self) -> Option<Error> {
+        self.local.ended()
+    }
+
+    /// Whether the value may be outdated, like [`Config::is_stale`].
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        self.local.is_stale()
+    }
+
+    /// Waits until a new value was built since the last call on this clone, or since the clone was made. Returns that
+    /// value. Several changes may be reported as one. A build that fails is not reported.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Config::changed`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses no change.
+    pub async fn changed(&mut self) -> Result<Arc<U>> {
+        self.local.changed().await
+    }
+}

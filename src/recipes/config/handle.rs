@@ -1,0 +1,329 @@
+//! [`Config`], through which the application reads and writes a configuration.
+
+use super::history::ValueHistory;
+use super::local::{ConfigMeters, LocalValue};
+use super::rules::ValueRules;
+use crate::error::{Error, Reason, Result};
+use crate::types::Revision;
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+use std::fmt;
+use std::sync::Arc;
+
+/// A value that every process reads locally, and that any process can change. Made by
+/// [`Client::config_with`](crate::Client::config_with) or [`Client::config`](crate::Client::config).
+///
+/// All clones share one copy and one watch, which end when the last clone is dropped.
+///
+/// The value is stored as [JSON](crate::Codec::Json). An operator may also store it with a byte order mark or as
+/// UTF-16, as editors on Windows do. Writing a value that JSON cannot represent, such as an infinite number, fails.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let folder = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let client = node.client();
+/// #[derive(Debug, serde::Serialize, serde::Deserialize)]
+/// struct Limits {
+///     requests_per_second: u32,
+///     burst: u32,
+/// }
+///
+/// let fallback = Limits { requests_per_second: 100, burst: 20 };
+/// let mut limits = client.config("api/limits", fallback).await?;
+/// assert_eq!(limits.get().requests_per_second, 100);
+///
+/// client.put("api/limits", r#"{"requests_per_second":250,"burst":20}"#).await?; // an operator
+/// assert_eq!(limits.changed().await?.requests_per_second, 250);
+///
+/// client.put("api/limits", "250 I think").await?; // does not decode, so it has no effect
+/// assert_eq!(limits.get().requests_per_second, 250);
+/// # Ok(()) }
+/// ```
+pub struct Config<T> {
+    pub(super) local: LocalValue<T>,
+    pub(super) rules: Arc<ValueRules<T>>,
+    pub(super) history: Arc<ValueHistory>,
+    pub(super) meters: ConfigMeters,
+}
+
+/// A good value in the history of a configuration. [`Config::history`] has an example.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConfigVersion<T> {
+    /// The revision at which the value was written, for [`Config::rollback`].
+    pub revision: Revision,
+    /// The value.
+    pub value: T,
+}
+
+impl<T> Clone for Config<T> {
+    fn clone(&self) -> Self {
+        let (rules, history) = (self.rules.clone(), self.history.clone());
+        Self { local: self.local.clone(), rules, history, meters: self.meters.clone() }
+    }
+}
+
+impl<T> fmt::Debug for Config<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Config")
+            .field("key", &self.rules.key)
+            .field("revision", &self.revision())
+            .finish_non_exhaustive()
+    }
+}
+
+impl<T> Config<T> {
+    /// The current value. Does not wait.
+    #[must_use]
+    pub fn get(&self) -> Arc<T> {
+        self.local.current().0
+    }
+
+    /// The current value with the revision at which it was written, for [`set_if`](Self::set_if). With separate calls
+    /// of [`get`](Self::get) and [`revision`](Self::revision), the value could change in between.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// let limit = client.config("limit", 100u32).await?;
+    /// let (value, revision) = limit.current();
+    /// assert_eq!((*value, revision), (100, limit.revision()));
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn current(&self) -> (Arc<T>, Revision) {
+        self.local.current()
+    }
+
+    /// The revision at which the current value was written; 0 if the value does not come from the key, but is the
+    /// `default` that was passed to `Client::config`.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.local.revision()
+    }
+
+    /// Why the stored value does not decode or fails the check, or why the default could not be stored; `None` if there
+    /// is no such error.
+    #[must_use]
+    pub fn last_error(&self) -> Option<Error> {
+        self.local.last_error()
+    }
+
+    /// Why this copy of the value gets no more updates; `None` while it is kept current. This is the error that
+    /// [`changed`](Self::changed) returns. To get the current value again, open it with a new client.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// let mut limit = node.client().config("limit", 100u32).await?;
+    /// assert!(limit.ended().is_none());
+    ///
+    /// node.shutdown().await?;
+    /// limit.changed().await.unwrap_err();
+    /// assert!(limit.ended().is_some());
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn ended(&self) -> Option<Error> {
+        self.local.ended()
+    }
+
+    /// Whether the local value may be outdated. That is the case if the client reaches no member, if the member that
+    /// serves it is not [ready](crate::Health::is_ready), or if the updates have [ended](Self::ended). This method
+    /// never waits. The [page on health](crate::_docs::health) says how soon an outage is detected.
+    ///
+    /// ```
+    /// # fn f(config: quorate::recipes::Config<u64>) {
+    /// let status = if config.is_stale() { 503 } else { 200 };
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        self.local.is_stale()
+    }
+
+    /// Waits until the value has changed since the last call on this clone, or since the clone was made. Returns the
+    /// new value. Several changes may be reported as one. A stored value that is refused is not reported.
+    ///
+    /// # Errors
+    ///
+    /// The value does not change any more after an error:
+    ///
+    /// - [`Closed`](crate::ErrorKind::Closed) if the node or client was shut down;
+    /// - the cause, if the node in this process has failed or was removed from the group;
+    /// - [`GroupMismatch`](Reason::GroupMismatch) if another group now answers at the endpoints.
+    ///
+    /// Other failures may be transient, so the client retries and does not return them.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses no change.
+    pub async fn changed(&mut self) -> Result<Arc<T>> {
+        self.local.changed().await
+    }
+
+    /// Shows what the value was before a change that has done harm. Returns the last good values, the newest first.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// let limit = client.config_with("limit", 100u32).await?;
+    /// limit.set(&200).await?;
+    /// let history = limit.history().await?;
+    /// assert_eq!((history[0].value, history[1].value), (200, 100));
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// A value is good if it decodes and passes the check. Processes that use
+    /// [`config_with`](crate::Client::config_with) add each such value: the process that has called [`set`](Self::set)
+    /// at once, and otherwise a reader within about a second. A value is missing if it was replaced while no process
+    /// ran that may write the history. The result leaves out values that fail the check of this process.
+    ///
+    /// # Errors
+    ///
+    /// The error of the group if it does not answer in time, or if the user
+    /// [may not read](crate::_docs::configuration#permissions) the history.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect on the value.
+    pub async fn history(&self) -> Result<Vec<ConfigVersion<T>>> {
+        // Without the value in use, the second entry would be the value before the previous one.
+        self.history.copy_now().await;
+        let copies = self.history.all_copies().await?.into_iter();
+        let good = copies.filter_map(|(revision, stored)| {
+            Some(ConfigVersion { revision, value: self.rules.accept(&stored).ok()? })
+        });
+        Ok(good.collect())
+    }
+
+    /// Undoes a change. Writes the value that has this revision in the [history](Self::history) again, byte for byte,
+    /// and returns the revision of the new write. This also replaces a refused value, and brings a deleted key back.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// let limit = client.config_with("limit", 100u32).await?;
+    /// limit.set(&1).await?; // a mistake
+    /// limit.rollback(limit.history().await?[1].revision).await?;
+    /// assert_eq!(client.get("limit").await?.expect("it is there").value, "100");
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The error of the group, or one of these, after which the value is unchanged:
+    ///
+    /// - [`NotInHistory`](Reason::NotInHistory) if the history has no value of this revision;
+    /// - [`ValueRefused`](Reason::ValueRefused) if the value fails the check of this process, and
+    ///   [`WrongType`](Reason::WrongType) if it does not decode. Another release may have accepted it.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the write may still happen.
+    pub async fn rollback(&self, revision: Revision) -> Result<Revision> {
+        self.history.copy_now().await;
+        let stored = self.history.copy_of(revision).await?;
+        let stored = stored.ok_or(Reason::NotInHistory { revision })?;
+        self.rules.accept(&stored)?;
+        self.store(stored).await
+    }
+
+    async fn store(&self, stored: Bytes) -> Result<Revision> {
+        let revision = self.local.client.put(&self.rules.key, stored.clone()).await?;
+        self.add_to_history(revision, &stored).await;
+        Ok(revision)
+    }
+
+    /// The writer does not leave the copy to the readers: it may be a tool that ends now, while no reader runs.
+    async fn add_to_history(&self, revision: Revision, stored: &[u8]) {
+        self.history.remember(revision, stored);
+        self.history.copy_now().await;
+    }
+}
+
+impl<T: Serialize> Config<T> {
+    /// Stores the value, and returns the write's revision. Every process, including this one, sees it a moment later.
+    ///
+    /// # Errors
+    ///
+    /// [`WrongType`](Reason::WrongType) if the JSON form of the value could not be decoded, as with an infinite
+    /// number; [`ValueRefused`](Reason::ValueRefused) if the value fails the check. Nothing is stored then.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the write may still happen.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// let mut limit = client.config("limit", 100u32).await?;
+    /// limit.set(&200).await?;
+    /// assert_eq!(*limit.changed().await?, 200);
+    /// # Ok(()) }
+    /// ```
+    pub async fn set(&self, value: &T) -> Result<Revision> {
+        self.store(self.rules.to_stored(value)?).await
+    }
+
+    /// Stores `value` if the last write of the key was at `revision`. Returns whether `value` was stored.
+    ///
+    /// Use the revision that [`current`](Self::current) has returned together with the old value. With a newer revision
+    /// you could overwrite a change that you have not seen.
+    ///
+    /// # Errors
+    ///
+    /// [`WrongType`](Reason::WrongType) or [`ValueRefused`](Reason::ValueRefused) if `value` or the stored value does not
+    /// decode, or fails the check. For the stored value a retry cannot succeed: `current` returns the revision of the
+    /// last good value, not that of the key's last write. Overwrite the stored value with [`set`](Self::set) instead.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the write may still happen.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// let limit = client.config("limit", 100u32).await?;
+    /// let (seen, revision) = limit.current();
+    /// assert!(limit.set_if(&(*seen * 2), revision).await?);
+    /// assert!(!limit.set_if(&(*seen * 3), revision).await?, "it was set since");
+    /// # Ok(()) }
+    /// ```
+    pub async fn set_if(&self, value: &T, revision: Revision) -> Result<bool>
+    where
+        T: DeserializeOwned,
+    {
+        let (client, key) = (&self.local.client, &self.rules.key);
+        let stored = self.rules.to_stored(value)?;
+        if let Some(written) = client.update_if(key, revision, stored.clone()).await? {
+            self.add_to_history(written, &stored).await;
+            return Ok(true);
+        }
+        if self.last_error().is_some()
+            && let Some(entry) = client.get(key).await?
+        {
+            self.rules.accept(&entry.value)?;
+        }
+        Ok(false)
+    }
+}

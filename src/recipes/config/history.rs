@@ -1,0 +1,246 @@
+//! The history of a configuration: copies of its last good values. The group's own history is not enough, because it
+//! is compacted after an hour by default.
+//!
+//! ```text
+//! quorate/config/api%2Flimits/00000000000000000041 = {"burst":20}     api/limits had this value from revision 41 on
+//! quorate/config/api%2Flimits/00000000000000000057 = {"burst":30}
+//! ```
+//!
+//! Only a process of the application can tell that a value is good, so the readers write the copies. A reader first
+//! waits for a random time, and then writes only copies that are still missing. So one of many readers usually writes.
+//!
+//! Invariants
+//! - A copy is written only by a process whose check has accepted the value.
+//! - The transaction that adds a copy also deletes all but the newest ones. It fails if another copy was added since
+//!   the writer has listed them, so concurrent writers cannot exceed the limit.
+//! - A failure to write a copy fails no call, and delays no change of the value.
+
+use crate::client::Client;
+use crate::error::{ErrorKind, Reason, Result};
+use crate::poison::IgnorePoison;
+use crate::recipes::backoff::RetryPauses;
+use crate::types::{Compare, Consistency, KeyRange, KeyValue, Op, Revision, recipe_prefix};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Mutex;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// The longest time that a reader waits before it writes a missing copy.
+const DELAY_MAX: Duration = Duration::from_secs(1);
+/// The delays are spread for up to this many readers of one key.
+const READERS_MAX: u32 = 4096;
+/// The pause after the group has refused a copy. Each denial is a record in the audit log of a member.
+const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(60);
+/// How many earlier values of the key a process reads from the group's own history, before it turns to the copies.
+const LOOK_BACK_MAX: usize = 20;
+
+/// Stored values, each by the revision that wrote it.
+type Values = BTreeMap<Revision, Bytes>;
+
+/// A good value that the key had earlier.
+pub(super) struct EarlierValue<T> {
+    pub(super) value: T,
+    pub(super) revision: Revision,
+    pub(super) stored: Bytes,
+}
+
+pub(super) struct ValueHistory {
+    client: Client,
+    key: String,
+    prefix: String,
+    /// How many copies stay. With 0 this process writes none.
+    kept: usize,
+    /// The newest `kept` values that this process has accepted, and whose copies may be missing.
+    uncopied: Mutex<Values>,
+    accepted: Notify,
+}
+
+impl ValueHistory {
+    pub(super) fn new(client: &Client, key: &str, kept: usize) -> Self {
+        let (prefix, key) = (recipe_prefix("config", key), key.to_owned());
+        let (uncopied, accepted) = (Mutex::default(), Notify::new());
+        Self { client: client.clone(), key, prefix, kept, uncopied, accepted }
+    }
+
+    /// Fails if the keys of the copies would be too long. That depends on the client's namespace, so the client decides.
+    pub(super) async fn refuse_long_key(&self) -> Result<()> {
+        if self.kept == 0 {
+            return Ok(());
+        }
+        let read = self.client.get(self.key_of(0.into())).consistency(Consistency::Serializable);
+        match read.await.as_ref().map_err(|error| (error, error.reason())) {
+            Err((_, Reason::KeyTooLong { actual, limit })) => {
+                let detail = format!(
+                    "the keys of this configuration's history would have {actual} bytes, more than the {limit} \
+                     allowed: choose a shorter key, or keep(0)"
+                );
+                Err(Reason::BadOption { detail }.into())
+            }
+            Err((error, _)) if error.kind() != ErrorKind::PermissionDenied => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Remembers a good value, so that it gets a copy.
+    pub(super) fn remember(&self, revision: Revision, stored: &[u8]) {
+        if self.kept == 0 {
+            return;
+        }
+        let mut uncopied = self.uncopied.lock().ignore_poison();
+        uncopied.insert(revision, Bytes::copy_from_slice(stored));
+        if uncopied.len() > self.kept {
+            uncopied.pop_first();
+        }
+        self.accepted.notify_one();
+    }
+
+    /// Writes the missing copies without a delay. After a failure they are left to `copy_in_background`.
+    pub(super) async fn copy_now(&self) {
+        let values = self.uncopied.lock().ignore_poison().clone();
+        if self.copy_missing(&values).await.is_ok() {
+            self.settle(&values);
+        }
+    }
+
+    pub(super) async fn copy_in_background(&self) -> Infallible {
+        let mut was_reported = false;
+        loop {
+            self.accepted.notified().await;
+            // Values that arrive during the delay get a delay of their own. All readers would write them otherwise.
+            let values = self.uncopied.lock().ignore_poison().clone();
+            self.client.sleep(delay(getrandom::u32().unwrap_or(u32::MAX))).await;
+            let mut pauses = RetryPauses::new();
+            let copied = loop {
+                match self.copy_missing(&values).await {
+                    Err(error) if error.is_retryable() => pauses.wait(&self.client).await,
+                    copied => break copied,
+                }
+            };
+            self.settle(&values);
+            let Err(error) = copied else { continue };
+            if error.kind() != ErrorKind::Closed && !std::mem::replace(&mut was_reported, true) {
+                let key = &self.key;
+                tracing::warn!(key, %error, "this process cannot add to the history of a configuration");
+            }
+            self.client.sleep(PAUSE_AFTER_REFUSAL).await;
+        }
+    }
+
+    fn settle(&self, values: &Values) {
+        self.uncopied.lock().ignore_poison().retain(|revision, _| !values.contains_key(revision));
+    }
+
+    async fn copy_missing(&self, values: &Values) -> Result<()> {
+        let mut left: BTreeSet<Revision> = values.keys().copied().collect();
+        while !left.is_empty() {
+            // The list may be stale. The comparison below then fails, and the next list is newer.
+            let (mut copies, listed_at) = self.revisions(Consistency::Serializable).await?;
+            left.retain(|revision| {
+                !copies.contains(revision) && copies.range(revision..).count() < self.kept
+            });
+            let Some(&revision) = left.last() else { break };
+            copies.insert(revision);
+            let is_unchanged = Compare::mod_revision(self.all_keys()).below(listed_at.next());
+            let put = Op::put(self.key_of(revision), values[&revision].clone());
+            let mut txn = self.client.txn().when(is_unchanged).then(put);
+            if let Some(&oldest) = copies.iter().nth_back(self.kept - 1) {
+                txn = txn.then(Op::delete(self.prefix.clone()..self.key_of(oldest)));
+            }
+            if txn.await?.succeeded {
+                left.remove(&revision);
+            }
+        }
+        Ok(())
+    }
+
+    /// The revisions that have a copy, and the revision of the read.
+    async fn revisions(&self, consistency: Consistency) -> Result<(BTreeSet<Revision>, Revision)> {
+        let read = self.client.range(self.all_keys()).keys_only().consistency(consistency);
+        let (entries, listed_at) = read.read_all().await?;
+        Ok((entries.iter().filter_map(|entry| self.revision_of(entry)).collect(), listed_at))
+    }
+
+    /// All copies, the newest first.
+    pub(super) async fn all_copies(&self) -> Result<Vec<(Revision, Bytes)>> {
+        let (entries, _) = self.client.range(self.all_keys()).read_all().await?;
+        let copies = entries.into_iter().rev();
+        Ok(copies.filter_map(|entry| Some((self.revision_of(&entry)?, entry.value))).collect())
+    }
+
+    pub(super) async fn copy_of(&self, revision: Revision) -> Result<Option<Bytes>> {
+        Ok(self.client.get(self.key_of(revision)).await?.map(|entry| entry.value))
+    }
+
+    /// Finds the newest value before `entry` that `accept` takes.
+    ///
+    /// The search ends where the key was created. A deletion has set the running processes to their default, and a new
+    /// process must not differ from them.
+    pub(super) async fn newest_before<T>(
+        &self,
+        entry: &KeyValue,
+        accept: impl Fn(&[u8]) -> Result<T>,
+    ) -> Result<Option<EarlierValue<T>>> {
+        if self.kept == 0 {
+            return Ok(None);
+        }
+        let accepted = |revision, stored: Bytes| {
+            Some(EarlierValue { value: accept(&stored).ok()?, revision, stored })
+        };
+        // The group's own history comes first. It also has a value whose copy is not written yet, and it needs only the
+        // permission to read the key.
+        let mut refused = entry.mod_revision;
+        for _ in 0..LOOK_BACK_MAX {
+            if refused <= entry.create_revision {
+                return Ok(None);
+            }
+            let before = match self.client.get(&self.key).at((refused.get() - 1).into()).await {
+                Err(error) if error.kind() == ErrorKind::Compacted => None,
+                before => before?,
+            };
+            let Some(before) = before else { break };
+            refused = before.mod_revision;
+            if let Some(good) = accepted(before.mod_revision, before.value) {
+                return Ok(Some(good));
+            }
+        }
+        let copies = match self.revisions(Consistency::Linearizable).await {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(None),
+            copies => copies?.0,
+        };
+        for &revision in
+            copies.range(..refused).rev().take_while(|it| **it >= entry.create_revision)
+        {
+            if let Some(good) = self.copy_of(revision).await?.and_then(|it| accepted(revision, it))
+            {
+                return Ok(Some(good));
+            }
+        }
+        Ok(None)
+    }
+
+    fn all_keys(&self) -> KeyRange {
+        KeyRange::prefix(&self.prefix)
+    }
+
+    /// The revision has a fixed width, so that the order of the keys is that of the revisions.
+    fn key_of(&self, revision: Revision) -> String {
+        format!("{}{:020}", self.prefix, revision.get())
+    }
+
+    /// `None` for a key that is no copy. A copy is written after its value. A key that claims a later revision was
+    /// imported from another group, and would displace all real copies.
+    fn revision_of(&self, entry: &KeyValue) -> Option<Revision> {
+        let digits = str::from_utf8(entry.key.strip_prefix(self.prefix.as_bytes())?).ok()?;
+        let revision = Revision::from(digits.parse::<u64>().ok()?);
+        (revision < entry.mod_revision && entry.key == self.key_of(revision)).then_some(revision)
+    }
+}
+
+/// Turns a random number into a delay. Short delays are exponentially rare, so the first reader has usually written the
+/// copy before the second one looks, however many readers there are. With even odds, the writers would grow in
+/// proportion to the readers.
+fn delay(random: u32) -> Duration {
+    DELAY_MAX.mul_f64(f64::from(random % READERS_MAX + 1).log(f64::from(READERS_MAX)))
+}

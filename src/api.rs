@@ -33,7 +33,9 @@ mod status_layout;
 
 pub(crate) use applied::Applied;
 pub(crate) use auth_rules::{canonical_certificate_name, check_keys};
-pub(crate) use command::{CLIENT_TICKS, Command, HISTORY_TICKS, Proposal, RequestOrigin};
+pub(crate) use command::{
+    CLIENT_TICKS, Command, HISTORY_TICKS, LeaseTick, Proposal, RequestOrigin,
+};
 pub(crate) use command_rules::{check_command, check_range, check_txn};
 pub(crate) use encoded::{CommandKind, EncodedProposal};
 pub(crate) use key::check_key;

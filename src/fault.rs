@@ -91,7 +91,7 @@ named! {
         // Reads.
         ReadWithoutIndex, LeaseReadWithoutConditions,
         // Leases and locks.
-        ExpireOutlivesTerm, NewLeaderShortensLeases, LockWithoutRecheck,
+        ExpireOutlivesTerm, NewLeaderShortensLeases, RenewalKeepsLoggedDeadline, LockWithoutRecheck,
         // History and watches.
         WatchSkipsWhenItResumes, LateFollowIsAnswered, CompactionOneTooFar,
         // Snapshots.
@@ -116,6 +116,8 @@ named! {
         FoundsBesideSilent, FoundsBesideMember, FoundsWithTooFew, FoundsWithoutReservation, FoundsWithoutRecheck,
         FounderWithWritesWithdraws, RevisionsBeginAtOne, LeavesWithoutRemoval, SilentVotersOutnumber,
         SecondGroupIsNotSought, ReadyWithoutVote, InterruptedRefoundingIsEmpty, SurvivorIsForgotten,
+        // A transaction as a closure.
+        RangeMissesDeletes,
     }
 }
 

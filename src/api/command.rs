@@ -92,6 +92,22 @@ pub(crate) enum Command {
     /// A clock tick for ending idle tokens. It has no effect unless it enters the log in `deciding_term`, the term of
     /// the proposing leader. A member never forwards this command.
     TokenTick { deciding_term: u64 },
+    /// Store the leader's clock of the leases, and deadlines on that clock. A member never forwards this command.
+    LeaseTick(LeaseTick),
+}
+
+/// What a later leader needs to continue the time of long leases, instead of starting it again.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct LeaseTick {
+    /// The tick has no effect if it enters the log in another term. A later leader may have renewed the leases.
+    pub(crate) deciding_term: u64,
+    /// The reading of the clock.
+    pub(crate) time: Duration,
+    /// How many grants the leader had applied. The tick does not change a lease of a later grant, which has only the
+    /// same id as the lease that the leader meant.
+    pub(crate) grants: u64,
+    /// The new deadlines. `None` removes the deadline of a lease.
+    pub(crate) deadlines: Vec<(LeaseId, Option<Duration>)>,
 }
 
 /// The number of `HistoryTick` commands that the leader proposes, evenly spaced, during the history's retention time.
@@ -134,7 +150,8 @@ impl Command {
             | Self::RaiseLevel { .. }
             | Self::Policy(_)
             | Self::Tokens(_)
-            | Self::TokenTick { .. } => false,
+            | Self::TokenTick { .. }
+            | Self::LeaseTick(_) => false,
         }
     }
 }

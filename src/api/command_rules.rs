@@ -22,6 +22,7 @@ pub(crate) fn check_command(command: &Command) -> Result<(), Reason> {
         Command::Grant { .. }
         | Command::Tokens(_)
         | Command::TokenTick { .. }
+        | Command::LeaseTick(_)
         | Command::Revoke(_)
         | Command::Compact(_)
         | Command::Register

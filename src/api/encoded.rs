@@ -110,6 +110,7 @@ impl Summary {
             Command::HistoryTick { .. }
             | Command::ClientTick { .. }
             | Command::TokenTick { .. }
+            | Command::LeaseTick(_)
             | Command::SpaceAlarm { .. }
             | Command::RaiseLevel { .. } => (CommandKind::OfLeader, false, None),
         };

@@ -8,7 +8,7 @@
 
 use super::command::PROPOSAL_VERSION;
 use super::{
-    Command, Cursor, CursorId, CursorUpdate, Join, MembershipChange, Position, Proposal,
+    Command, Cursor, CursorId, CursorUpdate, Join, LeaseTick, MembershipChange, Position, Proposal,
     QUERIES_MAX, Query, Request, RequestOrigin, Response, SessionRenewal, WatchRequest,
     WatchResponse,
 };
@@ -98,8 +98,9 @@ layout!(enum Command {
     1 => Txn(txn), 2 => Grant { id, ttl }, 3 => Revoke(lease), 4 => Expire { deciding_term, leases },
     5 => Compact(revision), 6 => HistoryTick { deciding_term }, 7 => SpaceAlarm { is_raised }, 8 => Register,
     9 => ClientTick { deciding_term }, 10 => RaiseLevel { level }, 11 => Policy(change), 12 => Tokens(change),
-    13 => TokenTick { deciding_term },
+    13 => TokenTick { deciding_term }, 14 => LeaseTick(tick),
 });
+layout!(struct LeaseTick { deciding_term, time, grants, deadlines });
 layout!(struct Query { txn, consistency, revision_min });
 layout!(struct Position { revision, sub });
 layout!(struct Cursor { range, next, puts, deletes, prev });
@@ -532,6 +533,16 @@ pub(super) mod tests {
         for (command, golden) in without_origin {
             assert_eq!(Proposal::from(command).to_bytes(), golden);
         }
+    }
+
+    #[test]
+    fn a_tick_of_the_leases_keeps_its_byte_encoding() {
+        let (number, millis) = (u64::to_be_bytes, Duration::from_millis);
+        let deadlines = vec![(LeaseId::from(8), Some(millis(9))), (LeaseId::from(4), None)];
+        let tick = LeaseTick { deciding_term: 5, time: millis(6), grants: 7, deadlines };
+        let head = [&[14][..], &number(5), &number(6), &number(7), &[0, 0, 0, 2]].concat();
+        let golden = [&head[..], &number(8), &[1], &number(9), &number(4), &[0]].concat();
+        assert_eq!(Command::LeaseTick(tick).to_bytes(), golden);
     }
 
     /// These encodings must not change, not even by an appended field: other versions of quorate refuse a request with

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
 use std::marker::PhantomData;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// A map of keys with a common prefix to values of one type. Returned by [`Client::map`].
@@ -169,6 +170,27 @@ impl<T: Serialize + DeserializeOwned + Send> Map<T> {
     pub async fn put_leased(&self, key: &str, value: &T, lease: LeaseId) -> Result<Revision> {
         let (key, value) = (self.key(key), self.codec.encode_readable(value)?);
         self.client.put(key, value).lease(lease).await
+    }
+
+    /// Writes a value that the group deletes after `time`. [`update`](Self::update) does not change that time.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`put`](Self::put) and of [`Put::ttl`](super::Put::ttl), which also has the guarantees.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the write may still happen.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// let codes = client.map::<u32>("login-codes/");
+    /// codes.put_with_ttl("ada", &492_817, std::time::Duration::from_secs(600)).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn put_with_ttl(&self, key: &str, value: &T, time: Duration) -> Result<Revision> {
+        let (key, value) = (self.key(key), self.codec.encode_readable(value)?);
+        self.client.put(key, value).ttl(time).await
     }
 
     /// Reads a value, passes it to `edit`, and writes the result if the key has not been written meanwhile. Otherwise

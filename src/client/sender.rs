@@ -26,9 +26,11 @@
 mod batches;
 mod builders;
 mod queries;
+mod shared_leases;
 
 pub(crate) use crate::wire::Service;
 pub(super) use builders::request;
+pub(super) use shared_leases::{FoundLease, SharedLeases};
 
 use super::answers::{
     is_of_older_member, is_result_of_apply, is_transient, malformed, mark_lost_answer, unexpected,
@@ -106,11 +108,12 @@ pub(crate) struct RequestSender {
     caller: Option<Caller>,
 }
 
-/// The request ids and the write batcher. Each remote client has its own instance; all clients of a node share one.
+/// What the writes of a client share. Each remote client has its own instance; all clients of a node share one.
 #[derive(Default)]
 pub(crate) struct SharedWrites {
     request_ids: RequestIds,
     batcher: Option<Batcher<RequestSender>>,
+    leases: SharedLeases,
 }
 
 impl SharedWrites {
@@ -123,7 +126,7 @@ impl SharedWrites {
         let sender = RequestSender::new(service, runtime.clone(), TIMEOUT_DEFAULT, Arc::default());
         let sender = RequestSender { is_remote, ..sender };
         let batcher = Some(Batcher::new(sender, BATCH_LIMITS, runtime.tokio().clone()));
-        Arc::new(Self { request_ids: RequestIds::default(), batcher })
+        Arc::new(Self { batcher, ..Self::default() })
     }
 
     /// Stops batching, and waits until all queued writes have reached the service.
@@ -216,6 +219,14 @@ impl RequestSender {
 
     pub(super) fn namespace(&self) -> &Namespace {
         &self.namespace
+    }
+
+    pub(super) fn caller(&self) -> Option<Caller> {
+        self.caller
+    }
+
+    pub(super) fn shared_leases(&self) -> &SharedLeases {
+        &self.writes.leases
     }
 
     pub(crate) fn runtime(&self) -> &RuntimeHandle {

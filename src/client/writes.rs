@@ -3,6 +3,8 @@
 //! Each of them is one entry in the log. A conditional write is sent as a transaction, so that its condition is checked
 //! when it is applied.
 
+mod ttl;
+
 use super::Client;
 use super::answers::{malformed, single_result};
 use super::sender::{Freshness, request};
@@ -13,7 +15,9 @@ use crate::types::{
     Revision, TxnOp, TxnOutcome,
 };
 use bytes::Bytes;
+use futures::FutureExt;
 use std::time::Duration;
+use ttl::put_for;
 
 impl Client {
     /// Writes a key, and returns the revision of the write.
@@ -31,7 +35,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Put<'_> {
-        Put { client: self, op: put_op(key.as_ref(), value.into()), timeout: None }
+        Put { client: self, op: put_op(key.as_ref(), value.into()), ttl: None, timeout: None }
     }
 
     /// Writes a key if it does not exist. Returns the revision of the write, or `None` if the key exists.
@@ -49,7 +53,7 @@ impl Client {
     pub fn put_if_absent(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> PutIf<'_> {
         let key = key.as_ref();
         let op = put_op(key, value.into());
-        PutIf { client: self, when: Compare::absent(key), op, timeout: None }
+        PutIf { client: self, when: Compare::absent(key), op, ttl: None, timeout: None }
     }
 
     /// Writes a key if its last write was at `revision`. Returns the new revision, or `None` if the key has been
@@ -74,7 +78,7 @@ impl Client {
     ) -> PutIf<'_> {
         let key = key.as_ref();
         let when = Compare::mod_revision(key).equals(revision);
-        PutIf { client: self, when, op: put_op(key, value.into()), timeout: None }
+        PutIf { client: self, when, op: put_op(key, value.into()), ttl: None, timeout: None }
     }
 
     /// Deletes a key or all keys of a range, and returns how many were deleted.
@@ -171,8 +175,8 @@ impl Client {
 
 /// Writes a key. Returned by [`Client::put`].
 ///
-/// Returns the revision of the write. The key is detached from its lease, unless the request sets a lease or
-/// [`ignore_lease`](Self::ignore_lease).
+/// Returns the revision of the write. The key is detached from its lease, unless the request sets a lease, a
+/// [`ttl`](Self::ttl) or [`ignore_lease`](Self::ignore_lease).
 ///
 /// ```
 /// # #[tokio::main]
@@ -193,6 +197,7 @@ impl Client {
 pub struct Put<'a> {
     client: &'a Client,
     op: PutOp,
+    ttl: Option<Duration>,
     timeout: Option<Duration>,
 }
 request!(Put -> Revision);
@@ -201,6 +206,45 @@ impl<'a> Put<'a> {
     /// Attaches the key to a lease. The key is deleted when the lease ends.
     pub fn lease(mut self, lease: LeaseId) -> Self {
         self.op.lease = Some(lease);
+        self
+    }
+
+    /// Lets the group delete the key after `time`. Use it for a key that has to disappear although no process looks
+    /// after it, such as a one-time code or a ban for two days.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// let two_days = std::time::Duration::from_secs(2 * 24 * 3600);
+    /// client.put("banned/10.0.0.7", "too many logins").ttl(two_days).await?;
+    /// assert!(client.get("banned/10.0.0.7").await?.is_some());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The key lives at least `time` from this call, also if this process ends. The group deletes it up to a tenth of
+    /// `time` later. A time below the [shortest lease](crate::Reason::TtlTooSmall), 3 s by default, is raised to that.
+    /// A later put of the key replaces its time, or removes it if that put has no `ttl`.
+    ///
+    /// From 30 s on, changes of the leader and restarts do not start the time again, if the group is at format
+    /// [level](crate::Status::format_level) 3. Time in which the group has no majority prolongs the life of the key.
+    ///
+    /// Puts with a similar time share a lease, so a million keys need only a few. Do not revoke or renew the
+    /// [lease](crate::KeyValue::lease) of such a key, because that affects other keys too. Delete or put the key instead.
+    ///
+    /// # Errors
+    ///
+    /// - [`BadOption`](crate::Reason::BadOption) if `time` is zero, or if the put also has a [`lease`](Self::lease) or
+    ///   [`ignore_lease`](Self::ignore_lease).
+    /// - [`TtlTooLarge`](crate::Reason::TtlTooLarge) if `time` is above [`limits::TTL_MAX`](crate::limits::TTL_MAX).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the key may still be written. It is never written without its time to live.
+    pub fn ttl(mut self, time: Duration) -> Self {
+        self.ttl = Some(time);
         self
     }
 
@@ -218,11 +262,18 @@ impl<'a> Put<'a> {
 
     /// Also returns the previous entry of the key.
     pub fn prev(self) -> PutPrev<'a> {
-        PutPrev { client: self.client, op: PutOp { prev: true, ..self.op }, timeout: self.timeout }
+        let Self { client, op, ttl, timeout } = self;
+        PutPrev { client, op: PutOp { prev: true, ..op }, ttl, timeout }
     }
 
     fn send(self) -> impl Future<Output = Result<Revision>> + Send + 'a {
-        self.client.sender().put(self.op, self.timeout)
+        let Self { client, op, ttl, timeout } = self;
+        let send = |put, timeout| client.sender().put(put, timeout);
+        match ttl {
+            None => send(op, timeout).left_future(),
+            // Box this future, or each plain put would allocate its size.
+            Some(_) => put_for(client, (op, ttl), timeout, send).boxed().right_future(),
+        }
     }
 }
 
@@ -243,13 +294,15 @@ impl<'a> Put<'a> {
 pub struct PutPrev<'a> {
     client: &'a Client,
     op: PutOp,
+    ttl: Option<Duration>,
     timeout: Option<Duration>,
 }
 request!(PutPrev -> (Revision, Option<KeyValue>));
 
 impl PutPrev<'_> {
     async fn send(self) -> Result<(Revision, Option<KeyValue>)> {
-        match write(self.client, OpKind::Put(self.op), self.timeout).await? {
+        let send = |put, timeout| write(self.client, OpKind::Put(put), timeout);
+        match put_for(self.client, (self.op, self.ttl), self.timeout, send).await? {
             (revision, OpResult::Put { prev }) => Ok((revision, prev)),
             _ => Err(malformed("outcome of a put").unknown_outcome()),
         }
@@ -277,6 +330,7 @@ pub struct PutIf<'a> {
     client: &'a Client,
     when: Compare,
     op: PutOp,
+    ttl: Option<Duration>,
     timeout: Option<Duration>,
 }
 request!(PutIf -> Option<Revision>);
@@ -288,10 +342,27 @@ impl PutIf<'_> {
         self
     }
 
+    /// Lets the group delete the key after `time`, with the guarantees and errors of [`Put::ttl`]. If the condition does
+    /// not hold, the key keeps the time that it has.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client) -> quorate::Result<()> {
+    /// let hour = std::time::Duration::from_secs(3600);
+    /// let is_new = client.put_if_absent("seen/order-17", "").ttl(hour).await?.is_some();
+    /// # let _ = is_new; Ok(()) }
+    /// ```
+    pub fn ttl(mut self, time: Duration) -> Self {
+        self.ttl = Some(time);
+        self
+    }
+
     async fn send(self) -> Result<Option<Revision>> {
-        let then = vec![Op(OpKind::Put(self.op))];
-        let txn = TxnOp { when: vec![self.when], then, otherwise: Vec::new() };
-        let outcome = self.client.sender().txn(txn, Freshness::default(), self.timeout).await?;
+        let send = |put, timeout| {
+            let then = vec![Op(OpKind::Put(put))];
+            let txn = TxnOp { when: vec![self.when.clone()], then, otherwise: Vec::new() };
+            self.client.sender().txn(txn, Freshness::default(), timeout)
+        };
+        let outcome = put_for(self.client, (self.op, self.ttl), self.timeout, send).await?;
         Ok(outcome.succeeded.then_some(outcome.revision))
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! entry ──▶ plan ─▶ check ─▶ changes ──▶ the active memtable ──▶ a StateVersion for readers
 //!           │ Txn (a plain put needs no plan and no check)       │ head: log position, revision, hash, …
-//!           │ Grant Revoke Expire      (lease.rs)                │ membership
+//!           │ Grant Revoke Expire LeaseTick (lease.rs)           │ membership
 //!           │ Compact HistoryTick      (compact.rs)
 //!           └ a request that was already applied gets its kept answer (dedup.rs)
 //! ```
@@ -28,7 +28,7 @@
 
 use super::auth::{AuthState, PolicyRecord};
 use super::dedup::{Clients, Outcome};
-use super::head::Head;
+use super::head::{Head, LeaseTime};
 use super::memtable::{Memtable, MemtableChange, Memtables, RecentFlushes};
 use super::plan::{LeaseKeyCounts, Plan, PlanStep, check_budget};
 use super::policy::PolicyState;
@@ -89,6 +89,8 @@ pub(crate) struct Batch {
     changes: (Arc<Memtable>, Range<u32>),
     /// The leases that were granted or ended, in log order. The leader needs them to track lease deadlines.
     pub(crate) leases: Vec<LeaseChange>,
+    /// The logged clock of the leases after the last entry.
+    pub(crate) lease_time: LeaseTime,
     /// The new compact revision, if the entries changed it.
     pub(crate) compacted: Option<Revision>,
     /// The hash of the state after each entry whose index is a multiple of [`HASH_CHECKPOINT_INTERVAL`].
@@ -212,8 +214,17 @@ impl Core {
         let Writer { leases, compacted, policy_changes, .. } = writer;
         self.clients.settle(&mut self.head);
         let changes = (Arc::clone(&self.active), first_change..self.active.changes.len());
-        let revision = self.head.revision;
-        Ok(Batch { outcomes, revision, changes, leases, compacted, checkpoints, policy_changes })
+        let Head { revision, lease_time, .. } = self.head;
+        Ok(Batch {
+            outcomes,
+            revision,
+            changes,
+            leases,
+            lease_time,
+            compacted,
+            checkpoints,
+            policy_changes,
+        })
     }
 
     /// Returns a read-only view of the state as of the last applied entry.
@@ -410,6 +421,7 @@ impl<'core> Writer<'core> {
             Command::Grant { id, ttl } => self.grant(*id, *ttl, owner),
             Command::Revoke(id) => self.revoke(*id),
             Command::Expire { deciding_term, leases } => self.expire(*deciding_term, term, leases),
+            Command::LeaseTick(tick) => self.lease_tick(tick, term),
             Command::Compact(revision) => self.compact(*revision),
             Command::HistoryTick { deciding_term } => self.history_tick(*deciding_term, term),
             Command::Register => {

@@ -7,8 +7,9 @@ use super::records::{
 };
 use crate::api::HISTORY_TICKS;
 use crate::api::level::{Level, read_last_level, write_last_level};
-use crate::codec::layout::{Input, Layout, Malformed};
+use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::types::Revision;
+use std::time::Duration;
 
 /// The counters and settings of the state. All members have the same head at the same log position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +38,35 @@ pub(super) struct Head {
     pub(super) rows_hash: u128,
     /// The format level of the group: which log entries, rows and messages its members may use.
     pub(super) level: Level,
+    pub(super) lease_time: LeaseTime,
+}
+
+/// The clock of the leases, as far as it is logged. All fields are zero below [`Level::LEASE_TICKS`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LeaseTime {
+    /// The reading in the last `LeaseTick`.
+    pub(crate) time: Duration,
+    /// The number of `LeaseTick` commands so far.
+    pub(crate) ticks: u64,
+    /// The number of leases that were granted from that level on.
+    pub(crate) grants: u64,
+}
+layout!(struct LeaseTime { time, ticks, grants });
+
+impl LeaseTime {
+    /// Appends the fields unless all are zero, so that older versions can read the head, and compute the same hash.
+    fn write_last(&self, out: &mut Vec<u8>) {
+        if *self != Self::default() {
+            self.write(out);
+        }
+    }
+
+    fn read_last(input: &mut Input) -> Result<Self, Malformed> {
+        match input.remaining() {
+            0 => Ok(Self::default()),
+            _ => Some(Self::read(input)?).filter(|it| *it != Self::default()).ok_or(Malformed),
+        }
+    }
 }
 
 /// The encoding omits the field `level` while it is `Level::FIRST`, so that quorate 0.1.0 can read the row.
@@ -54,6 +84,7 @@ impl Layout for Head {
         self.is_short_of_room.write(out);
         self.rows_hash.write(out);
         write_last_level(self.level, out);
+        self.lease_time.write_last(out);
     }
 
     fn read(input: &mut Input) -> Result<Self, Malformed> {
@@ -70,6 +101,7 @@ impl Layout for Head {
             is_short_of_room: Layout::read(input)?,
             rows_hash: Layout::read(input)?,
             level: read_last_level(input)?,
+            lease_time: LeaseTime::read_last(input)?,
         })
     }
 }
@@ -128,6 +160,7 @@ impl Head {
             is_short_of_room: false,
             rows_hash: 0,
             level: Level::FIRST,
+            lease_time: LeaseTime::default(),
         }
     }
 
@@ -146,8 +179,10 @@ impl Head {
         let Self { revision, compact_revision, keys, lease_chosen, .. } = *self;
         let Self { client_chosen, clients, client_ticks, .. } = *self;
         let (term, index) = self.applied.map_or((0, 0), |at| (at.term, at.index));
+        let LeaseTime { ticks, grants, .. } = self.lease_time;
         let counted =
             [revision.get(), keys, lease_chosen, client_chosen, client_ticks, term, index];
+        let counted = counted.into_iter().chain([ticks, grants]);
         let is_past = compact_revision <= revision && self.history_ticks.are_possible(revision);
         let can_count = counted.into_iter().all(|number| number <= COUNT_MAX);
         is_past && can_count && clients <= client_chosen && self.level <= Level::NEWEST
@@ -180,6 +215,7 @@ impl Head {
             self.history_ticks.write(bytes);
             self.is_short_of_room.write(bytes);
             write_last_level(self.level, bytes);
+            self.lease_time.write_last(bytes);
         }))
     }
 }

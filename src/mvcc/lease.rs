@@ -1,7 +1,8 @@
 //! The rules for leases: a lease has an id, a time to live, and keys that are deleted when it ends.
 //!
 //! The state machine does not measure time. The leader tracks the deadlines and proposes an `Expire` command, so that a
-//! lease ends at the same log entry on all members.
+//! lease ends at the same log entry on all members. With `LeaseTick` the leader stores its clock and the deadlines of
+//! long leases. Only later leaders read them.
 //!
 //! ```text
 //! lease       7        → ttl 60 s
@@ -14,14 +15,15 @@
 //! - A lease ends together with its keys, in one revision and in key order. A lease without keys creates no revision.
 //! - A lease has at most [`limits::LEASE_KEYS_MAX`] keys. Once an `Expire` command has deleted as many keys as one
 //!   transaction may delete, the command skips its remaining leases.
-//! - An expiry is valid only in the term of the leader that proposed it. Otherwise a deposed leader could end a lease
-//!   that its successor has renewed.
+//! - An expiry or a tick is valid only in the term of the leader that proposed it. Otherwise a deposed leader could
+//!   end a lease that its successor has renewed.
 
 use super::apply::{LeaseChange, Writer};
 use super::read::OpError;
 use super::records::{LeaseRow, Table};
 use super::tables;
-use crate::api::Applied;
+use crate::api::level::Level;
+use crate::api::{Applied, LeaseTick};
 use crate::error::{Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::types::{LeaseId, limits};
@@ -53,7 +55,10 @@ impl Writer<'_> {
             Some(id) => id,
             None => self.choose_lease()?,
         };
-        let lease = LeaseRow { ttl, owner };
+        if self.head.level >= Level::LEASE_TICKS {
+            self.head.lease_time.grants += 1;
+        }
+        let lease = LeaseRow { ttl, owner, grant: self.head.lease_time.grants, deadline: None };
         self.active.lease(&tables::lease_key(id), Some(lease));
         self.head.rows_hash = self.head.rows_hash.wrapping_add(lease.hash(id));
         self.leases.push(LeaseChange::Granted { id, ttl });
@@ -105,6 +110,26 @@ impl Writer<'_> {
             }
         }
         Ok(Applied::Expired { leases: ended, revision: self.revision() })
+    }
+
+    pub(super) fn lease_tick(&mut self, tick: &LeaseTick, term: u64) -> Result<Applied, OpError> {
+        if term != tick.deciding_term {
+            return Err(Reason::LeaderChanged.into());
+        }
+        if self.head.level < Level::LEASE_TICKS {
+            return Err(Reason::Malformed { what: "command".to_owned() }.into());
+        }
+        self.head.lease_time.time = tick.time;
+        self.head.lease_time.ticks += 1;
+        for (id, deadline) in &tick.deadlines {
+            let old = self.reader().lease(*id)?.filter(|lease| lease.grant <= tick.grants);
+            let Some(old) = old else { continue };
+            let new = LeaseRow { deadline: *deadline, ..old };
+            self.active.lease(&tables::lease_key(*id), Some(new));
+            self.head.subtract(old.hash(*id));
+            self.head.add(new.hash(*id));
+        }
+        Ok(Applied::Acknowledged { revision: self.revision() })
     }
 
     /// Ends a lease and deletes its keys in one revision. Returns the number of its keys, or `None` if the lease does

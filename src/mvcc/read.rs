@@ -419,6 +419,15 @@ impl ScanLimit {
 /// The approximate overhead of each key in the list of a lease's keys, in addition to the length of the key.
 pub(crate) const LISTED_KEY_BYTES: usize = 8;
 
+/// What a new leader needs to know about a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoredLease {
+    pub(crate) id: LeaseId,
+    pub(crate) ttl: Duration,
+    /// The logged deadline, on the clock of the leases.
+    pub(crate) deadline: Option<Duration>,
+}
+
 /// A lease with its keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg(any(test, feature = "fuzz"))]
@@ -437,14 +446,14 @@ impl Reader<'_> {
         Ok(Some(Lease { id, ttl, keys: self.lease_keys(id)? }))
     }
 
-    /// All leases with their time to live.
-    pub(super) fn leases(&self) -> Result<Vec<(LeaseId, Duration)>, Fault> {
+    /// All leases, in ascending order of ids.
+    pub(super) fn leases(&self) -> Result<Vec<StoredLease>, Fault> {
         let all = Bound::Unbounded;
         let mut rows = RowCursor::new(self.tables.range(self.txn, Table::Leases, all, all)?)?;
         let mut leases = Vec::new();
         let mut add = |key: &[u8], lease: LeaseRow| {
             let id = tables::parse_lease_key(key).ok_or_else(|| Table::Leases.corrupt(key))?;
-            leases.push((id, lease.ttl));
+            leases.push(StoredLease { id, ttl: lease.ttl, deadline: lease.deadline });
             Ok::<_, Fault>(())
         };
         for (key, lease) in self.memtables.leases() {

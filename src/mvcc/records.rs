@@ -39,15 +39,18 @@ use crate::types::{LeaseId, Revision};
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The version byte of a row, unless it is `HEAD_WITH_LEVEL` or `WITH_OWNER`.
+/// The version byte of a row, unless it is `HEAD_WITH_LEVEL`, `WITH_OWNER` or `WITH_DEADLINE`.
 pub(super) const VERSION: u8 = 1;
 /// The row key of the [head](super::head) in the table `meta`. The head holds the state's counters and settings.
 pub(super) const HEAD_KEY: &[u8] = b"head";
 /// The version byte of the head row from format level 2 on. The *format level* of a group says which formats its
-/// members may use. A head row of this version has the level as an additional last field.
+/// members may use. A head row of this version has the level as an additional field, and from level 3 on it can
+/// end with the clock of the leases.
 pub(super) const HEAD_WITH_LEVEL: u8 = 2;
 /// The version byte of the row of a lease or a client that has an owner. The owner is an additional last field.
 const WITH_OWNER: u8 = 2;
+/// The version byte of the row of a lease that has all fields of [`LeaseRow`].
+const WITH_DEADLINE: u8 = 3;
 
 /// The version byte of the row of a lease or a client.
 pub(super) fn version_with(owner: u64) -> u8 {
@@ -196,6 +199,7 @@ pub(super) fn content<'row>(
         Some((&WITH_OWNER, content)) if matches!(table, Table::Leases | Table::Dedup) => {
             Ok(content)
         }
+        Some((&WITH_DEADLINE, content)) if table == Table::Leases => Ok(content),
         Some((version, _)) => Err(Fault::format(format!(
             "table {}: a row has version {version}, which this version of quorate does not support: use a newer one",
             table.name()
@@ -452,23 +456,42 @@ impl TableRow for LargeValue {
     const TABLE: Table = Table::Values;
 }
 
-/// The stored form of a lease. Its deadline is not stored, because only the leader tracks deadlines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The stored form of a lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LeaseRow {
     pub(super) ttl: Duration,
     /// The id of the user that has granted the lease. 1 stands for a member, 2 for an anonymous caller, and 0 for
     /// no owner, because authentication was off.
     pub(super) owner: u64,
+    /// The group's count of grants after this one; 0 if the group was below [`Level::LEASE_TICKS`].
+    pub(super) grant: u64,
+    /// A time on the clock of the leases. No acknowledged renewal lasts beyond it. Only long leases have one.
+    pub(super) deadline: Option<Duration>,
+}
+
+impl LeaseRow {
+    /// Whether the row needs none of the fields that older versions cannot read.
+    fn is_short(&self) -> bool {
+        self.grant == 0 && self.deadline.is_none()
+    }
 }
 
 impl Layout for LeaseRow {
     fn write(&self, out: &mut Vec<u8>) {
         self.ttl.write(out);
-        write_owner(self.owner, out);
+        match self.is_short() {
+            true => write_owner(self.owner, out),
+            false => (self.owner, (self.grant, self.deadline)).write(out),
+        }
     }
 
     fn read(input: &mut Input) -> Result<Self, Malformed> {
-        Ok(Self { ttl: Layout::read(input)?, owner: read_owner(input)? })
+        let ttl = Layout::read(input)?;
+        if input.remaining() <= size_of::<u64>() {
+            return Ok(Self { ttl, owner: read_owner(input)?, ..Self::default() });
+        }
+        let (owner, (grant, deadline)) = Layout::read(input)?;
+        Some(Self { ttl, owner, grant, deadline }).filter(|it| !it.is_short()).ok_or(Malformed)
     }
 }
 
@@ -476,7 +499,7 @@ impl TableRow for LeaseRow {
     const TABLE: Table = Table::Leases;
 
     fn version(&self) -> u8 {
-        version_with(self.owner)
+        if self.is_short() { version_with(self.owner) } else { WITH_DEADLINE }
     }
 }
 

@@ -21,7 +21,7 @@
 
 use super::backup::{BackupVerifier, VerifiedBackup};
 use super::dedup::ClientRow;
-use super::head::Head;
+use super::head::{Head, LeaseTime};
 use super::policy::PolicyRow;
 use super::records::{
     COUNT_MAX, Format, Image, KeyChange, LargeValue, MembershipRow, MetaRow, Table, TableRow,
@@ -120,6 +120,9 @@ impl Restorer {
             client_chosen: bumped(head.client_chosen, bump)?,
             rows_hash: head.rows_hash.wrapping_sub(members).wrapping_sub(forgotten),
             level: head.level,
+            // The clock begins at zero. No deadline is below its lease's time to live, so each lease gets all that time
+            // again. The old group may have renewed it after the backup.
+            lease_time: LeaseTime { grants: head.lease_time.grants, ..LeaseTime::default() },
             ..Head::empty()
         };
         let mut txn = env.write_txn()?;

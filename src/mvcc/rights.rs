@@ -145,6 +145,7 @@ impl<'a> Rights<'a> {
             Command::Policy(_)
             | Command::Tokens(_)
             | Command::TokenTick { .. }
+            | Command::LeaseTick(_)
             | Command::Expire { .. }
             | Command::HistoryTick { .. }
             | Command::ClientTick { .. }

@@ -15,12 +15,12 @@
 
 use super::auth::AuthState;
 use super::events::Events;
-use super::head::Head;
+use super::head::{Head, LeaseTime};
 use super::plan::{Plan, PlanStep, check_budget};
 use super::policy::PolicyState;
 #[cfg(any(test, feature = "fuzz"))]
 use super::read::Lease;
-use super::read::{OpError, Reader, ScanLimit, key_value, split_rejection};
+use super::read::{OpError, Reader, ScanLimit, StoredLease, key_value, split_rejection};
 use super::records::{LogPosition, StoredValue};
 use super::rights::Rights;
 use super::store::{StateVersion, Store, ViewPermit};
@@ -176,7 +176,17 @@ impl View {
 
     /// All leases with their time to live, in ascending order of ids.
     pub(crate) fn leases(&self) -> Result<Vec<(LeaseId, Duration)>, Fault> {
+        Ok(self.stored_leases()?.iter().map(|lease| (lease.id, lease.ttl)).collect())
+    }
+
+    /// Like [`Self::leases`], with the logged deadlines.
+    pub(crate) fn stored_leases(&self) -> Result<Vec<StoredLease>, Fault> {
         self.reader().leases()
+    }
+
+    /// The logged clock of the leases.
+    pub(crate) fn lease_time(&self) -> LeaseTime {
+        self.head().lease_time
     }
 
     /// The hash of the whole state, which members compare to detect that their states have diverged.

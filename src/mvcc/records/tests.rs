@@ -93,7 +93,12 @@ fn the_encoding_of_history_rows_and_tombstones_does_not_change() {
 
 #[test]
 fn the_encoding_of_leases_and_meta_rows_does_not_change() {
-    golden(&LeaseRow { ttl: Duration::from_secs(1), owner: 0 }, &[0, 0, 0, 0, 0, 0, 0x03, 0xe8]);
+    let lease = LeaseRow { ttl: Duration::from_secs(1), ..LeaseRow::default() };
+    golden(&lease, &[0, 0, 0, 0, 0, 0, 0x03, 0xe8]);
+    let long = LeaseRow { grant: 2, deadline: Some(Duration::from_millis(3)), ..lease };
+    let (row, number) = (long.encode(b"k"), u64::to_be_bytes);
+    let fields = [&[3][..], &number(1000), &number(0), &number(2), &[1], &number(3)].concat();
+    assert_eq!((&row[..row.len() - 4], LeaseRow::decode(b"k", &row).unwrap()), (&fields[..], long));
     golden(&Format { schema: 1, codec: 2 }, &[0, 1, 0, 2]);
     let log = [0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, 2];
     let membership = MembershipRow { position: LOG, members: "m".into() };
@@ -111,6 +116,7 @@ fn the_encoding_of_leases_and_meta_rows_does_not_change() {
         is_short_of_room: true,
         rows_hash: 1,
         level: Level::FIRST,
+        lease_time: crate::mvcc::LeaseTime::default(),
     };
     assert!(head.is_possible());
     let numbers = [5u64, 4, 3, 2, 8, 7, 6, 5, 5, 4, 1, 0, 0, 0, 0, 0, 0];
@@ -123,6 +129,11 @@ fn the_encoding_of_leases_and_meta_rows_does_not_change() {
     assert_eq!(new[..new.len() - 4], [&[2], &old[1..old.len() - 4], &[0, 2]].concat());
     assert_eq!(Head::decode(Head::KEY, &new).unwrap(), risen);
     assert_ne!(head.state_hash(), risen.state_hash());
+    let lease_time = crate::mvcc::LeaseTime { time: Duration::from_millis(1), ticks: 2, grants: 3 };
+    let timed = Head { level: Level::new(3), lease_time, ..head };
+    assert!(timed.to_bytes().ends_with(&[&[0, 3][..], &[1, 2, 3].map(number).concat()].concat()));
+    assert_eq!(Head::decode(Head::KEY, &timed.encode(Head::KEY)).unwrap(), timed);
+    assert_ne!(timed.state_hash(), Head { level: Level::new(3), ..head }.state_hash());
     for history_ticks in [[6; HISTORY_TICKS], [4, 5, 0, 0, 0, 0, 0, 0, 0, 0]] {
         assert!(!Head { history_ticks: TickRevisions(history_ticks), ..head }.is_possible());
     }
@@ -157,6 +168,6 @@ fn rows_with_an_invalid_key_or_content_fail_the_row_check() {
     let displaced = image(b"").encode(b"k");
     assert!(check_row(Table::Latest, b"k", &displaced).is_ok());
     assert!(check_row(Table::Latest, b"l", &displaced).is_err());
-    let wrong_key = LeaseRow { ttl: Duration::ZERO, owner: 0 }.encode(b"short");
+    let wrong_key = LeaseRow::default().encode(b"short");
     assert!(check_row(Table::Leases, b"short", &wrong_key).is_err());
 }

@@ -443,5 +443,5 @@ fn a_proposal_with_a_caller_and_the_rows_of_level_3_keep_their_bytes() {
     lab.client_of(ann);
     lab.by(Caller::Member, add_token(1, ann)).unwrap();
     // The hash covers the encoded policy, token, lease and client.
-    assert_eq!(format!("{:032x}", lab.view().hash()), "58122834e185cd54a588d7dfbb9df185");
+    assert_eq!(format!("{:032x}", lab.view().hash()), "4e553ddba42a8269e01a767f3763d02f");
 }

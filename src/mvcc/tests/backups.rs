@@ -337,6 +337,22 @@ fn a_restored_state_has_current_keys_and_no_history() {
     assert_eq!(rows(&store), expected);
 }
 
+/// The old group may have renewed the lease after the backup, so its logged deadline must not hold in the new group.
+#[test]
+fn a_restore_sets_the_clock_of_the_leases_back_to_zero() {
+    let (mut lab, time) = (lab(), std::time::Duration::from_secs(3600));
+    lab.apply(Command::RaiseLevel { level: Level::LEASE_TICKS }).unwrap();
+    let deadlines = vec![(lab.grant(), Some(time))];
+    let tick =
+        crate::api::LeaseTick { deciding_term: super::kit::TERM, time, grants: 1, deadlines };
+    lab.apply(Command::LeaseTick(tick)).unwrap();
+    let (_folder, store) = restore(&backup(lab.view()).0, BUMP).unwrap();
+    let view = store.view().unwrap();
+    view.verify().unwrap();
+    assert_eq!(view.lease_time(), crate::mvcc::LeaseTime { grants: 1, ..Default::default() });
+    assert_eq!(view.stored_leases().unwrap(), lab.view().stored_leases().unwrap());
+}
+
 #[test]
 fn restoring_a_backup_twice_with_the_same_revision_bump_gives_the_same_hash() {
     let hash = |cut: usize, bump: u64| {

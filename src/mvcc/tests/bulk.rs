@@ -322,6 +322,11 @@ fn a_write_that_scans_too_many_keys_is_rejected() {
     let revision = lab.view().revision();
     assert_eq!(lab.txn([exist()], [put(), Op::range(all()).limit(1)], []).map(drop), refused);
     assert_eq!(lab.txn([exist(), exist()], [put()], []).map(drop), refused);
+    let count = |keys: u64| Compare::count(all()).above(keys);
+    assert_eq!(lab.txn([exist(), count(0)], [put()], []).map(drop), refused);
+    assert_eq!(lab.txn([count(limit - 1), count(0)], [put()], []).map(drop), refused);
+    // A count stops at the first key beyond its operand.
+    assert!(lab.txn([count(limit - 2), count(0)], [], [put()]).unwrap().succeeded);
     // Locking (a put, then a read of a range's first keys) skips the answer size check, but not the scan limit.
     let first = || Op::range(KeyRange::all()).without_count().limit(1);
     let none = first().max_mod_revision(Revision::from(1));

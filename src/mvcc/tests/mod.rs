@@ -10,5 +10,6 @@ mod dedup;
 mod golden;
 pub(super) mod kit;
 mod lazy;
+mod lease_ticks;
 mod model;
 mod snapshots;

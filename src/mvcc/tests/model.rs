@@ -123,6 +123,7 @@ impl Model {
             Command::Policy(_) | Command::Tokens(_) | Command::TokenTick { .. } => {
                 unreachable!("`tests::auth` has the model of permissions")
             }
+            Command::LeaseTick(_) => unreachable!("`tests::lease_ticks` has the rules of ticks"),
             Command::RaiseLevel { .. } => {
                 Ok(Applied::Acknowledged { revision: Revision::from(self.revision()) })
             }

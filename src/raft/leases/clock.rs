@@ -8,7 +8,7 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A clock that stops unless [`run_for`](Self::run_for) is called regularly. Its reading is its total running time.
+/// A clock that stops unless [`run_for`](Self::run_for) is called regularly. A new leader continues from a logged reading.
 #[derive(Debug)]
 pub(super) struct LeaseClock {
     /// The time that the clock showed at the instant `since`.
@@ -19,9 +19,9 @@ pub(super) struct LeaseClock {
 }
 
 impl LeaseClock {
-    /// Creates a clock that shows zero and is not running.
-    pub(super) fn new() -> Self {
-        Self { reading: Duration::ZERO, since: Instant::now(), runs_for: Duration::ZERO }
+    /// Creates a clock that shows `reading` and is not running.
+    pub(super) fn new(reading: Duration) -> Self {
+        Self { reading, since: Instant::now(), runs_for: Duration::ZERO }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -52,7 +52,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stopped_lease_clock_resumes_without_counting_the_time_it_was_stopped() {
-        let (mut clock, second) = (LeaseClock::new(), Duration::from_secs(1));
+        let (mut clock, second) = (LeaseClock::new(Duration::ZERO), Duration::from_secs(1));
         clock.run_for(second * 2);
         advance(second).await;
         assert_eq!(clock.now(), second);

@@ -13,12 +13,12 @@
 //! - If an `Expire` proposal fails, the leader checks again which leases are due instead of resending the proposal.
 
 use super::earlier_renewals::shorten_sessions;
-use crate::api::{Call, Command, Proposal, Request};
+use super::ticks::{apply, interregnum, log_deadlines, wait_for_own_ticks};
+use crate::api::{Call, Command, Request};
 use crate::fault::{Bug, Point, bug, point};
-use crate::logging::{Library, quietly};
 use crate::raft::local_member::LocalMember;
 use crate::types::LeaseId;
-use futures::future::{join, select};
+use futures::future::{join3, select};
 use openraft::async_runtime::WatchReceiver;
 use std::pin::pin;
 use std::sync::Arc;
@@ -28,12 +28,20 @@ use tokio::time::{sleep, timeout};
 /// Starts tracking the deadlines of leases when a quorum has confirmed this member as the leader. Drops the deadlines
 /// when this member stops leading.
 pub(crate) async fn manage_leases(local: Arc<LocalMember>) {
-    let mut leadership = local.leader.changes();
+    let (mut leadership, mut led) = (local.leader.changes(), None);
     loop {
         let now = leadership.borrow_and_update().clone();
-        if now.is_me && begin_lease_term(&local, now.term).await {
+        if now.is_me
+            && (led != Some(now.term) || wait_for_own_ticks(&local, now.term).await)
+            && begin_lease_term(&local, now.term).await
+        {
+            led = Some(now.term);
             let ended = async { drop(leadership.wait_for(|it| !it.has_lasted_since(&now)).await) };
-            let leads = join(run_lease_clock(&local, now.term), shorten_sessions(&local, now.term));
+            let leads = join3(
+                run_lease_clock(&local, now.term),
+                shorten_sessions(&local, now.term),
+                log_deadlines(&local, now.term),
+            );
             select(pin!(ended), pin!(leads)).await;
             local.state.lessor.end();
             continue;
@@ -56,9 +64,10 @@ async fn begin_lease_term(local: &LocalMember, term: u64) -> bool {
     }
     // Run this on the apply thread. Otherwise a lease could be granted or revoked between reading the leases and
     // tracking them.
+    let interregnum = interregnum(local, term);
     let begun = local.state.in_order(move |state| {
-        let leases = state.view()?.leases()?;
-        state.lessor.begin(term, leases);
+        let view = state.view()?;
+        state.lessor.begin(term, &view.stored_leases()?, view.lease_time(), interregnum);
         Ok(())
     });
     point(Point::LeadingBegun);
@@ -97,11 +106,8 @@ pub(crate) async fn expire(local: Arc<LocalMember>) {
         let (deciding_term, leases) = local.state.lessor.due().await;
         point(Point::LeaseDue);
         let command = Command::Expire { deciding_term, leases: leases.clone() };
-        let proposed = local.raft.client_write(Proposal::from(command).into());
-        let limit = local.timing.patience();
-        let answer = timeout(limit, quietly(Library::Openraft, proposed)).await;
+        let is_done = apply(&local, command).await;
         point(Point::LeaseExpired);
-        let is_done = matches!(&answer, Ok(Ok(written)) if matches!(written.data, Some(Ok(_))));
         if !is_done && bug(Bug::ExpireOutlivesTerm) {
             expire_on_next_leader(&local, deciding_term, &leases).await;
         }

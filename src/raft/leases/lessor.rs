@@ -1,8 +1,8 @@
 //! The deadlines of leases, on the leader.
 //!
-//! The log replicates which leases exist, but not their deadlines. Only the leader measures time, with a clock that
-//! runs while a majority answers it ([`LeaseClock`]). When a lease is due (its deadline has passed), the leader
-//! proposes its expiry. The proposal is valid only in the term in which the leader made it.
+//! The log replicates which leases exist, and the deadlines of some [long ones](super::long_leases). Only the leader
+//! measures time, with a clock that runs while a majority answers it ([`LeaseClock`]). When a lease is due (its deadline
+//! has passed), the leader proposes its expiry. The proposal is valid only in the term in which the leader made it.
 //!
 //! A *session* is a client's handle that holds a lease and renews it in the background. With `detect_exits(true)`,
 //! the leader ends that lease early when the client's process seems to have ended. To notice this for a remote client,
@@ -17,23 +17,27 @@
 //! Invariants
 //! - A lease lasts for at least its time to live after the last renewal that any leader has acknowledged. The only
 //!   exception is the early end with `detect_exits(true)`.
-//! - A new leader does not know the earlier renewals, so it treats every lease as renewed when its leadership began.
-//!   Soon after, it shortens the sessions that it has not renewed itself: their time to live then counts from the last
-//!   moment at which an earlier leader could have acknowledged a renewal.
+//! - A new leader does not know the earlier renewals, so it treats every lease without a logged deadline as renewed
+//!   when its leadership began. Soon after, it shortens the sessions that it has not renewed itself: their time to live
+//!   then counts from the last moment at which an earlier leader could have acknowledged a renewal.
+//! - A new leader's clock begins at the last logged reading, plus at most the time since this member applied that
+//!   reading. So the clock never gains on real time, and no logged deadline passes early.
 //! - A renewal is acknowledged only after a quorum has confirmed this leader, in a round that began after the renewal
 //!   arrived.
 //! - Once a lease is due, it cannot be renewed, even if the proposal of its expiry fails.
 
 use super::clock::LeaseClock;
+use super::long_leases::{LongLeases, tick_interval};
+use crate::api::LeaseTick;
 use crate::error::Reason;
 use crate::fault::{Bug, bug};
-use crate::mvcc::LeaseChange;
+use crate::mvcc::{LeaseChange, LeaseTime, StoredLease};
 use crate::poison::IgnorePoison;
 use crate::types::{LeaseId, limits};
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 /// The deadlines of all leases while this member is the leader.
@@ -43,7 +47,30 @@ pub(crate) struct Lessor {
     /// The leases that were granted in the last [`SILENCE_MAX`], each with the time at which this member applied the
     /// grant.
     granted: Mutex<VecDeque<(Instant, LeaseId)>>,
+    /// The number of the last tick that this member has applied, and an instant after the leader made that tick.
+    last_tick: Mutex<Option<(u64, Instant)>>,
+    /// Wakes the task that waits for due leases.
     changed: Notify,
+    /// Wakes the task that waits for the next tick.
+    tick_changed: Notify,
+}
+
+/// How much of the time before its leadership a new leader counts for the logged deadlines.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Interregnum {
+    /// The time without a leader that counts. Without it, each change of the leader would prolong the leases.
+    pub(crate) election: Duration,
+    /// The time without a leader beyond `election`. It does not count, because no client could renew a lease.
+    pub(crate) outage: Duration,
+}
+
+/// The outcome of a renewal.
+#[derive(Debug)]
+pub(crate) struct Renewed {
+    /// For each lease, its time to live or why it was not renewed.
+    pub(crate) results: Vec<Result<Duration, Reason>>,
+    /// If this is set, the log still has an earlier deadline, and the answer has to wait until this receives a value.
+    pub(crate) logged: Option<oneshot::Receiver<()>>,
 }
 
 /// The time to live of a lease, and how much of it is left.
@@ -76,6 +103,7 @@ struct TermLeases {
     leases: HashMap<LeaseId, Deadline>,
     /// The leases ordered by their `Deadline::due`, except those whose expiry is being proposed right now.
     due: BTreeSet<(Duration, LeaseId)>,
+    long: LongLeases,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -97,23 +125,42 @@ impl Lessor {
         self.term_leases.lock().ignore_poison()
     }
 
-    /// Calls `change` with the leases of `term`, and wakes the task that waits for due leases. Returns `None` if this
-    /// member is not the leader of `term`, or does not know the leases yet.
+    /// Calls `change` with the leases of `term`, and wakes the tasks that wait for them. Returns `None` if this member
+    /// is not the leader of `term`, or does not know the leases yet.
     fn change<T>(&self, term: u64, change: impl FnOnce(&mut TermLeases) -> T) -> Option<T> {
         let changed = self.term_leases().as_mut().filter(|it| it.term == term).map(change);
         self.changed.notify_one();
+        self.tick_changed.notify_one();
         changed
     }
 
-    /// Starts tracking `leases` as the leader of `term`, and gives each its full time to live. No time passes for the
-    /// leases until [`Self::run_clock`] is called. Called by the thread that applies log entries.
-    pub(crate) fn begin(&self, term: u64, leases: Vec<(LeaseId, Duration)>) {
-        let clock = LeaseClock::new();
-        let mut begun = TermLeases { term, clock, leases: HashMap::new(), due: BTreeSet::new() };
-        for (id, ttl) in leases {
+    /// Starts tracking `leases` as the leader of `term`, and gives each its full time to live unless its logged deadline
+    /// is earlier. No time passes for the leases until [`Self::run_clock`] is called. Called by the thread that applies
+    /// log entries.
+    pub(crate) fn begin(
+        &self,
+        term: u64,
+        leases: &[StoredLease],
+        logged: LeaseTime,
+        before: Interregnum,
+    ) {
+        // If the last tick came in a snapshot, this member does not know how old the tick is.
+        let last_tick = self.last_tick.lock().ignore_poison().filter(|it| it.0 == logged.ticks);
+        let since_tick = last_tick.map_or(Duration::ZERO, |(_, at)| at.elapsed());
+        // The earlier leader has missed its next tick only if it had no majority any more.
+        let shortest = leases.iter().filter(|it| it.deadline.is_some()).map(|it| it.ttl).min();
+        let most = shortest.map_or(Duration::ZERO, |ttl| tick_interval(ttl) + before.election);
+        let now = logged.time + since_tick.saturating_sub(before.outage).min(most);
+        let (clock, long) = (LeaseClock::new(now), LongLeases::default());
+        let mut begun =
+            TermLeases { term, clock, leases: HashMap::new(), due: BTreeSet::new(), long };
+        begun.long.grants = logged.grants;
+        for StoredLease { id, ttl, deadline } in leases.iter().copied() {
             // Only the bug that tests inject shortens the time to live.
             let left = if bug(Bug::NewLeaderShortensLeases) { ttl / 8 } else { ttl };
-            begun.put(id, Deadline::new(ttl, later(Duration::ZERO, left)));
+            let due = later(now, left).min(deadline.unwrap_or(Duration::MAX));
+            begun.put(id, Deadline::new(ttl, due));
+            begun.long.inherit(id, ttl, due, deadline);
         }
         *self.term_leases() = Some(begun);
         self.changed.notify_one();
@@ -155,7 +202,13 @@ impl Lessor {
     }
 
     /// Starts tracking granted leases, and stops tracking ended leases. Called after each batch of entries is applied.
-    pub(crate) fn note(&self, changes: &[LeaseChange]) {
+    pub(crate) fn note(&self, changes: &[LeaseChange], logged: LeaseTime) {
+        {
+            let mut last_tick = self.last_tick.lock().ignore_poison();
+            if last_tick.is_none_or(|(ticks, _)| ticks != logged.ticks) {
+                *last_tick = Some((logged.ticks, Instant::now()));
+            }
+        }
         if changes.is_empty() {
             return;
         }
@@ -174,13 +227,20 @@ impl Lessor {
         for change in changes {
             match change {
                 LeaseChange::Granted { id, ttl } => {
-                    let due = later(term_leases.clock.now(), *ttl);
+                    let now = term_leases.clock.now();
+                    let due = later(now, *ttl);
                     term_leases.put(*id, Deadline { is_renewed: true, ..Deadline::new(*ttl, due) });
+                    term_leases.long.grant(*id, *ttl, now);
                 }
-                LeaseChange::Ended { id } => term_leases.take(*id),
+                LeaseChange::Ended { id } => {
+                    term_leases.take(*id);
+                    term_leases.long.end(*id);
+                }
             }
         }
+        term_leases.long.grants = logged.grants;
         self.changed.notify_one();
+        self.tick_changed.notify_one();
     }
 
     /// Renews leases. The caller must have confirmed that this member is the leader, in a round that began after the
@@ -190,11 +250,49 @@ impl Lessor {
         term: u64,
         ids: &[LeaseId],
         binding: Option<Binding>,
-    ) -> Option<Vec<Result<Duration, Reason>>> {
+    ) -> Option<Renewed> {
         let mut term_leases = self.term_leases();
         let term_leases = term_leases.as_mut().filter(|term_leases| term_leases.term == term)?;
         let now = term_leases.clock.now();
-        Some(ids.iter().map(|id| term_leases.renew(*id, binding, now)).collect())
+        let results: Vec<_> = ids.iter().map(|id| term_leases.renew(*id, binding, now)).collect();
+        let renewed = ids.iter().zip(&results).filter(|(_, it)| it.is_ok()).map(|(id, _)| *id);
+        let logged = term_leases.long.renew(renewed, now);
+        if logged.is_some() {
+            self.tick_changed.notify_one();
+        }
+        Some(Renewed { results, logged })
+    }
+
+    /// Waits until [`Self::tick`] has something to do. Returns `false` if this member does not track the leases of `term`.
+    pub(super) async fn tick_is_due(&self, term: u64) -> bool {
+        loop {
+            let changed = self.tick_changed.notified();
+            let next = match self.term_leases().as_ref().filter(|it| it.term == term) {
+                None => return false,
+                Some(TermLeases { clock, long, .. }) => match long.next_tick() {
+                    Some(at) if at <= clock.now() => return true,
+                    next => next.and_then(|at| clock.instant_of(at)),
+                },
+            };
+            match next {
+                None => changed.await,
+                Some(at) => drop(tokio::time::timeout_at(at, changed).await),
+            }
+        }
+    }
+
+    /// The tick that the leader of `term` has to propose now, if any. Report its outcome with [`Self::settle`].
+    pub(super) fn tick(
+        &self,
+        term: u64,
+        is_session: impl Fn(LeaseId) -> bool,
+    ) -> Option<LeaseTick> {
+        self.change(term, |it| it.long.tick(term, it.clock.now(), is_session))?
+    }
+
+    /// Notes that a tick has taken effect, or else that its outcome is unknown.
+    pub(super) fn settle(&self, tick: &LeaseTick, is_applied: bool) {
+        self.change(tick.deciding_term, |it| it.long.settle(tick, is_applied));
     }
 
     /// The remaining time of the leases in `only`, or of all leases. Returns `None` if this member is not the leader,
@@ -403,149 +501,4 @@ fn later(now: Duration, by: Duration) -> Duration {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const TTL: Duration = Duration::from_secs(5);
-
-    fn id(number: u64) -> LeaseId {
-        LeaseId::from(number)
-    }
-
-    /// Begins a term in which a majority always answers.
-    fn begin(lessor: &Lessor, term: u64, leases: Vec<(LeaseId, Duration)>) {
-        lessor.begin(term, leases);
-        lessor.run_clock(term, Duration::from_secs(3600));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn time_without_a_majority_does_not_count_towards_a_lease_ttl() {
-        let (lessor, second) = (Lessor::default(), Duration::from_secs(1));
-        lessor.begin(7, vec![(id(1), TTL), (id(2), TTL)]);
-        lessor.run_clock(7, second);
-        assert!(tokio::time::timeout(TTL * 3, lessor.due()).await.is_err());
-        lessor.run_clock(7, TTL);
-        assert_eq!(lessor.renew(7, &[id(2)], None).unwrap(), [Ok(TTL)]);
-        let back = Instant::now();
-        assert_eq!(lessor.due().await, (7, vec![id(1)]));
-        assert_eq!(back.elapsed(), TTL - second);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_new_leader_shortens_unrenewed_sessions_by_the_time_since_the_last_renewal() {
-        let lessor = Lessor::default();
-        let seconds = Duration::from_secs;
-        lessor.note(&[LeaseChange::Granted { id: id(1), ttl: TTL }]);
-        tokio::time::advance(seconds(3)).await;
-        lessor.note(&[LeaseChange::Granted { id: id(2), ttl: TTL }]);
-        tokio::time::advance(seconds(1)).await;
-        begin(&lessor, 8, (1..=4).map(|number| (id(number), TTL)).collect());
-        lessor.renew(8, &[id(4)], None);
-        lessor.shorten_sessions(8, seconds(2), |lease| lease != id(3));
-        let left = lessor.remaining(None).unwrap();
-        let left: Vec<_> = left.into_iter().map(|(_, left)| left.unwrap().left).collect();
-        assert_eq!(left, [seconds(3), seconds(4), TTL, TTL]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_closed_connection_ends_a_session_only_if_it_carried_the_latest_renewal() {
-        let lessor = Lessor::default();
-        assert_eq!(lessor.end_bound_to(&BTreeSet::from([7])), None);
-        begin(&lessor, 7, (1..=6).map(|number| (id(number), TTL)).collect());
-        let over = |connection, number, term| Some(Binding { connection, number, term });
-        lessor.renew(7, &[id(1), id(2), id(3), id(6)], over(70, 1, 7));
-        lessor.renew(7, &[id(2), id(4)], over(71, 3, 7));
-        lessor.renew(7, &[id(3)], None);
-        // Neither renewal binds connection 70: the first is older than the last renewal of lease 4, and the second
-        // names an earlier term.
-        lessor.renew(7, &[id(4)], over(70, 2, 7));
-        lessor.renew(7, &[id(5), id(6)], over(70, 4, 6));
-        assert_eq!(lessor.end_bound_to(&BTreeSet::from([70, 72])), Some(vec![id(1)]));
-        assert_eq!(lessor.due().await, (7, vec![id(1)]));
-        lessor.end_bound_to(&BTreeSet::from([71]));
-        assert_eq!(lessor.due().await, (7, vec![id(2), id(4)]));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_lease_is_due_one_ttl_after_its_last_renewal() {
-        let lessor = Lessor::default();
-        begin(&lessor, 7, vec![]);
-        lessor.note(&[LeaseChange::Granted { id: id(1), ttl: TTL }]);
-        let start = Instant::now();
-        tokio::time::advance(Duration::from_secs(4)).await;
-        assert_eq!(lessor.renew(7, &[id(1)], None).unwrap(), [Ok(TTL)]);
-        assert_eq!(lessor.due().await, (7, vec![id(1)]));
-        assert_eq!(start.elapsed().as_secs(), 9);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_new_leader_gives_each_lease_its_full_ttl() {
-        let lessor = Lessor::default();
-        let start = Instant::now();
-        begin(&lessor, 8, vec![(id(1), TTL)]);
-        assert_eq!(lessor.due().await, (8, vec![id(1)]));
-        assert_eq!(start.elapsed().as_secs(), 5);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_overdue_lease_cannot_be_renewed_even_if_proposing_its_expiry_fails() {
-        let lessor = Lessor::default();
-        begin(&lessor, 7, vec![(id(1), TTL)]);
-        let (term, due) = lessor.due().await;
-        let gone = Reason::LeaseNotFound { lease: id(1) };
-        assert_eq!(lessor.renew(7, &[id(1)], None).unwrap(), [Err(gone.clone())]);
-        lessor.retry(term, &due, Duration::from_millis(200));
-        assert_eq!(lessor.renew(7, &[id(1)], None).unwrap(), [Err(gone)]);
-        assert_eq!(lessor.due().await, (7, vec![id(1)]));
-        lessor.note(&[LeaseChange::Ended { id: id(1) }]);
-        assert!(!lessor.any_due(&[id(1)]));
-    }
-
-    /// In this test a proposal to expire a lease seems to fail but is committed. A client is then granted a new lease
-    /// with the same id, which the retry of the proposal must not expire.
-    #[tokio::test(start_paused = true)]
-    async fn a_retried_expiry_does_not_shorten_a_new_lease_with_the_same_id() {
-        let lessor = Lessor::default();
-        begin(&lessor, 7, vec![(id(1), TTL)]);
-        let (term, due) = lessor.due().await;
-        lessor.retry(term, &due, Duration::from_millis(200));
-        lessor.note(&[LeaseChange::Ended { id: id(1) }]);
-        lessor.note(&[LeaseChange::Granted { id: id(1), ttl: TTL }]);
-        let start = Instant::now();
-        assert_eq!(lessor.due().await, (7, vec![id(1)]));
-        assert_eq!(start.elapsed(), TTL);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_lease_that_the_leader_ends_early_expires_at_once_and_cannot_be_renewed() {
-        let lessor = Lessor::default();
-        assert_eq!(lessor.end_early(7, |_| true), None);
-        begin(&lessor, 7, (1..4).map(|n| (id(n), TTL)).collect());
-        assert_eq!(lessor.end_early(6, |_| true), None);
-        assert_eq!(lessor.end_early(7, |lease| lease != id(2)), Some(vec![id(1), id(3)]));
-        let gone = Err(Reason::LeaseNotFound { lease: id(1) });
-        assert_eq!(lessor.renew(7, &[id(1), id(2)], None).unwrap(), [gone, Ok(TTL)]);
-        let start = Instant::now();
-        assert_eq!(lessor.due().await, (7, vec![id(1), id(3)]));
-        assert_eq!(start.elapsed(), Duration::ZERO);
-        assert_eq!(lessor.due().await, (7, vec![id(2)]));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_renewal_is_rejected_unless_this_member_is_the_leader_of_the_given_term() {
-        let lessor = Lessor::default();
-        assert!(lessor.renew(7, &[id(1)], None).is_none());
-        begin(&lessor, 7, vec![(id(1), TTL)]);
-        assert!(lessor.renew(6, &[id(1)], None).is_none());
-        lessor.end();
-        assert!(lessor.renew(7, &[id(1)], None).is_none());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn many_due_leases_are_returned_in_bounded_batches() {
-        let lessor = Lessor::default();
-        begin(&lessor, 7, (0..2500).map(|n| (id(n), TTL)).collect());
-        let sizes = [lessor.due().await.1, lessor.due().await.1, lessor.due().await.1];
-        assert_eq!(sizes.map(|due| due.len()), [1000, 1000, 500]);
-    }
-}
+mod tests;

@@ -7,7 +7,7 @@
 //! session to the connection that carried its latest renewal: soon after that connection closes, the session ends,
 //! without waiting for its time to live.
 
-use super::lessor::Binding;
+use super::lessor::{Binding, Renewed};
 use crate::api::level::Level;
 use crate::api::{Call, Command, CommandKind, Request, Response, SessionRenewal};
 use crate::error::{Error, Reason};
@@ -18,7 +18,7 @@ use crate::types::LeaseId;
 use futures::future::ready;
 use futures::stream::{FuturesUnordered, StreamExt};
 use futures::{FutureExt, select_biased};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// A renewal is relayed after a third of its timeout, or after this many heartbeats if that is sooner.
 const RELAY_HEARTBEATS: u32 = 3;
@@ -180,8 +180,14 @@ impl Gateway {
             renewed = renew();
         }
         point(Point::LeaseRenewed);
-        let accepted = renewed.iter().flatten().filter(|renewal| renewal.is_ok()).count();
+        let Renewed { results, logged } = renewed.ok_or(Reason::NoLeader)?;
+        if let Some(logged) = logged {
+            let waiting = Instant::now();
+            let late = |_| Reason::DeadlinePassed { waited: waiting.elapsed() };
+            timeout_at(deadline, logged).await.map_err(late)?.map_err(|_| Reason::NoLeader)?;
+        }
+        let accepted = results.iter().filter(|renewal| renewal.is_ok()).count();
         self.context.state.meters.count(Count::LeasesRenewed, accepted as u64);
-        renewed.map(Response::KeepAlive).ok_or_else(|| Reason::NoLeader.into())
+        Ok(Response::KeepAlive(results))
     }
 }

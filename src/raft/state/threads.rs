@@ -394,7 +394,7 @@ impl Applier {
         let first = entries().next().map_or(0, |entry| entry.position.index);
         let mut batch = self.core.apply(entries())?;
         point(Point::StateApplied);
-        state.lessor.note(&batch.leases);
+        state.lessor.note(&batch.leases, batch.lease_time);
         count_leases(&state.meters, &batch.leases, &batch.outcomes);
         state.hash_checkpoints().note(&batch.checkpoints);
         state.show(self.core.state_version());

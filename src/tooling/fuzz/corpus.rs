@@ -213,6 +213,13 @@ fn each_command() -> Vec<Proposal> {
         Command::Register.into(),
         Command::ClientTick { deciding_term: 5 }.into(),
         Command::RaiseLevel { level: Level::NEWEST }.into(),
+        Command::LeaseTick(crate::api::LeaseTick {
+            deciding_term: 5,
+            time: Duration::from_secs(1),
+            grants: 1,
+            deadlines: vec![(lease, Some(Duration::from_secs(9))), (LeaseId::from(8), None)],
+        })
+        .into(),
     ]
 }
 

@@ -63,10 +63,17 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
         heartbeat: wait,
     };
     let secret = || Secret("wrong".into());
+    let counting = |prefix| TxnOp {
+        when: vec![crate::Compare::count(KeyRange::prefix(prefix)).above(0u64)],
+        ..single(Op::put("a/1", ""))
+    };
+    let tick = crate::api::LeaseTick { deciding_term: 1, time: wait, grants: 0, deadlines: vec![] };
     let own = |forwarded| Request::Leases { only: Some(leases.clone()), keys: true, forwarded };
     vec![
         (propose(Command::Txn(single(Op::put("a/1", "")))), Served::Ann),
         (propose(Command::Txn(single(Op::txn([], [], [Op::delete("a/1")])))), Served::Ann),
+        (propose(Command::Txn(counting("a/"))), Served::Ann),
+        (propose(Command::Txn(counting("a"))), Served::Root),
         (propose(Command::Grant { id: None, ttl: LONG }), Served::Users),
         (propose(Command::Compact(Revision::from(1))), Served::Role("operate")),
         (propose(Command::Register), Served::Users),
@@ -76,6 +83,7 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
         (propose(Command::HistoryTick { deciding_term: 1 }), Served::None),
         (propose(Command::ClientTick { deciding_term: 1 }), Served::None),
         (propose(Command::TokenTick { deciding_term: 1 }), Served::None),
+        (propose(Command::LeaseTick(tick)), Served::None),
         (propose(Command::SpaceAlarm { is_raised: true }), Served::None),
         (propose(Command::RaiseLevel { level: Level::NEWEST }), Served::None),
         (Request::Query(query(TxnOp::default(), fresh)), Served::All),
@@ -178,7 +186,7 @@ fn the_table_has_every_request_and_every_command() {
         assert!(!is_request || methods.contains(&number.into()), "request {number} is missing");
         assert!(!is_command || commands.contains(&number), "command {number} is missing");
     }
-    assert_eq!((methods.len(), commands.len()), (23, 13));
+    assert_eq!((methods.len(), commands.len()), (23, 14));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -246,5 +254,21 @@ async fn each_request_serves_exactly_its_callers_at_the_leader_and_at_a_follower
             }
         }
     }
+    it.group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_put_with_a_ttl_takes_a_new_lease_if_its_login_may_no_longer_use_the_shared_one() {
+    let mut it = Protected::prepared(1, policy()).await;
+    let (ann, hour) = (it.ann(0).await, Duration::from_secs(3600));
+    ann.put("b/before", "").ttl(hour).await.unwrap();
+    it.auth().enable().await.unwrap();
+    ann.put("a/after", "").ttl(hour).await.unwrap();
+    assert_denied(ann.put("b/after", "").ttl(hour).await);
+    let leases = it.trusted().lease_list().await.unwrap();
+    assert_eq!(
+        leases.into_iter().map(|it| it.keys).collect::<Vec<_>>(),
+        [["b/before"], ["a/after"]]
+    );
     it.group.shutdown().await;
 }

@@ -9,7 +9,7 @@
 #![allow(clippy::print_stdout)] // an example prints what it does
 
 use futures::future::try_join_all;
-use quorate::{Client, Compare, KeyRange, Node, Op, OpResult, Result, Revision};
+use quorate::{Client, Compare, KeyRange, Map, Node, Op, Result};
 
 const ACCOUNTS: u64 = 5;
 const DEPOSIT: u64 = 1000;
@@ -25,14 +25,10 @@ async fn main() -> Result<()> {
     let remote = Client::connect([address]).await?;
     let clients = (0..8).map(|n| if n == 0 { remote.clone() } else { node.client() });
     let tellers = clients.enumerate().map(|(seed, client)| work(client, seed as u64 + 1));
-    let (tries, ()) =
+    let (covered, ()) =
         futures::future::try_join(try_join_all(tellers), audit(&node.client())).await?;
 
-    let tries: u64 = tries.iter().sum();
-    println!(
-        "{} transfers took {tries} attempts: the others had read an old balance, and tried again",
-        8 * TRANSFERS
-    );
+    println!("{} of {} transfers were covered", covered.iter().sum::<u64>(), 8 * TRANSFERS);
     assert_eq!(total(&node.client()).await?, ACCOUNTS * DEPOSIT);
     node.shutdown().await
 }
@@ -49,42 +45,35 @@ async fn open_accounts(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Makes the transfers of one teller. Returns how many attempts they took.
+/// Makes the transfers of one teller. Returns how many of them the account has covered.
 async fn work(client: Client, seed: u64) -> Result<u64> {
     let mut dice = seed;
     let mut roll = |sides: u64| {
         dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (dice >> 33) % sides
     };
-    let mut tries = 0;
+    let mut covered = 0;
     for _ in 0..TRANSFERS {
         let (from, amount) = (roll(ACCOUNTS), roll(100));
         let to = (from + 1 + roll(ACCOUNTS - 1)) % ACCOUNTS;
-        tries += transfer(&client, from, to, amount).await?;
+        covered += u64::from(transfer(&client, &from.to_string(), &to.to_string(), amount).await?);
     }
-    Ok(tries)
+    Ok(covered)
 }
 
-/// Reads both balances, and writes both if neither has changed since. Otherwise tries again.
-async fn transfer(client: &Client, from: u64, to: u64, amount: u64) -> Result<u64> {
-    let mut tries = 1;
-    loop {
-        let balances = client.txn().then(Op::get(key(from))).then(Op::get(key(to))).await?;
-        let [source, target] = &balances.results[..] else { panic!("two were asked for") };
-        let ((source, seen_source), (target, seen_target)) = (balance(source), balance(target));
-        let Some(rest) = source.checked_sub(amount) else { return Ok(tries) };
-        let outcome = client
-            .txn()
-            .when(Compare::mod_revision(key(from)).equals(seen_source))
-            .when(Compare::mod_revision(key(to)).equals(seen_target))
-            .then(Op::put(key(from), rest.to_string()))
-            .then(Op::put(key(to), (target + amount).to_string()))
-            .await?;
-        if outcome.succeeded {
-            return Ok(tries);
-        }
-        tries += 1;
-    }
+/// Moves `amount` if the account has that much. If another teller changes one of the two balances first, the client runs
+/// the closure again.
+async fn transfer(client: &Client, from: &str, to: &str, amount: u64) -> Result<bool> {
+    let accounts = accounts(client);
+    let transfer = client.transact(async |tx| {
+        let source = accounts.get_in(tx, from).await?.ok_or("no such account")?;
+        let target = accounts.get_in(tx, to).await?.ok_or("no such account")?;
+        let Some(rest) = source.checked_sub(amount) else { return Ok(false) };
+        accounts.put_in(tx, from, &rest)?;
+        accounts.put_in(tx, to, &(target + amount))?;
+        Ok(true)
+    });
+    transfer.await
 }
 
 /// Adds up all accounts repeatedly while the tellers work.
@@ -98,19 +87,11 @@ async fn audit(client: &Client) -> Result<()> {
 }
 
 async fn total(client: &Client) -> Result<u64> {
-    let accounts = client.range(KeyRange::prefix("account/")).await?.entries;
-    Ok(accounts.iter().map(|kv| number(&kv.value)).sum())
+    Ok(accounts(client).entries().await?.iter().map(|(_, balance)| balance).sum())
 }
 
-fn balance(result: &OpResult) -> (u64, Revision) {
-    match result {
-        OpResult::Get(Some(kv)) => (number(&kv.value), kv.mod_revision),
-        other => panic!("an account is always there: {other:?}"),
-    }
-}
-
-fn number(value: &[u8]) -> u64 {
-    std::str::from_utf8(value).expect("digits").parse().expect("digits")
+fn accounts(client: &Client) -> Map<u64> {
+    client.map("account/")
 }
 
 fn key(account: u64) -> String {

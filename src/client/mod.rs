@@ -62,7 +62,9 @@ mod router;
 pub(crate) mod runtime;
 pub(crate) mod sender;
 mod session;
+mod transact;
 mod value;
+mod versions;
 mod watch;
 mod writes;
 
@@ -82,7 +84,9 @@ pub(crate) use router::Lookup;
 pub(crate) use sender::SharedWrites;
 pub use session::Session;
 pub use session::keys::KeySuffix;
+pub use transact::Transaction;
 pub use value::Codec;
+pub use versions::{KeyVersions, VersionsRead};
 pub use watch::{Watch, WatchBuilder};
 pub use writes::{Compact, Delete, DeleteIf, DeletePrev, Put, PutIf, PutPrev, Txn};
 

@@ -1,0 +1,411 @@
+//! A transaction as a closure: the closure reads and writes, and the client commits the writes if nothing that the closure
+//! has read has changed.
+//!
+//! ```text
+//! run the closure ── first read: linearizable, returns revision R; later reads: at R; writes: into a buffer
+//!   ▲     │
+//!   │     ▼
+//!   │  commit: one transaction ── when the reads are unchanged (`read_set`) and the required conditions hold,
+//!   │     │                       then the buffered writes (`write_set`)
+//!   └─────┴── after a conflict, or if R was compacted: pause, and begin again with an empty buffer
+//! ```
+//!
+//! Invariants
+//! - The closure sees the state of one revision, with its own writes on top.
+//! - The closure runs again only if the group has answered that the commit has changed nothing.
+//! - After a failed read nothing is committed, even if the closure has ignored the error.
+
+mod read_set;
+mod typed;
+mod write_set;
+
+use super::Client;
+use super::answers::{malformed, single_result, with_total_wait};
+use super::backoff::Backoff;
+use super::pages::Pages;
+use super::sender::{Freshness, RequestSender};
+use crate::api;
+use crate::error::{AnyError, DefaultsTo, Error, ErrorKind, Reason, Result, Work};
+use crate::types::{
+    Compare, Consistency, GetOp, KeyRange, KeyValue, LeaseId, OpKind, OpResult, Operand, PutOp,
+    RangeOp, Revision, TxnOp, limits,
+};
+use bytes::Bytes;
+use read_set::{ReadSet, Seen};
+use std::fmt;
+use std::time::Duration;
+use tokio::time::Instant;
+use write_set::WriteSet;
+
+impl Client {
+    /// Reads keys, decides, and writes, as if no other client ran at the same time. Use it if a write depends on several
+    /// keys or on a whole range. Returns the result of the closure.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// use quorate::KeyRange;
+    ///
+    /// let is_booked = client
+    ///     .transact(async |tx| {
+    ///         let is_free = tx.count(KeyRange::prefix("seats/")).await? < 10;
+    ///         if is_free {
+    ///             tx.put("seats/ada", "taken"); // never the eleventh, however many clients book at once
+    ///         }
+    ///         Ok(is_free)
+    ///     })
+    ///     .await?;
+    /// assert!(is_booked);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Guarantees
+    ///
+    /// - All reads see one revision, and the closure's own writes. That revision includes every write that was
+    ///   acknowledged before the call.
+    /// - The writes are applied together, at most once, and only if every key and range that the closure has read is still
+    ///   as it was. A key that has entered or left a range is a change too. So transactions are strictly serializable.
+    /// - After such a change, or after a compaction of its revision, a new clone of the closure runs, until the timeout of
+    ///   the client. So the closure must have no effects other than through its [`Transaction`]. It can borrow, also inside
+    ///   `tokio::spawn`, but not mutably: return what it has found out.
+    /// - A closure that only reads writes nothing to the log, and has no limit on its reads unless it
+    ///   [requires](Transaction::require) a condition.
+    ///
+    /// # Limits
+    ///
+    /// The commit is one transaction, with at most [128](limits::TXN_OPERATIONS_MAX) comparisons and as many operations.
+    ///
+    /// | the closure | comparisons | operations |
+    /// |---|---|---|
+    /// | reads a key, or requires a condition | 1 | |
+    /// | reads or counts a range | at most 2. Below format [level](crate::Status::format_level) 3: 1, and 1 for each key | 1 for all ranges |
+    /// | puts a key, or deletes a key or range | | 1 |
+    /// | puts a key into a range that it has deleted | | at most 2 |
+    ///
+    /// Each key of a range counts twice towards [`READ_KEYS_MAX`](limits::READ_KEYS_MAX).
+    ///
+    /// # Errors
+    ///
+    /// Nothing was written, unless [`may_have_applied`](Error::may_have_applied) is true. In that case the writes of the
+    /// closure's last run may have been applied.
+    ///
+    /// - The error of the closure, which can be [any error](Work).
+    /// - The error of a read, even if the closure has ignored it.
+    /// - [`ConditionFailed`](Reason::ConditionFailed) if a [required](Transaction::require) condition is false.
+    /// - [`TooManyOperations`](Reason::TooManyOperations) beyond the limits above, and the other errors of a
+    ///   [transaction](Self::txn).
+    /// - [`VersionsDiffer`](Reason::VersionsDiffer) if the ranges have too many keys for a group below level 3.
+    /// - [`DeadlinePassed`](Reason::DeadlinePassed) if every run has conflicted with another write, or the closure has
+    ///   taken longer than the timeout. The client does not interrupt the closure.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped after the closure has returned, its writes may still be applied, together and at most once.
+    // The bound `AsyncFnMut` would look more natural. But with it the compiler cannot prove that the future is `Send` if
+    // the closure borrows anything, so that most calls inside `tokio::spawn` would not compile.
+    pub fn transact<T, E: Into<AnyError>>(
+        &self,
+        work: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
+    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
+        Work::new(async move {
+            let (sender, mut backoff) = (self.sender(), Backoff::contention());
+            let deadline = Instant::now() + sender.timeout();
+            let mut runs = 0;
+            loop {
+                runs += 1;
+                let (began, mut tx) = (Instant::now(), Transaction::new(sender.clone(), deadline));
+                let result = work.clone()(&mut tx).await.map_err(Error::of_work);
+                let cause = match tx.finish(result).await? {
+                    Attempt::Committed(value) => return Ok(value),
+                    Attempt::Repeat(cause) => cause,
+                };
+                // If the deadline passed during the next commit, its outcome would be unknown. So a run begins only if it
+                // has as much time as the last one took.
+                let pause = backoff.next();
+                if Instant::now() + pause + began.elapsed() >= deadline {
+                    return Err(gave_up(sender.timeout(), runs, cause));
+                }
+                sender.sleep(pause).await;
+            }
+        })
+    }
+}
+
+/// The end of one run of the closure, unless the call ends with an error.
+enum Attempt<T> {
+    Committed(T),
+    /// Nothing was written, for the given cause, and another run may succeed.
+    Repeat(&'static str),
+}
+
+const CONFLICT: &str =
+    "other clients have changed what it had read: read fewer keys, or take a lock around it";
+const COMPACTION: &str = "the revision of its reads was compacted: keep more history";
+
+fn gave_up(waited: Duration, runs: u32, cause: &str) -> Error {
+    Error::new(Reason::DeadlinePassed { waited }).worded(format!(
+        "the transaction has written nothing in {runs} runs within its timeout of {waited:?}, because {cause}"
+    ))
+}
+
+/// The reads and writes of one run of the closure of [`Client::transact`].
+///
+/// A write only enters a buffer, and later reads see it. In an entry that comes from the buffer, the revisions and the
+/// version are 0, because the group assigns them at the commit.
+///
+/// A [`Map`](crate::Map) reads and writes typed values with [`get_in`](crate::Map::get_in) and its neighbours.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let folder = tempfile::tempdir()?;
+/// # let node = quorate::Node::builder(folder.path()).solo().await?;
+/// # let client = node.client();
+/// use quorate::{KeyRange, client::Transaction};
+///
+/// async fn start_next_job(tx: &mut Transaction) -> quorate::Result<()> {
+///     if let Some(job) = tx.range(KeyRange::prefix("waiting/")).await?.first() {
+///         tx.delete(&job.key);
+///         tx.put("running", job.value.clone());
+///     }
+///     Ok(())
+/// }
+///
+/// client.put("waiting/1", "sweep").await?;
+/// client.transact(start_next_job).await?;
+/// assert_eq!(client.get("running").await?.expect("it was moved").value, "sweep");
+/// # Ok(()) }
+/// ```
+pub struct Transaction {
+    sender: RequestSender,
+    deadline: Instant,
+    /// The revision of all reads. The first read sets it.
+    revision: Option<Revision>,
+    reads: ReadSet,
+    writes: WriteSet,
+    conditions: Vec<Compare>,
+    /// The first error of a read or of a delete. It prevents the commit.
+    failure: Option<Error>,
+}
+
+impl fmt::Debug for Transaction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transaction").field("revision", &self.revision).finish_non_exhaustive()
+    }
+}
+
+impl Transaction {
+    /// Reads a key. Returns `None` if the key does not exist.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Client::get`]. Return the error from the closure: this run can no longer commit.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>> {
+        let key = Bytes::copy_from_slice(key.as_ref());
+        if let Some(written) = self.writes.get(&key) {
+            return Ok(written);
+        }
+        let read = self.read_key(key.clone()).await;
+        let found = self.note(read)?;
+        self.reads.add_key(key, found.as_ref());
+        Ok(found)
+    }
+
+    /// Reads all entries of a range into memory, in key order.
+    ///
+    /// # Errors
+    ///
+    /// As for [`get`](Self::get).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn range(&mut self, range: impl Into<KeyRange>) -> Result<Vec<KeyValue>> {
+        self.read_range(range.into(), Seen::Entries).await
+    }
+
+    /// Counts the keys of a range. It reads the keys without their values, and a new value of a key is no conflict.
+    ///
+    /// # Errors
+    ///
+    /// As for [`get`](Self::get).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn count(&mut self, range: impl Into<KeyRange>) -> Result<u64> {
+        Ok(self.read_range(range.into(), Seen::Keys).await?.len() as u64)
+    }
+
+    /// Writes a key at the commit, and detaches it from its lease. The last put or delete of a key counts.
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) {
+        self.writes.put(PutOp::new(Bytes::copy_from_slice(key.as_ref()), value.into()));
+    }
+
+    /// Writes a key at the commit, and attaches it to a lease. The commit fails if the lease has ended.
+    pub fn put_leased(&mut self, key: impl AsRef<[u8]>, value: impl Into<Bytes>, lease: LeaseId) {
+        let put = PutOp::new(Bytes::copy_from_slice(key.as_ref()), value.into());
+        self.writes.put(PutOp { lease: Some(lease), ..put });
+    }
+
+    /// Deletes a key or all keys of a range at the commit, except those that the closure puts afterwards.
+    pub fn delete(&mut self, range: impl Into<KeyRange>) {
+        let range = range.into();
+        if self.note(api::check_range(&range).map_err(Error::new)).is_ok() {
+            self.writes.delete(range);
+        }
+    }
+
+    /// Commits only if `condition` holds at the commit, before the closure's writes. Otherwise the call fails with
+    /// [`ConditionFailed`](Reason::ConditionFailed), and the closure does not run again.
+    ///
+    /// ```
+    /// # async fn f(client: quorate::Client, session: quorate::Session) -> quorate::Result<()> {
+    /// let lock = session.lock("billing").await?;
+    /// client
+    ///     .transact(async |tx| {
+    ///         tx.require(lock.held());
+    ///         tx.put("billing/last-run", "today");
+    ///         Ok(())
+    ///     })
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn require(&mut self, condition: impl Into<Compare>) {
+        self.conditions.push(condition.into());
+    }
+
+    fn new(sender: RequestSender, deadline: Instant) -> Self {
+        let (reads, writes, conditions) = Default::default();
+        Self { sender, deadline, revision: None, reads, writes, conditions, failure: None }
+    }
+
+    async fn read_key(&mut self, key: Bytes) -> Result<Option<KeyValue>> {
+        let get = TxnOp::single(OpKind::Get(GetOp { key, at: self.revision }));
+        let outcome = self.sender.query(get, self.freshness(), self.time_left()?).await?;
+        let (revision, OpResult::Get(found)) = single_result(outcome)? else {
+            return Err(malformed("outcome of a get"));
+        };
+        self.revision.get_or_insert(revision);
+        Ok(found)
+    }
+
+    async fn read_range(&mut self, range: KeyRange, seen: Seen) -> Result<Vec<KeyValue>> {
+        let keys_only = seen == Seen::Keys;
+        let op = RangeOp { at: self.revision, keys_only, ..RangeOp::new(range.clone()) };
+        let read = match self.time_left() {
+            Ok(left) => {
+                Pages::new(self.sender.clone(), op, self.freshness(), left).read_all().await
+            }
+            Err(late) => Err(late),
+        };
+        let (stored, revision) = self.note(read)?;
+        self.revision.get_or_insert(revision);
+        self.reads.add_range(&range, seen, &stored);
+        Ok(self.writes.apply_to(&range, stored))
+    }
+
+    /// A past revision is the same on every member, so only the first read needs a quorum.
+    fn freshness(&self) -> Freshness {
+        let consistency = match self.revision {
+            Some(_) => Consistency::Serializable,
+            None => Consistency::Linearizable,
+        };
+        Freshness { consistency, revision_min: self.revision }
+    }
+
+    /// The timeout of the next request. Fails after the deadline, because a commit without any time would have an unknown
+    /// outcome.
+    fn time_left(&self) -> Result<Option<Duration>> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() { Err(self.sender.late(self.sender.timeout())) } else { Ok(Some(left)) }
+    }
+
+    /// Keeps the first error, so that the call sees it however the closure wraps or ignores it.
+    fn note<T>(&mut self, result: Result<T>) -> Result<T> {
+        let result = result.map_err(|error| with_total_wait(error, self.sender.timeout()));
+        if let Err(error) = &result {
+            self.failure.get_or_insert_with(|| error.clone());
+        }
+        result
+    }
+
+    /// Commits, unless the closure or one of its reads has failed.
+    async fn finish<T>(mut self, result: Result<T>) -> Result<Attempt<T>> {
+        let is_compacted = |error: &Error| error.kind() == ErrorKind::Compacted;
+        let value = match (self.failure.take(), result) {
+            (Some(error), _) if is_compacted(&error) => return Ok(Attempt::Repeat(COMPACTION)),
+            (_, Err(error)) | (Some(error), _) => return Err(error),
+            (None, Ok(value)) => value,
+        };
+        match self.commit().await {
+            Ok(true) => Ok(Attempt::Committed(value)),
+            Ok(false) => Ok(Attempt::Repeat(CONFLICT)),
+            Err(error) if is_compacted(&error) && !error.may_have_applied() => {
+                Ok(Attempt::Repeat(COMPACTION))
+            }
+            Err(error) => Err(with_total_wait(error, self.sender.timeout())),
+        }
+    }
+
+    /// Returns false after a conflict.
+    async fn commit(&mut self) -> Result<bool> {
+        let (mut then, conditions) = (self.writes.take(), std::mem::take(&mut self.conditions));
+        if then.is_empty() && conditions.is_empty() {
+            // The reads are those of one revision, which was the newest at some moment of the call.
+            return Ok(true);
+        }
+        let mut when = conditions.clone();
+        if let Some(revision) = self.revision {
+            let room = limits::TXN_OPERATIONS_MAX.saturating_sub(when.len());
+            when.extend(self.reads.comparisons(revision, room));
+            then.extend(self.reads.history_check(revision));
+        }
+        check_length(when.len(), "comparisons for its reads: read a range instead of its keys")?;
+        check_length(then.len(), "operations for its writes: delete a range instead of its keys")?;
+        let counts =
+            when[conditions.len()..].iter().any(|it| matches!(it.operand, Operand::Count(_)));
+        let sent = self.send(TxnOp { when, then, otherwise: Vec::new() }).await;
+        if sent.map_err(|error| if counts { explain_old_group(error) } else { error })? {
+            return Ok(true);
+        }
+        // The answer does not say which comparison was false.
+        let conditions = TxnOp { when: conditions, ..TxnOp::default() };
+        match conditions.when.is_empty() || self.send(conditions).await? {
+            true => Ok(false),
+            false => Err(Error::new(Reason::ConditionFailed)),
+        }
+    }
+
+    async fn send(&self, txn: TxnOp) -> Result<bool> {
+        Ok(self.sender.txn(txn, Freshness::default(), self.time_left()?).await?.succeeded)
+    }
+}
+
+/// Refuses a list that is too long for a transaction. The usual error would not say how the closure has caused that.
+fn check_length(actual: usize, what: &str) -> Result<()> {
+    let (actual, limit) = (actual as u64, limits::TXN_OPERATIONS_MAX as u64);
+    if actual <= limit {
+        return Ok(());
+    }
+    Err(Error::new(Reason::TooManyOperations { actual, limit }).worded(format!(
+        "the limit of a transaction is {limit}, and the closure needs {actual} {what}, or split the work"
+    )))
+}
+
+/// Says why the commit has compared counts, if a member of an older version has caused its refusal.
+fn explain_old_group(error: Error) -> Error {
+    let Reason::VersionsDiffer { .. } = error.reason() else { return error };
+    let limit = limits::TXN_OPERATIONS_MAX;
+    error.worded(format!(
+        "the closure has read ranges with too many keys: below format level 3 a transaction compares each key, and has \
+         at most {limit} comparisons. Read fewer keys, or upgrade all members"
+    ))
+}

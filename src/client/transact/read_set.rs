@@ -1,0 +1,95 @@
+//! What the closure of a transaction has read, and the comparisons that prove that it is unchanged.
+//!
+//! ```text
+//! a key                 its mod revision is the same; that of a missing key is 0
+//! a range, read at R    1. no key of the range has a mod revision above R      finds inserts and updates
+//!                       2. each key that was read still exists,                finds deletes
+//!                          or the range has as many keys as were read
+//! ```
+//!
+//! A key that passes (1) has existed since R without a change, so the present keys are a subset of those that were read.
+//! With either form of (2) the two sets are equal. A key that was deleted and created again fails (1). A key that was
+//! created and deleted again leaves the range as it was read, and is no conflict. If the closure has only counted the
+//! range, (1) compares create revisions, and so allows updates.
+//!
+//! Every group understands the first form of (2), so the client prefers it and need not know the group's format level.
+//! It compares counts only if the keys are too many.
+
+use crate::fault::{Bug, bug};
+use crate::types::{Compare, KeyRange, KeyValue, Op, Revision, limits};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What the closure has learned about a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Seen {
+    Keys,
+    Entries,
+}
+
+#[derive(Default)]
+pub(super) struct ReadSet {
+    /// The mod revision of each key that was read by name.
+    keys: BTreeMap<Bytes, Revision>,
+    /// The ranges that were read, by their bounds.
+    ranges: BTreeMap<(Bytes, Option<Bytes>), ReadRange>,
+    /// The keys that were found in ranges. The set stops growing when it has more keys than a transaction can compare.
+    found: BTreeSet<Bytes>,
+}
+
+struct ReadRange {
+    range: KeyRange,
+    seen: Seen,
+    count: u64,
+}
+
+impl ReadSet {
+    pub(super) fn add_key(&mut self, key: Bytes, found: Option<&KeyValue>) {
+        self.keys.insert(key, found.map_or(Revision::from(0), |kv| kv.mod_revision));
+    }
+
+    /// Records a range with all entries that the group has in it.
+    pub(super) fn add_range(&mut self, range: &KeyRange, seen: Seen, stored: &[KeyValue]) {
+        let read = ReadRange { range: range.clone(), seen, count: stored.len() as u64 };
+        let read = self.ranges.entry((range.start.clone(), range.end.clone())).or_insert(read);
+        read.seen = read.seen.max(seen);
+        for kv in stored {
+            if self.found.len() > limits::TXN_OPERATIONS_MAX {
+                break;
+            }
+            self.found.insert(kv.key.clone());
+        }
+    }
+
+    /// The comparisons that hold if all reads, which were made at `revision`, would still return the same. They are more
+    /// than `room` only if no form fits.
+    pub(super) fn comparisons(&self, revision: Revision, room: usize) -> Vec<Compare> {
+        let keys = self.keys.iter().map(|(key, read)| Compare::mod_revision(key).equals(*read));
+        let nothing_newer = self.ranges.values().map(|read| match read.seen {
+            Seen::Keys => Compare::create_revision(read.range.clone()).below(revision.next()),
+            Seen::Entries => Compare::mod_revision(read.range.clone()).below(revision.next()),
+        });
+        let mut all: Vec<_> = keys.chain(nothing_newer).collect();
+        if bug(Bug::RangeMissesDeletes) {
+            return all;
+        }
+        let found = self.found.iter().filter(|key| !self.keys.contains_key(*key));
+        // If `found` has stopped growing, this sum is above the limit: each of its keys is counted in one of the terms.
+        if all.len() + found.clone().count() <= room {
+            all.extend(found.map(Compare::exists));
+        } else {
+            let filled = self.ranges.values().filter(|read| read.count > 0);
+            all.extend(filled.map(|read| Compare::count(read.range.clone()).equals(read.count)));
+        }
+        all
+    }
+
+    /// A read that makes the commit fail if the history no longer has `revision`. `None` if no range was read.
+    ///
+    /// A restore or a refounding can bring back keys with old revisions, which the comparisons of a range would take for
+    /// unchanged. Both compact the whole history.
+    pub(super) fn history_check(&self, revision: Revision) -> Option<Op> {
+        let range = self.ranges.values().next()?.range.clone();
+        Some(Op::range(range).at(revision).limit(1).keys_only().without_count())
+    }
+}

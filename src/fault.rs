@@ -91,7 +91,7 @@ named! {
         // Reads.
         ReadWithoutIndex, LeaseReadWithoutConditions,
         // Leases and locks.
-        ExpireOutlivesTerm, NewLeaderShortensLeases, RenewalKeepsLoggedDeadline, LockWithoutRecheck,
+        ExpireOutlivesTerm, NewLeaderShortensLeases, LockWithoutRecheck,
         // History and watches.
         WatchSkipsWhenItResumes, LateFollowIsAnswered, CompactionOneTooFar,
         // Snapshots.

@@ -351,7 +351,7 @@ async fn a_bad_put_with_a_ttl_gets_a_clear_error_and_creates_neither_key_nor_lea
             (put().ttl(Duration::MAX), "longer than 100 years"),
             (put().ttl(MINUTE).lease(7.into()), "leave out `lease`"),
             (put().ignore_lease().ttl(MINUTE), "leave out `lease`"),
-            (client.put("", "").ttl(MINUTE), "empty"),
+            (client.put("", "").ttl(MINUTE), "at least one byte"),
         ] {
             let error = put.await.unwrap_err();
             assert!(error.to_string().contains(text) && !error.may_have_applied(), "{error}");

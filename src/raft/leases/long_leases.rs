@@ -20,7 +20,6 @@
 //! - One task proposes all ticks, one after the other. So a tick that has taken effect overrides all earlier ones.
 
 use crate::api::LeaseTick;
-use crate::fault::{Bug, bug};
 use crate::types::{LeaseId, limits};
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -139,7 +138,7 @@ impl LongLeases {
             let Some(mut lease) = self.take(id) else { continue };
             let is_steady = lease.is_renewed && now < lease.idle_at();
             (lease.due, lease.is_renewed) = (now + lease.ttl, true);
-            if lease.lasts_until(lease.due) || bug(Bug::RenewalKeepsLoggedDeadline) {
+            if lease.lasts_until(lease.due) {
                 if lease.logged.is_none() && is_steady {
                     (lease.planned, lease.opens) = (Some(lease.idle_at()), false);
                 }

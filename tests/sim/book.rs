@@ -5,6 +5,7 @@
 use crate::access::Records;
 use crate::history::{Mode, Moment, Operation, Outcome, Txn};
 use crate::net::HostId;
+use crate::transact::Closures;
 use quorate::{Changes, KeyValue};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -38,6 +39,7 @@ pub struct Pages {
     pub leases: Vec<Lease>,
     pub acts: Vec<Act>,
     pub access: Records,
+    pub closures: Closures,
     /// The revisions that clients asked to compact to.
     pub compactions: Vec<u64>,
     /// The addresses of members that never come back.

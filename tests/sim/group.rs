@@ -56,6 +56,8 @@ pub struct Setup {
     pub is_takeover: bool,
     /// Whether the clients are those of users, and the policy changes.
     pub has_users: bool,
+    /// Whether the clients run transactions as closures.
+    pub has_closures: bool,
     /// Whether members and clients set `detect_exits(true)`. The faults then keep to the networks on which that is safe.
     pub detects_exits: bool,
     /// Whether faults begin early and follow each other closely, and the run ends soon after the group has recovered.
@@ -79,6 +81,16 @@ pub struct Setup {
 }
 
 impl Setup {
+    /// Whether the run takes only a few seconds.
+    pub fn is_very_short(&self) -> bool {
+        self.has_users || self.has_closures
+    }
+
+    /// If the clients run closures: the percentage of those that have to compare counts. An old group refuses them.
+    fn crowded(&self) -> Option<u64> {
+        self.has_closures.then_some(if self.oldest.is_some() { 2 } else { 60 })
+    }
+
     /// The address of a member. Its last byte is the index plus one, by which the network finds the host.
     pub fn address(&self, index: usize) -> String {
         let [high, low] = self.network;
@@ -319,6 +331,7 @@ impl Group {
         let (workers, locks) = (self.setup.workers, self.setup.is_takeover);
         let (book, has_users) = (self.book.clone(), self.setup.has_users);
         let (host, heartbeat) = (member.host.id, self.setup.heartbeat);
+        let crowded = self.setup.crowded();
         let (joins, own) = (member.joins, member.address.clone());
         let has_replaced = Arc::clone(&member.has_replaced);
         self.net.runs(host);
@@ -350,7 +363,7 @@ impl Group {
                 let worker = if locks { worker.locking() } else { worker };
                 match has_users {
                     true => work::act_as_users(worker, Entrance::Local(authenticator.clone())),
-                    false => work::embedded(worker, client.clone()),
+                    false => work::embedded(worker.transacting(crowded), client.clone()),
                 }
             }
         });
@@ -370,6 +383,7 @@ impl Group {
             let locks = worker == workers || self.setup.is_takeover;
             let worker = Worker::new(&book, seed, format!("remote.w{worker}"), CLIENTS, heartbeat);
             let worker = if locks { worker.locking() } else { worker };
+            let worker = worker.transacting(self.setup.crowded());
             match self.setup.has_users {
                 true => work::act_as_users(worker, Entrance::Remote(addresses.clone())),
                 false => work::remote(worker, addresses.clone(), self.setup.detects_exits),

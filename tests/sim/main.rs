@@ -38,6 +38,7 @@ mod restoring;
 mod run;
 mod scenario;
 mod system;
+mod transact;
 mod work;
 
 use std::sync::Mutex;

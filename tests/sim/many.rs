@@ -188,6 +188,7 @@ fn scenario_for(bug: Bug) -> &'static str {
             "takeover"
         }
         Bug::LevelRaisedTooEarly => "versions",
+        Bug::RangeMissesDeletes => "transact",
         Bug::PlainPutUnchecked
         | Bug::CallerLostInBatch
         | Bug::ClientIdWithoutOwner

@@ -168,8 +168,8 @@ impl Nemesis {
         let is_takeover = group.setup.is_takeover;
         let mut mix = if is_takeover { TAKEOVER.to_vec() } else { ALL.to_vec() };
         dice.shuffle(&mut mix);
-        let has_users = group.setup.has_users;
-        mix.truncate(dice.within(if is_takeover || has_users { 2 } else { 0 }, 8) as usize);
+        let is_very_short = group.setup.is_very_short();
+        mix.truncate(dice.within(if is_takeover || is_very_short { 2 } else { 0 }, 8) as usize);
         let mut points = Point::ALL.to_vec();
         // Only replicas reach these.
         points.retain(|point| !crate::replicas::POINTS.contains(point));
@@ -185,8 +185,8 @@ impl Nemesis {
             points.retain(|point| named(&only, point));
         }
         let (first, quiet_max) = match group.setup.is_short {
-            // The first policy needs the newest level, which a new group reaches after about a second.
-            true if has_users => (30, 20),
+            // Policies and counts need the newest level, which a new group reaches after about a second.
+            true if is_very_short => (30, 20),
             true => (20, 50),
             false => (60, 100),
         };
@@ -304,8 +304,8 @@ impl Nemesis {
 
     fn begin(&mut self, group: &mut Group, fault: Fault) {
         let heartbeat = group.setup.heartbeat;
-        // A run with users is so short that most faults would otherwise last until its end.
-        let beat = if group.setup.has_users { heartbeat / 2 } else { heartbeat };
+        // In a very short run most faults would otherwise last until its end.
+        let beat = if group.setup.is_very_short() { heartbeat / 2 } else { heartbeat };
         let beats = |dice: &mut Dice, low, high| beat * dice.within(low, high) as u32;
         let until = group.now + beats(&mut self.dice, 2, 80);
         let victim = self.dice.roll(group.members.len() as u64) as usize;

@@ -264,19 +264,20 @@ impl Run {
 
     /// Runs all checks, and ends the group.
     pub fn report(mut self) -> Report {
-        let (mut violations, mut of_users) = (Vec::new(), BTreeMap::new());
+        let (mut violations, mut of_checks) = (Vec::new(), BTreeMap::new());
         if !self.has_violations() {
             self.truth.observe(&self.group, &mut violations);
             self.truth.check_whole(&mut violations);
             let pages = self.group.book.pages();
             violations.extend(check::all(&pages, &self.truth));
-            of_users = check::permissions::check(&pages, &self.truth, &mut violations);
+            of_checks = check::permissions::check(&pages, &self.truth, &mut violations);
+            of_checks.extend(crate::transact::check(&pages, &self.truth, &mut violations));
         }
         self.group.stop();
         let pages = self.group.book.pages();
         violations.splice(0..0, pages.violations.iter().cloned());
         let mut counts = self.counts(&pages);
-        counts.extend(of_users);
+        counts.extend(of_checks);
         let summary = format!("{:?}", self.group.setup);
         Report {
             seed: self.group.setup.seed,

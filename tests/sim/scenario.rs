@@ -8,6 +8,7 @@
 //! | `takeover` | shorter runs in which the clients only take locks, under the faults that concern sessions, in any combination |
 //! | `exits` | the same with `detect_exits(true)`, without the combinations for which that option gives no guarantee |
 //! | `auth` | very short runs in which users work on keys while the policy changes, under all faults |
+//! | `transact` | very short runs in which the clients run transactions as closures, under all faults. A third of the groups have an old member |
 //! | `replicas` | has its own parameters: see [`crate::replicas`] |
 
 use crate::check;
@@ -24,8 +25,9 @@ pub fn setup(seed: u64) -> Setup {
         "takeover" => takeover(seed),
         "exits" => Setup { detects_exits: true, ..takeover(seed) },
         "auth" => auth(seed),
+        "transact" => transact(seed),
         other => panic!(
-            "there is no scenario {other:?}: choose versions, takeover, exits, auth, defragmentation, replicas, or none"
+            "there is no scenario {other:?}: choose versions, takeover, exits, auth, transact, defragmentation, replicas, or none"
         ),
     }
 }
@@ -75,6 +77,16 @@ fn auth(seed: u64) -> Setup {
     }
 }
 
+fn transact(seed: u64) -> Setup {
+    let mut setup = Setup { has_users: false, has_closures: true, ..auth(seed) };
+    let mut dice = Dice::new(seed).fork("transact");
+    if dice.percent(33) {
+        let oldest = dice.roll(setup.members as u64) as usize;
+        (setup.oldest, setup.levels[oldest]) = (Some(oldest), OLDEST);
+    }
+    setup
+}
+
 /// A group that has one of these sizes.
 fn general(seed: u64, sizes: &[usize]) -> Setup {
     let mut dice = Dice::new(seed).fork("setup");
@@ -108,6 +120,7 @@ fn general(seed: u64, sizes: &[usize]) -> Setup {
             .then_some(millis(3000)),
         is_takeover: false,
         has_users: false,
+        has_closures: false,
         detects_exits: Dice::new(seed).fork("exits").percent(25),
         is_short: false,
         snapshot_every: *dice.pick(&[1, 2, 5, 20, 100, 500, 2000]),

@@ -5,6 +5,7 @@
 mod administration;
 mod leasing;
 mod locking;
+mod transacting;
 mod users;
 mod watching;
 
@@ -43,6 +44,8 @@ pub struct Worker {
     heartbeat: Duration,
     /// Whether it does nothing but take locks.
     only_locks: bool,
+    /// Set if it does nothing but run closures: see [`Self::transacting`].
+    crowded: Option<u64>,
     /// Its credentials, if it is the client of a user.
     caller: Option<Caller>,
     count: u64,
@@ -61,6 +64,7 @@ impl Worker {
             endpoint: String::new(),
             heartbeat,
             only_locks: false,
+            crowded: None,
             caller: None,
             count: 0,
             highest: 0,
@@ -211,6 +215,7 @@ async fn work_for_a_while(mut worker: Worker, client: Client) -> Worker {
         }
         worker.rest().await;
         let is_well = match role {
+            _ if worker.crowded.is_some() => worker.work_with_closures(&client).await,
             0..10 => worker.watch(&client).await.is_ok(),
             10..25 => worker.lease(&client).await.is_ok(),
             25..35 => worker.lock(&client).await.is_ok(),

@@ -111,7 +111,8 @@ async fn each_change_of_a_range_is_a_conflict_whatever_its_size() {
 #[tokio::test]
 async fn each_change_of_a_range_is_a_conflict_in_a_group_that_cannot_compare_counts() {
     on_old_member(async |client| {
-        for keys in [1, 127] {
+        // After an insert, the second run needs all 128 comparisons.
+        for keys in [1, 126] {
             check_conflicts_of_range(&client, keys).await;
         }
         assert_eq!(client.status().await.unwrap().format_level, 1);

@@ -145,7 +145,7 @@ fn next_step(reason: &Reason) -> Option<String> {
 
 /// A denial names only the keys of one request. A lock or an election needs more, so the advice names the recipe.
 fn to_grant(needed: &Permission) -> String {
-    let recipe = needed.keys().and_then(|(range, _)| {
+    let recipe = needed.keys().first().and_then(|(range, _)| {
         let key = str::from_utf8(range.start()).ok()?.strip_prefix("quorate/")?;
         let (kind @ ("lock" | "election"), rest) = key.split_once('/')? else { return None };
         format!("{kind} {}", rest.split_once('/')?.0).parse::<Permission>().ok()

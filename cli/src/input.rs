@@ -17,8 +17,8 @@ pub(crate) fn is_standard_input(path: &Path) -> bool {
     path == Path::new("-")
 }
 
-/// Reads UTF-8 text, without its byte order mark. `what` names the content in errors.
-pub(crate) fn text(path: &Path, what: &str, bytes_max: usize) -> Result<String, Failure> {
+/// Reads a whole file. `what` names the content in errors.
+pub(crate) fn bytes(path: &Path, what: &str, bytes_max: usize) -> Result<Vec<u8>, Failure> {
     let (mut bytes, most) = (Vec::new(), bytes_max as u64 + 1);
     let read = match is_standard_input(path) {
         true => io::stdin().take(most).read_to_end(&mut bytes),
@@ -27,6 +27,12 @@ pub(crate) fn text(path: &Path, what: &str, bytes_max: usize) -> Result<String, 
     if read.map_err(|error| unreadable(path, what, error))? > bytes_max {
         return Err(unreadable(path, what, format!("it has more than {bytes_max} bytes")));
     }
+    Ok(bytes)
+}
+
+/// Reads UTF-8 text, without its byte order mark.
+pub(crate) fn text(path: &Path, what: &str, bytes_max: usize) -> Result<String, Failure> {
+    let bytes = bytes(path, what, bytes_max)?;
     // UTF-16 without a byte order mark can be valid UTF-8, but has zero bytes.
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or_else(|| unreadable(path, what, "it is not UTF-8: save it as UTF-8"))?;

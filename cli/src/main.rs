@@ -8,6 +8,7 @@
 mod auth;
 mod backup;
 mod check;
+mod config;
 mod connection;
 mod escape;
 mod exclusive;
@@ -24,6 +25,7 @@ mod names;
 mod output;
 mod paths;
 mod progress;
+mod queues;
 mod replicas;
 mod resilience;
 mod status;
@@ -36,6 +38,7 @@ use connection::Connection;
 use failure::{Exit, Failure};
 use interrupt::until_interrupted;
 use output::Output;
+use queues::Kind;
 use std::process::ExitCode;
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 failed, 2 wrong input, 3 not found, 4 unavailable, \
@@ -80,6 +83,12 @@ enum Command {
     Delete(keys::Delete),
     /// Print the changes of a key, or of all keys with a prefix
     Watch(keys::Watch),
+    /// Read or change a shared configuration, or go back to an earlier value
+    Config(config::Args),
+    /// List the holders and waiters of locks
+    Locks(queues::Args),
+    /// List the leaders and candidates of elections
+    Elections(queues::Args),
     /// List leases, force their holders out, or revoke them
     Leases(leases::Args),
     /// Run a command while holding a lock
@@ -132,6 +141,9 @@ impl Command {
             Self::Put(args) => keys::put(args, connection, out).await.map_err(hint_status),
             Self::Delete(args) => keys::delete(args, connection, out).await.map_err(hint_status),
             Self::Watch(args) => keys::watch(args, connection, out).await,
+            Self::Config(args) => config::run(args, connection, out).await.map_err(hint_status),
+            Self::Locks(args) => queues::list(Kind::Lock, args, connection, out).await,
+            Self::Elections(args) => queues::list(Kind::Election, args, connection, out).await,
             Self::Leases(args) => leases::run(args, connection, out).await,
             Self::Lock(args) => exclusive::lock(args, connection, out).await,
             Self::Elect(args) => exclusive::elect(args, connection, out).await,

@@ -7,6 +7,7 @@
 //! cost, and a [`Reading`] pauses in proportion to it.
 
 use super::text::printable;
+use crate::holders::unescape;
 use quorate::{
     Client, Consistency, KeyRange, KeyValue, LeaseId, LeaseStatus, NodeId, Page, Reason,
 };
@@ -188,21 +189,6 @@ fn after_prefix(prefix: &[u8]) -> Vec<u8> {
 fn escaped_name<'a>(entry: &'a KeyValue, prefix: &str) -> Option<&'a [u8]> {
     let rest = entry.key.strip_prefix(prefix.as_bytes())?;
     Some(&rest[..rest.iter().position(|byte| *byte == b'/')?])
-}
-
-/// Turns each `%2F` back into its byte.
-fn unescape(mut escaped: &[u8]) -> Vec<u8> {
-    let digit = |byte: Option<&u8>| char::from(*byte?).to_digit(16).map(|digit| digit as u8);
-    let mut name = Vec::new();
-    while let Some(first) = escaped.first() {
-        let (byte, length) = match (first, digit(escaped.get(1)), digit(escaped.get(2))) {
-            (b'%', Some(high), Some(low)) => (high * 16 + low, 3),
-            _ => (*first, 1),
-        };
-        name.push(byte);
-        escaped = &escaped[length..];
-    }
-    name
 }
 
 /// The leases of the group.

@@ -5,6 +5,7 @@ mod advice;
 mod auth;
 mod backup;
 mod check;
+mod config;
 mod connection;
 mod documents;
 mod exclusive;
@@ -15,6 +16,7 @@ mod members;
 mod names;
 #[path = "../../../src/tooling/ports.rs"]
 mod ports;
+mod queues;
 mod replicas;
 mod signals;
 mod terminal;

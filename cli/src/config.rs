@@ -1,0 +1,235 @@
+//! `config`: reads and changes a shared configuration, and goes back to an earlier value.
+//!
+//! The command line has neither the application's type nor its check. So it never writes to the history, which is in
+//! `quorate/config/<escaped key>/<revision>`: the application's processes add a value there once they have accepted it.
+
+use crate::connection::Connection;
+use crate::failure::{Exit, Failure};
+use crate::output::{Output, Table};
+use crate::{escape, input, typed};
+use quorate::auth::recipe_prefix;
+use quorate::{Client, Codec, ErrorKind, KeyRange, KeyValue, Reason, Revision, limits};
+use serde_json::{Value, json};
+use std::ffi::OsString;
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Action,
+    /// The prefix that the application gives to `Client::namespace`
+    #[arg(long, global = true, value_name = "PREFIX")]
+    namespace: Option<OsString>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    /// Print the stored value
+    Get(Key),
+    /// Store a JSON value. The command line cannot run the application's check
+    Set(Set),
+    /// List the last values that the application has accepted, the newest first
+    History(Key),
+    /// Store a value of the history again
+    Rollback(Rollback),
+}
+
+#[derive(Debug, clap::Args)]
+struct Key {
+    /// The key that the application gives to `Client::config_with`
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    key: String,
+}
+
+#[derive(Debug, clap::Args)]
+struct Set {
+    #[command(flatten)]
+    key: Key,
+    /// The value, as JSON [default: the standard input]
+    #[arg(allow_negative_numbers = true)]
+    value: Option<OsString>,
+    /// Read the value from this file
+    #[arg(long, conflicts_with = "value")]
+    file: Option<PathBuf>,
+}
+
+#[derive(Debug, clap::Args)]
+struct Rollback {
+    #[command(flatten)]
+    key: Key,
+    /// A revision that `config history` lists
+    #[arg(value_parser = typed::number)]
+    revision: u64,
+}
+
+pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
+    let connect = async || {
+        let prefix = args.namespace.as_deref().unwrap_or_default();
+        Ok::<_, Failure>(connection.connect().await?.namespace(prefix.as_encoded_bytes()))
+    };
+    match args.action {
+        Action::Get(Key { key }) => get(&connect().await?, &key, out).await,
+        Action::Set(Set { key: Key { key }, value, file }) => {
+            // A missing endpoint is reported before the operator has typed a value.
+            connection.endpoints()?;
+            let value = match value {
+                Some(value) => value.into_encoded_bytes(),
+                None => read_value(file.as_deref().unwrap_or(Path::new("-")), out)?,
+            };
+            let value = clean_json(&value)?;
+            let revision = connect().await?.put(key, value).await?;
+            report_write(revision, out)
+        }
+        Action::History(Key { key }) => history(&connect().await?, &key, out).await,
+        Action::Rollback(Rollback { key: Key { key }, revision }) => {
+            let client = connect().await?;
+            let Some(copy) = client.get(copy_key(&key, revision.into())).await? else {
+                let error =
+                    quorate::Error::from(Reason::NotInHistory { revision: revision.into() });
+                return Err(Failure::from(error).hint("`quorate config history KEY` shows them"));
+            };
+            report_write(client.put(key, copy.value).await?, out)
+        }
+    }
+}
+
+fn report_write(revision: Revision, out: Output) -> Result<(), Failure> {
+    out.note(
+        "the command line cannot run the application's check: `quorate config history KEY` lists this revision once \
+         a process has accepted the value",
+    );
+    out.either(format!("written at revision {revision}"), &json!({ "revision": revision }))
+}
+
+async fn get(client: &Client, key: &str, out: Output) -> Result<(), Failure> {
+    let entry = client.get(key).await?.ok_or_else(|| no_key(key))?;
+    let is_accepted = match client.range(copies(key)).keys_only().read_all().await {
+        // The user may read only the key, or the key is too long to have a history.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
+        Err(error) if matches!(error.reason(), Reason::KeyTooLong { .. }) => None,
+        read => {
+            let (copies, wanted) = (read?.0, copy_key(key, entry.mod_revision));
+            (!copies.is_empty()).then(|| copies.iter().any(|copy| copy.key == wanted))
+        }
+    };
+    if is_accepted == Some(false) {
+        note_not_accepted(entry.mod_revision, out);
+    }
+    if out.is_json() {
+        let mut object = json!({ "revision": entry.mod_revision, "is_accepted": is_accepted });
+        escape::set_bytes(&mut object, "value", &entry.value);
+        return out.json(&object);
+    }
+    match str::from_utf8(&entry.value) {
+        _ if !io::stdout().is_terminal() => out.raw(&entry.value),
+        Ok(text) => text.lines().try_for_each(|line| out.line(line.replace('\t', "    "))),
+        Err(_) => out.line(escape::bytes(&entry.value)),
+    }
+}
+
+async fn history(client: &Client, key: &str, out: Output) -> Result<(), Failure> {
+    let (entries, read_at) = client.range(copies(key)).read_all().await?;
+    let current = client.get(key).at(read_at).await?.map(|entry| entry.mod_revision);
+    let versions: Vec<_> =
+        entries.iter().rev().filter_map(|it| Some((revision_of(key, it)?, &it.value))).collect();
+    match current {
+        None if versions.is_empty() => return Err(no_key(key)),
+        None => out.note("the key is deleted, so the processes use their defaults"),
+        Some(_) if versions.is_empty() => out.note(
+            "the history is empty: a process writes it if it uses `Client::config_with`, and accepts the value",
+        ),
+        Some(current) if versions.iter().all(|(revision, _)| *revision != current) => {
+            note_not_accepted(current, out);
+        }
+        Some(_) => {}
+    }
+    if out.is_json() {
+        let each = versions.iter().map(|(revision, value)| {
+            let mut object = json!({ "revision": revision });
+            escape::set_bytes(&mut object, "value", value);
+            object
+        });
+        let versions: Vec<Value> = each.collect();
+        return out.json(&json!({ "current_revision": current, "versions": versions }));
+    }
+    let mut table = Table::new(&["REVISION", "CURRENT", "VALUE"]);
+    for (revision, value) in versions {
+        let mark = if current == Some(revision) { "yes" } else { "-" };
+        table.row([revision.to_string(), mark.to_owned(), one_line(value)]);
+    }
+    table.print(out)
+}
+
+fn note_not_accepted(revision: Revision, out: Output) {
+    out.note(format!(
+        "the stored value, of revision {revision}, is not in the history: the processes refuse it, or none has \
+         recorded it yet"
+    ));
+}
+
+fn no_key(key: &str) -> Failure {
+    Failure::new(Exit::NotFound, format!("there is no key \"{}\"", escape::bytes(key.as_bytes())))
+}
+
+fn copies(key: &str) -> KeyRange {
+    KeyRange::prefix(recipe_prefix("config", key))
+}
+
+fn copy_key(key: &str, revision: Revision) -> String {
+    format!("{}{:020}", recipe_prefix("config", key), revision.get())
+}
+
+/// The revision of the value in a copy; `None` for a key that the library does not take for a copy.
+fn revision_of(key: &str, copy: &KeyValue) -> Option<Revision> {
+    let digits = str::from_utf8(&copy.key).ok()?.rsplit('/').next()?;
+    let revision = Revision::from(digits.parse::<u64>().ok()?);
+    (revision < copy.mod_revision && copy.key == copy_key(key, revision)).then_some(revision)
+}
+
+/// Removes the line breaks and the indentation of JSON. No text in JSON contains a line break, so none is changed.
+fn one_line(value: &[u8]) -> String {
+    match to_text(value) {
+        Some(text) => text.lines().map(str::trim).collect::<Vec<_>>().join(" "),
+        None => escape::bytes(value),
+    }
+}
+
+fn read_value(path: &Path, out: Output) -> Result<Vec<u8>, Failure> {
+    if input::is_standard_input(path) && io::stdin().is_terminal() {
+        out.note("type the value, and end it with Ctrl-D");
+    }
+    // UTF-16 needs up to twice the bytes of what is stored.
+    input::bytes(path, "value", 2 * limits::REQUEST_BYTES_MAX)
+}
+
+/// Checks that a value is JSON. Returns it in UTF-8, without a byte order mark, carriage returns and space around it.
+/// The rest stays as it was typed: to parse and print it would reorder the fields, and round long numbers.
+fn clean_json(value: &[u8]) -> Result<String, Failure> {
+    let refuse = |why: &str| Failure::usage(format!("the value is not stored, because {why}"));
+    let text = to_text(value).ok_or_else(|| refuse("it is not UTF-8: save it in that encoding"))?;
+    // The library's decoder gives the position, and does not repeat a part of the value, which may be secret.
+    if let Err(error) = Codec::Json.decode::<Value>(b"", text.as_bytes()) {
+        let error = error.to_string();
+        return Err(refuse(
+            error.split_once("is not as expected: ").map_or(&error, |(_, why)| why),
+        ));
+    }
+    Ok(text.trim_start_matches('\u{feff}').trim().replace("\r\n", "\n"))
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark, which `>` writes in PowerShell.
+fn to_text(bytes: &[u8]) -> Option<String> {
+    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let (pairs, []) = rest.as_chunks() else { return None };
+        String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok()
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
+            // UTF-16 without a mark can be valid UTF-8, but has zero bytes.
+            String::from_utf8(rest.to_vec()).ok().filter(|text| !text.contains('\0'))
+        }
+    }
+}

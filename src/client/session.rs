@@ -27,6 +27,7 @@ pub(super) mod keep_alive;
 mod key_watch;
 pub(super) mod keys;
 mod last_cleanups;
+mod losses;
 pub(super) mod state;
 
 use super::Client;
@@ -292,6 +293,25 @@ impl Session {
     /// ```
     pub async fn lost(&self) {
         self.inner.state.lost(self.client().sender()).await;
+    }
+
+    /// Like [`lost`](Self::lost), for a background task: the future borrows nothing, and does not keep the session
+    /// alive. So it also completes when the last clone of the session is dropped.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    ///
+    /// ```
+    /// # async fn f(session: quorate::Session) {
+    /// let lost = session.lost_owned();
+    /// drop(session);
+    /// lost.await;
+    /// # }
+    /// ```
+    pub fn lost_owned(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (state, client) = (self.inner.state.clone(), self.client().clone());
+        async move { state.lost(client.sender()).await }
     }
 
     /// Runs `work` until it ends or the session is lost, whichever comes first.

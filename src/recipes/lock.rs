@@ -14,14 +14,25 @@
 //! that.
 
 use super::AnyError;
+use super::meters::{Metric, TimeMeter};
 use super::wait_queue::{QueueEntry, WaitQueue};
-use crate::client::Session;
+use crate::client::{Client, Session};
 use crate::error::{DefaultsTo, Error, Result, Work};
 use crate::types::{Compare, FencingToken};
 use bytes::Bytes;
 use std::future::Future;
+use tokio::time::Instant;
 
 const KIND: &str = "lock";
+
+const WAITED: Metric = Metric {
+    name: "quorate_lock_wait_seconds",
+    meaning: "The time that a contender has waited for a lock, until it got the lock or gave up",
+};
+const HELD: Metric = Metric {
+    name: "quorate_lock_held_seconds",
+    meaning: "The time from getting a lock to releasing or dropping its guard",
+};
 
 /// Proof that this process holds a lock. Made by [`Session::lock`] and [`Session::try_lock`].
 ///
@@ -50,6 +61,31 @@ const KIND: &str = "lock";
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct LockGuard {
     entry: QueueEntry,
+    _held: Stopwatch,
+}
+
+/// Records the time from its start to its drop.
+#[derive(Debug)]
+struct Stopwatch {
+    meter: TimeMeter,
+    started: Instant,
+    client: Client,
+}
+
+impl Stopwatch {
+    fn start(metric: Metric, session: &Session) -> Self {
+        let (meter, client) = (TimeMeter::new(metric, None), session.client().clone());
+        Self { meter, started: Instant::now(), client }
+    }
+}
+
+impl Drop for Stopwatch {
+    fn drop(&mut self) {
+        // The recorder may take a lock that a thread of the parent process has held during the fork.
+        if !self.client.is_forked() {
+            self.meter.record(self.started.elapsed());
+        }
+    }
 }
 
 impl Session {
@@ -84,7 +120,7 @@ impl Session {
     /// ```
     pub async fn lock(&self, name: impl AsRef<str>) -> Result<LockGuard> {
         let queue = WaitQueue::new(KIND, name.as_ref());
-        Ok(LockGuard { entry: queue.wait_for_head(self, process_name()).await? })
+        LockGuard::wait(self, &queue, process_name()).await
     }
 
     /// Like [`lock`](Self::lock), but the key shows operators the text `holder` instead of this process's `host:pid`.
@@ -104,7 +140,7 @@ impl Session {
         holder: impl Into<String>,
     ) -> Result<LockGuard> {
         let queue = WaitQueue::new(KIND, name.as_ref());
-        Ok(LockGuard { entry: queue.wait_for_head(self, Bytes::from(holder.into())).await? })
+        LockGuard::wait(self, &queue, Bytes::from(holder.into())).await
     }
 
     /// Takes the lock with this name if no other contender holds it or waits for it.
@@ -132,7 +168,7 @@ impl Session {
     pub async fn try_lock(&self, name: impl AsRef<str>) -> Result<Option<LockGuard>> {
         let queue = WaitQueue::new(KIND, name.as_ref());
         let entry = queue.insert_if_empty(self, process_name()).await?;
-        Ok(entry.map(|entry| LockGuard { entry }))
+        Ok(entry.map(LockGuard::new))
     }
 
     /// Like [`try_lock`](Self::try_lock), but the lock's key shows operators the text `holder` instead of this
@@ -154,11 +190,20 @@ impl Session {
     ) -> Result<Option<LockGuard>> {
         let queue = WaitQueue::new(KIND, name.as_ref());
         let entry = queue.insert_if_empty(self, Bytes::from(holder.into())).await?;
-        Ok(entry.map(|entry| LockGuard { entry }))
+        Ok(entry.map(LockGuard::new))
     }
 }
 
 impl LockGuard {
+    fn new(entry: QueueEntry) -> Self {
+        Self { _held: Stopwatch::start(HELD, entry.session()), entry }
+    }
+
+    async fn wait(session: &Session, queue: &WaitQueue, holder: Bytes) -> Result<Self> {
+        let _waiting = Stopwatch::start(WAITED, session);
+        queue.wait_for_head(session, holder).await.map(Self::new)
+    }
+
     /// The fencing token of this lock. It is larger than that of every earlier holder. The protected resource should
     /// refuse any token that is smaller than the largest token it has seen.
     #[must_use]

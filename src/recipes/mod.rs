@@ -45,8 +45,8 @@ mod range_watch;
 pub mod registry;
 mod wait_queue;
 
-pub use config::Config;
-pub use election::{Election, Leader, Leadership};
+pub use config::{Config, ConfigBuilder, ConfigVersion, Derived};
+pub use election::{Election, Leader, LeaderView, Leadership};
 pub use lock::LockGuard;
 pub use mirror::Mirror;
 pub use registry::Registration;

@@ -19,6 +19,9 @@
 //! - dropping an entry deletes its key in the background. If an attempt to write the key was not answered, the client
 //!   repeats the deletion for a while: that write may be applied late, and its key would block the queue.
 //!
+//! An entry can have a *note*: a second key with the same last part and lease, below a separate prefix. One transaction
+//! writes both keys, and the contender deletes both. Elections keep priorities in notes.
+//!
 //! A contender at the head watches its own key ([`Session::key_lost`]), so that it learns if another client
 //! deletes the key or revokes the lease.
 
@@ -33,6 +36,7 @@ use crate::types::{
 use bytes::Bytes;
 use futures::future::select;
 use futures::{FutureExt, select_biased};
+use std::collections::BTreeSet;
 use std::future::{Future, IntoFuture, pending};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -47,11 +51,28 @@ const READ_ON_INSERT_MAX: u32 = 32;
 #[derive(Clone, Debug)]
 pub(super) struct WaitQueue {
     prefix: String,
+    /// The prefix of the notes, if the queue has any.
+    notes: Option<String>,
 }
 
 impl WaitQueue {
     pub(super) fn new(kind: &str, name: &str) -> Self {
-        Self { prefix: recipe_prefix(kind, name) }
+        Self { prefix: recipe_prefix(kind, name), notes: None }
+    }
+
+    pub(super) fn with_notes(self, kind: &str, name: &str) -> Self {
+        Self { notes: Some(recipe_prefix(kind, name)), ..self }
+    }
+
+    /// The key range of the notes, or `None` if the queue has none.
+    pub(super) fn notes(&self) -> Option<KeyRange> {
+        self.notes.as_ref().map(KeyRange::prefix)
+    }
+
+    /// The key of the entry that a note belongs to.
+    pub(super) fn entry_of(&self, note: &[u8]) -> Bytes {
+        let suffix = note.get(self.notes.as_ref().map_or(0, String::len)..).unwrap_or_default();
+        [self.prefix.as_bytes(), suffix].concat().into()
     }
 
     /// The key range that contains all entries of this queue.
@@ -70,11 +91,27 @@ impl WaitQueue {
         session: &Session,
         value: Bytes,
     ) -> Result<QueueEntry> {
+        Ok(self.wait_with_note(session, value, None).await?.0)
+    }
+
+    /// Like `wait_for_head`, for an entry that may have a note. Also returns the notes that the queue had when the entry
+    /// reached the head, which costs no further request. Returns none if the queue was empty, or the user may not read them.
+    pub(super) async fn wait_with_note(
+        &self,
+        session: &Session,
+        value: Bytes,
+        note: Option<Bytes>,
+    ) -> Result<(QueueEntry, Vec<KeyValue>)> {
         let mut entry = QueueEntry::new(session, &self.prefix);
         let first_entries =
             Op::range(self.keys()).limit(READ_ON_INSERT_MAX).keys_only().without_count();
-        let put = Op::put(&entry.key, value).lease(session.lease_id());
-        let outcome = entry.insert(None, vec![put, first_entries]).await?;
+        let mut then = vec![Op::put(&entry.key, value).lease(session.lease_id()), first_entries];
+        if let Some((prefix, note)) = self.notes.as_ref().zip(note) {
+            let key = Bytes::from([prefix.as_bytes(), &entry.key[self.prefix.len()..]].concat());
+            then.push(Op::put(entry.note.insert(key), note).lease(session.lease_id()));
+        }
+        let outcome = entry.insert(None, then).await?;
+        let mut notes = NoteRead { range: self.notes(), found: Vec::new() };
         entry.created = Some(match outcome.succeeded {
             true => outcome.revision,
             false => existing(outcome.results.first())?.create_revision,
@@ -85,16 +122,25 @@ impl WaitQueue {
                 let last = others.max_by_key(|kv| kv.create_revision);
                 last.map(|kv| (kv.key.clone(), outcome.revision))
             }
-            _ => self.predecessor(&entry).await?,
+            _ => self.predecessor(&entry, &mut notes).await?,
         };
         while let Some((key, revision)) = predecessor {
             entry.wait_until_deleted(&key, revision).await?;
             predecessor = match bug(Bug::LockWithoutRecheck) {
-                false => self.predecessor(&entry).await?,
+                false => self.predecessor(&entry, &mut notes).await?,
                 true => None,
             };
         }
-        entry.at_head()
+        Ok((entry.at_head()?, notes.found))
+    }
+
+    /// Whether the queue has an entry with one of these keys. Retries for as long as the session of `own` is alive.
+    pub(super) async fn has_any(&self, own: &QueueEntry, keys: &BTreeSet<Bytes>) -> Result<bool> {
+        let (client, all) = (own.session.client(), Op::range(self.keys()).keys_only());
+        let outcome =
+            own.read_until_answered(|| client.txn().then(all.clone()).into_future()).await?;
+        let Some(OpResult::Range(all)) = outcome.results.first() else { return Ok(false) };
+        Ok(all.entries.iter().any(|it| keys.contains(&it.key)))
     }
 
     /// Inserts an entry and returns it if the queue is empty. Otherwise returns `None`.
@@ -131,17 +177,35 @@ impl WaitQueue {
     /// has seen. That is safe, because new entries always go behind `entry`: a stale answer may name a deleted
     /// predecessor, but never misses an existing one. A stale answer may also hide that the lease of `entry` has
     /// expired, so `wait_for_head` finally checks the session's deadline in `at_head`.
-    async fn predecessor(&self, entry: &QueueEntry) -> Result<Option<(Bytes, Revision)>> {
+    async fn predecessor(
+        &self,
+        entry: &QueueEntry,
+        notes: &mut NoteRead,
+    ) -> Result<Option<(Bytes, Revision)>> {
         let created = entry.created();
         let newest = Op::range(self.keys()).sort(SortBy::CreateRevision).descending().limit(1);
         let before = newest.keys_only().max_create_revision(created.get().saturating_sub(1).into());
         let client = entry.session.client();
-        let outcome = entry
-            .read_until_answered(|| {
+        let outcome = loop {
+            let read = entry.read_until_answered(|| {
                 let both = client.txn().then(Op::get(&entry.key)).then(before.clone());
-                both.consistency(Consistency::Serializable).into_future()
-            })
-            .await?;
+                let all = notes.range.iter().fold(both, |txn, it| txn.then(Op::range(it.clone())));
+                all.consistency(Consistency::Serializable).into_future()
+            });
+            match read.await {
+                // The user may have rights for the entries only. It takes part without seeing the notes.
+                Err(error)
+                    if error.kind() == ErrorKind::PermissionDenied && notes.range.is_some() =>
+                {
+                    notes.range = None;
+                }
+                outcome => break outcome?,
+            }
+        };
+        notes.found = match outcome.results.get(2) {
+            Some(OpResult::Range(page)) => page.entries.clone(),
+            _ => Vec::new(),
+        };
         let own = existing(outcome.results.first())?;
         if own.create_revision != created || own.lease != Some(entry.session.lease_id()) {
             return Err(Reason::SessionLost.into());
@@ -151,12 +215,21 @@ impl WaitQueue {
     }
 }
 
+/// The notes that a contender reads together with its predecessor.
+struct NoteRead {
+    /// `None` if the queue has no notes, or the user may not read them.
+    range: Option<KeyRange>,
+    found: Vec<KeyValue>,
+}
+
 /// An entry in a [`WaitQueue`]. The queue returns the entry to a lock or election once the entry is at the head. The
 /// type is not `Clone`, because its destructor removes the entry from the queue.
 #[derive(Debug)]
 pub(super) struct QueueEntry {
     session: Session,
     key: Bytes,
+    /// The key of the entry's note. It has the same create revision as `key`.
+    note: Option<Bytes>,
     /// The key's unique last part (lease id and number); `None` once `release` has freed it for reuse by the session.
     suffix: Option<KeySuffix>,
     /// The revision that created the key; `None` until it is known.
@@ -181,6 +254,7 @@ impl QueueEntry {
         Self {
             session,
             key,
+            note: None,
             suffix,
             created: None,
             in_doubt: true,
@@ -210,6 +284,20 @@ impl QueueEntry {
     /// Completes when the session is lost, or another client has taken the key away, for example by deleting it.
     pub(super) async fn lost(&self) {
         select(pin!(self.session.lost()), pin!(self.until_taken())).await;
+    }
+
+    /// Like [`Self::lost`], but the future borrows nothing, and does not keep the session alive.
+    pub(super) fn lost_owned(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (lost, mut taken) = (self.session.lost_owned(), self.taken.subscribe());
+        async move {
+            let taken = async { drop(taken.wait_for(Option::is_some).await) };
+            select(pin!(lost), pin!(taken)).await;
+        }
+    }
+
+    /// Whether the entry is not [lost](Self::lost) at this moment.
+    pub(super) fn is_held(&self) -> bool {
+        self.session.is_alive() && self.taken.borrow().is_none()
     }
 
     /// Runs `work` until it ends or the entry is [lost](Self::lost).
@@ -253,8 +341,12 @@ impl QueueEntry {
     pub(super) async fn remove(&self) -> Result<()> {
         // Read `taken` before deleting the key, because the key's watch also sets `taken` for our own deletion.
         let taken = self.taken();
-        let delete = Op::delete(&self.key);
-        let done = self.session.client().txn().when(self.held()).then(delete).await?;
+        let mut txn = self.session.client().txn().when(self.held()).then(Op::delete(&self.key));
+        if let Some(note) = &self.note {
+            // Delete the note also if another client has deleted the entry.
+            txn = txn.then(Op::delete(note)).otherwise(Op::delete(note));
+        }
+        let done = txn.await?;
         self.removed.store(!self.in_doubt, Ordering::Relaxed);
         match taken {
             None if done.succeeded => Ok(()),
@@ -278,7 +370,9 @@ impl QueueEntry {
             // If an unanswered write may still create the key again, delete the key whatever its create revision is.
             // That is safe, because the key of such an entry is never used again.
             let created = self.created.filter(|_| !self.in_doubt);
-            self.session.delete_in_background(&self.key, created);
+            for key in [&self.key].into_iter().chain(&self.note) {
+                self.session.delete_in_background(key, created);
+            }
         }
     }
 

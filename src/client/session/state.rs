@@ -23,6 +23,7 @@
 //! The clock is tokio's, which on most platforms stops while the machine is suspended. After a suspension a session can
 //! seem alive until its next renewal fails. Fencing tokens protect against that.
 
+use super::losses::LossCounter;
 use crate::client::runtime::ProcessId;
 use crate::client::sender::RequestSender;
 use crate::error::{Error, Reason, Result};
@@ -53,6 +54,7 @@ pub(crate) struct SessionState {
     last_error: Mutex<Option<Error>>,
     /// Whether `Client::force_out` may have moved the session's keys to another lease, so that they outlive it.
     may_be_forced_out: AtomicBool,
+    losses: LossCounter,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -75,7 +77,15 @@ impl SessionState {
         let liveness = Liveness::Alive { deadline: deadline(sent, ttl), closed: None };
         let (process, liveness) = (ProcessId::current(), watch::Sender::new(liveness));
         let (last_error, may_be_forced_out) = Default::default();
-        Self { process, lease, ttl, liveness, last_error, may_be_forced_out }
+        Self {
+            process,
+            lease,
+            ttl,
+            liveness,
+            last_error,
+            may_be_forced_out,
+            losses: LossCounter::new(),
+        }
     }
 
     pub(super) fn lease(&self) -> LeaseId {
@@ -145,9 +155,12 @@ impl SessionState {
     pub(super) fn lose_to_group(&self, cause: Error) {
         if self.is_alive() {
             tracing::warn!(lease = %self.lease, %cause, "a session is lost: the group has ended its lease");
+            self.set_last_error(Some(cause));
         }
         self.may_be_forced_out.store(true, Ordering::SeqCst);
-        self.lose_because(cause);
+        if self.end() {
+            self.losses.increment();
+        }
     }
 
     /// Whether the client must still delete this session's keys, which may block other clients. A lost session's keys
@@ -169,6 +182,7 @@ impl SessionState {
     /// Marks the session as lost because its deadline has passed.
     fn expire(&self) {
         if self.end() {
+            self.losses.increment();
             let (lease, error) = (self.lease, self.last_error.lock().ignore_poison().clone());
             match error {
                 Some(error) => {

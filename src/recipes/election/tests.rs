@@ -270,3 +270,103 @@ async fn work_that_ends_after_the_leadership_was_lost_returns_session_lost() {
     }
     assert_eq!(runs.load(Ordering::Relaxed), 2);
 }
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[tokio::test(start_paused = true)]
+async fn a_plain_election_sends_as_many_requests_as_a_lock() {
+    let (fake, [one, other]) = group_with_sessions().await;
+    let requests = || [Kind::Propose, Kind::Query].map(|kind| fake.count(kind));
+    let since = |before: [usize; 2]| [0, 1].map(|kind| requests()[kind] - before[kind]);
+    one.lock("warm-up").await.unwrap().release().await.unwrap();
+    other.lock("warm-up").await.unwrap().release().await.unwrap();
+
+    let (before, first) = (requests(), one.lock("l").await.unwrap());
+    let next = still_pending_after(SECOND, other.lock("l")).await;
+    first.release().await.unwrap();
+    next.await.unwrap().release().await.unwrap();
+    let of_lock = since(before);
+
+    let (before, first) = (requests(), one.election("e").campaign("one").await.unwrap());
+    let election = other.election("e");
+    let next = still_pending_after(SECOND, election.campaign("other")).await;
+    first.resign().await.unwrap();
+    next.await.unwrap().resign().await.unwrap();
+    assert_eq!(since(before), of_lock);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_head_makes_way_for_a_higher_priority_only_while_its_entry_exists() {
+    let (fake, [one, other]) = group_with_sessions().await;
+    fake.put("quorate/election-priority/e/gone", "99");
+    let (low, high) = (one.election("e"), other.election("e").priority(10));
+    let first = low.campaign("first").await.unwrap();
+    let mut second = still_pending_after(SECOND, low.campaign("second")).await;
+    let third = still_pending_after(SECOND, high.campaign("third")).await;
+    first.resign().await.unwrap();
+    assert!(timeout(SECOND, second.as_mut()).await.is_err());
+    let third = third.await.unwrap();
+    let token = third.token();
+    fake.delete(
+        fake.keys()
+            .iter()
+            .find(|it| {
+                it.starts_with("quorate/election/e/")
+                    && it.contains(&format!("{:016x}", other.lease_id().get()))
+            })
+            .unwrap(),
+    );
+    assert!(second.await.unwrap().token() > token);
+    third.resign().await.unwrap_err();
+    sleep(SECOND).await;
+    assert_eq!(fake.keys(), ["quorate/election-priority/e/gone"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_time_to_yield_begins_again_when_the_rival_returns_and_the_key_outlasts_the_grace_time()
+{
+    let (_fake, [one, other]) = group_with_sessions().await;
+    let low = one.election("e").yield_after(SECOND * 5).stop_within(SECOND * 2);
+    let (view, leadership) = (low.view().await.unwrap(), low.campaign("low").await.unwrap());
+    let high = other.election("e").priority(1);
+    assert!(timeout(SECOND * 4, high.campaign("high")).await.is_err());
+    let mut next = still_pending_after(SECOND * 4, high.campaign("high")).await;
+    assert!(!leadership.is_stop_requested());
+    timeout(SECOND * 2, leadership.stop_requested()).await.unwrap();
+    assert!(view.is_leader());
+    timeout(SECOND * 3, leadership.lost()).await.unwrap();
+    assert_eq!((view.is_leader(), view.leader()), (false, None));
+    assert!(timeout(SECOND, next.as_mut()).await.is_err(), "the guard still exists");
+    drop(leadership);
+    let _next = next.await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(view.leader().unwrap().name, "high");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_way_to_end_a_term_but_the_shutdown_leads_to_another_campaign() {
+    let (fake, [session]) = group_with_sessions().await;
+    let (health, signal) = tokio::sync::watch::channel(true);
+    let election = session.election("e").priority(1).eligible(signal);
+    let (view, mut terms) = (election.view().await.unwrap(), 0);
+    let running = election.run_as_leader_until("me", sleep(TTL * 10), async |leadership| {
+        terms += 1;
+        assert_eq!(view.token(), Some(leadership.token()));
+        match terms {
+            1 => fake.expire(session.lease_id()),
+            2 | 3 => drop(health.send_replace(false)),
+            _ => {}
+        }
+        leadership.stop_requested().await;
+        health.send_replace(true);
+        if terms == 3 {
+            std::future::pending::<()>().await;
+        }
+        Ok(terms)
+    });
+    assert_eq!(running.await.unwrap(), Some(4));
+    assert!(!view.is_leader() && fake.keys().is_empty());
+    drop(health);
+    let error = election.lead("me", async |_| Ok(())).await.unwrap_err();
+    assert!(matches!(error.reason(), Reason::BadOption { .. }), "{error}");
+}

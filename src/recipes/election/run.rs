@@ -1,0 +1,252 @@
+//! Campaigns again and again, and runs the application's work during each leadership.
+//!
+//! ```text
+//! campaign ─▶ work ─┬─ finished or failed ─────────────────────▶ resign, and return
+//!    ▲              ├─ stopped for a hand-over ─▶ resign ─┐
+//!    │              └─ dropped: the leadership is lost ───┤
+//!    └──────────── with a new session, if it is lost ─────┘
+//! ```
+//!
+//! Invariant: the work is dropped before the next campaign begins, so two instances of it never run at once.
+
+use super::Election;
+use super::leadership::{Leadership, WorkEnd};
+use crate::error::{DefaultsTo, Error, Reason, Result, Work};
+use crate::recipes::AnyError;
+use crate::recipes::backoff::RetryPauses;
+use futures::future::FusedFuture;
+use futures::{FutureExt, select_biased};
+use std::future::Future;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The minimum delay before a lost session's lease is revoked. The normal delay is a tenth of the lease's time to live.
+const REVOKE_DELAY_MIN: Duration = Duration::from_millis(100);
+
+impl Election {
+    /// Campaigns in a loop, and runs `work` each time this candidate becomes leader.
+    ///
+    /// When the leadership is lost, `work` is dropped, and the next campaign begins. If the session was lost, the next
+    /// campaign opens a new session with the same time to live. While the group is out of storage, the campaign waits.
+    ///
+    /// When `work` ends, this method resigns and returns the result of `work`. If the session of this election is
+    /// closed, `work` is dropped, and this method returns at once.
+    ///
+    /// A leader that [yields](Self::yield_after) or is no longer [eligible](Self::eligible) asks `work` to stop. If
+    /// `work` has seen that [request](Leadership::stop_requested) and returns `Ok`, it counts as interrupted: its value
+    /// is dropped, and the next campaign begins. The next campaign also begins if `work` is dropped after the time
+    /// [`stop_within`](Self::stop_within). If `work` fails, or ends without having seen the request, this method returns.
+    ///
+    /// `work` is an `async` or `async move` closure. It may mutate the variables that it has captured, and may fail
+    /// with [any error](Work). Inside `tokio::spawn`, write `async move` and capture no references. Otherwise the
+    /// compiler cannot prove that the closure is `Send`, and reports that `Send` "is not general enough".
+    ///
+    /// # Errors
+    ///
+    /// - The error of `work`.
+    /// - [`SessionLost`](crate::Reason::SessionLost) if the session was closed.
+    /// - [`SessionLost`](crate::Reason::SessionLost) if `work` succeeded after the leadership was lost. That happens
+    ///   only if `work` blocks its thread, so that it cannot be stopped. Another candidate may have led meanwhile.
+    /// - [`BadOption`](crate::Reason::BadOption) if the sender of the signal for `eligible` was dropped.
+    /// - The error of the group if it refuses the candidate permanently.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work` and withdraws the candidate. The [`Leadership`] then counts as
+    /// [lost](Leadership::lost), also for tasks that `work` has spawned. The same holds after `work` has ended.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
+    /// # let report = folder.path().join("report");
+    /// let election = session.election("scheduler");
+    /// let mut terms = 0;
+    /// election
+    ///     .run_as_leader("node-1", async |leadership| {
+    ///         terms += 1;
+    ///         tokio::fs::write(&report, format!("token {}", leadership.token())).await?;
+    ///         Ok(()) // the work is over: resign, and return
+    ///     })
+    ///     .await?;
+    /// assert_eq!(terms, 1);
+    /// # Ok(()) }
+    /// ```
+    pub fn run_as_leader<T, E: Into<AnyError>>(
+        &self,
+        name: impl Into<String>,
+        mut work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
+    ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
+        let (name, mut election) = (name.into(), self.clone());
+        Work::new(self.unless_closed(async move {
+            loop {
+                let held = election.campaign_until_elected(&name).await?;
+                let working = async { work(held.0.clone()).await.map_err(Error::of_work) };
+                if let WorkEnd::Finished(result) = held.0.run_and_resign(working).await {
+                    return result;
+                }
+            }
+        }))
+    }
+
+    /// A process that is told to end, for example by SIGTERM, should finish its current job and then hand over. This is
+    /// [`run_as_leader`](Self::run_as_leader) with a future, `shutdown`, whose completion ends the campaign.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
+    /// # let sigterm = tokio::time::sleep(std::time::Duration::from_millis(100));
+    /// # async fn run_one_job() -> std::io::Result<()> { Ok(tokio::task::yield_now().await) }
+    /// let election = session.election("scheduler");
+    /// election.run_as_leader_until("node-1", sigterm, async |leadership| {
+    ///     while !leadership.is_stop_requested() {
+    ///         run_one_job().await?;
+    ///     }
+    ///     Ok(())
+    /// }).await?;
+    /// node.shutdown().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// | when `shutdown` completes | this method | and returns |
+    /// |---|---|---|
+    /// | the candidate waits | withdraws it | `None` at once |
+    /// | the candidate leads | [asks `work` to stop](Leadership::stop_requested), waits for it, and resigns | the result of `work` |
+    /// | the candidate leads, and `work` goes on | drops `work` after the time [`stop_within`](Self::stop_within), or when the leadership is lost | `None` |
+    ///
+    /// # Errors
+    ///
+    /// As for `run_as_leader`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `run_as_leader`.
+    pub fn run_as_leader_until<T, E: Into<AnyError>>(
+        &self,
+        name: impl Into<String>,
+        shutdown: impl Future,
+        mut work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
+    ) -> Work<impl Future<Output = Result<Option<T>>> + DefaultsTo<AnyError>, E> {
+        let (name, mut election) = (name.into(), self.clone());
+        Work::new(self.unless_closed(async move {
+            let mut shutdown = pin!(async { drop(shutdown.await) }.fuse());
+            while !shutdown.is_terminated() {
+                let held = select_biased! {
+                    () = shutdown => break,
+                    held = election.campaign_until_elected(&name).fuse() => held?,
+                };
+                let working = async { work(held.0.clone()).await.map_err(Error::of_work) };
+                let mut running = pin!(held.0.run_and_resign(working).fuse());
+                let end = loop {
+                    select_biased! {
+                        () = shutdown => held.0.request_stop(),
+                        end = running => break end,
+                    }
+                };
+                match end {
+                    WorkEnd::Finished(result) => return result.map(Some),
+                    WorkEnd::Stopped(value) if shutdown.is_terminated() => return Ok(Some(value)),
+                    WorkEnd::Stopped(_) | WorkEnd::Dropped => {}
+                }
+            }
+            Ok(None)
+        }))
+    }
+
+    /// Like [`run_as_leader`](Self::run_as_leader), for a closure that returns a future. That future cannot borrow from
+    /// the closure, and has to return this crate's `Result<()>`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `run_as_leader`.
+    ///
+    /// ```
+    /// # async fn f(election: quorate::recipes::Election) -> quorate::Result<()> {
+    /// election.lead("node-1", |leadership| async move { leadership.proclaim("ready").await }).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn lead<F, Fut>(&self, name: impl Into<String>, mut work: F) -> Result<()>
+    where
+        F: FnMut(Arc<Leadership>) -> Fut,
+        Fut: Future<Output = Result<()>>,
+    {
+        let (name, mut election) = (name.into(), self.clone());
+        self.unless_closed(async {
+            loop {
+                let held = election.campaign_until_elected(&name).await?;
+                let working = work(held.0.clone());
+                if let WorkEnd::Finished(result) = held.0.run_and_resign(working).await {
+                    return result;
+                }
+            }
+        })
+        .await
+    }
+
+    /// Runs `campaigns`, but fails with `SessionLost` as soon as the application closes `self.session`. That holds even
+    /// if this session was lost earlier and the candidate now campaigns with a new one.
+    async fn unless_closed<T>(&self, campaigns: impl Future<Output = Result<T>>) -> Result<T> {
+        select_biased! {
+            () = self.session.closed().fuse() => Err(Reason::SessionLost.into()),
+            result = campaigns.fuse() => result,
+        }
+    }
+
+    /// Campaigns until this candidate leads, and replaces the session of `self` whenever it is lost.
+    async fn campaign_until_elected(&mut self, name: &str) -> Result<ResignOnDrop> {
+        let mut pauses = RetryPauses::new();
+        loop {
+            match self.campaign(name).await {
+                Ok(leadership) => return Ok(ResignOnDrop(Arc::new(leadership))),
+                Err(error) if matches!(error.reason(), Reason::SessionLost) => {
+                    pauses.wait(self.session.client()).await;
+                    if !self.session.is_alive() {
+                        *self = self.with_new_session().await?;
+                        // Reset the backoff, or the pause would grow with each session lost before the candidate leads.
+                        pauses = RetryPauses::new();
+                    }
+                }
+                // Deleting keys or compacting history can free space.
+                Err(error) if *error.reason() == Reason::NoSpace => {
+                    pauses.wait(self.session.client()).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns the same election with a new session. Call this after its session was lost.
+    async fn with_new_session(&self) -> Result<Self> {
+        // Revoke the lost session's lease to delete this candidate's old queue entry. Otherwise the new entry would
+        // wait behind it until that lease expires. The delay lets other work under the lost session stop first.
+        self.session.revoke_after((self.session.ttl() / 10).max(REVOKE_DELAY_MIN));
+        // Do not use `Session::reopen` here. It links the two sessions, so closing the old session would revoke the new
+        // lease before the leader's work is dropped.
+        let (client, mut pauses) = (self.session.client(), RetryPauses::new());
+        let may_pass = |it: &Error| matches!(it.reason(), Reason::NoSpace | Reason::SessionLost);
+        loop {
+            match client.session(self.session.ttl()).await {
+                Err(error) if error.is_retryable() || may_pass(&error) => pauses.wait(client).await,
+                opened => return Ok(Self { session: opened?, ..self.clone() }),
+            }
+        }
+    }
+}
+
+/// Holds the leadership during [`Election::run_as_leader`]. Dropping this guard ends the leadership, even if tasks of
+/// the application still hold the [`Leadership`].
+struct ResignOnDrop(Arc<Leadership>);
+
+impl Drop for ResignOnDrop {
+    fn drop(&mut self) {
+        self.0.resign_later();
+    }
+}

@@ -9,7 +9,7 @@ TIMED ?=
 
 .PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-clients etcd-clients-install etcd-clients-try \
 	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
-	upgrade upgrade-build upgrade-run
+	test-groups upgrade upgrade-build upgrade-run
 
 # The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
 OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
@@ -26,7 +26,7 @@ verify:
 	$(TIMED) cargo test --locked
 	$(TIMED) cargo test --locked --no-default-features --lib
 	$(TIMED) cargo test --locked $(OTHER_CRATES)
-	for example in quickstart leader_election distributed_lock config_reload remote_client service_discovery \
+	for example in quickstart leader_election distributed_lock config_reload config_layers remote_client service_discovery \
 			transactions typed_map replicas; do \
 		cargo run --locked --quiet --example $$example > target/$$example.log || exit 1; \
 	done
@@ -43,6 +43,10 @@ help:
 ## Run the library's tests, with more cases for the expensive ones
 thorough:
 	THOROUGH=1 cargo test --locked
+
+## Measure the start of a group of `quorate::testing`, a failover in it, and 200 of them at once
+test-groups:
+	cargo test --locked --test recipes two_hundred_groups -- --ignored --nocapture
 
 ## Build and run a small service that depends on the packaged crate, and on its git repository
 package:
@@ -108,6 +112,7 @@ sim-long:
 	SEEDS=2000 SCENARIO=exits $(LONG)
 	SEEDS=5000 SCENARIO=versions $(LONG)
 	SEEDS=5000 SCENARIO=auth $(LONG)
+	SEEDS=2000 SCENARIO=transact $(LONG)
 	SEEDS=10000 SCENARIO=replicas $(LONG)
 
 # TTL is the time to live of the sessions, in seconds. `tests/network/run --help` explains FAULTS and OPTIONS.

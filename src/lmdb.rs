@@ -35,7 +35,7 @@ mod worker;
 pub(crate) use errors::{Failure, cannot, disk_fault, failed, lacks_descriptors};
 pub(crate) use files::{
     DiskSpace, FileDraft, LOG_FILE_BYTES_MAX, MAP_STEP, OpenFolder, disk_space, make_folder,
-    open_files_limit, replace_file, sync_existing_names, sync_folder,
+    open_files_limit, replace_file, sync_existing_names, sync_file, sync_folder,
 };
 pub(crate) use known_file::KnownFile;
 pub(crate) use lock::FolderLock;
@@ -179,7 +179,7 @@ fn make_empty(folder: &Path, options: Options) -> Result<(), Fault> {
     fs::create_dir(&draft).map_err(fault)?;
     // The temporary environment has no readers, so the smallest reader table is enough.
     let env = open_mapped(&draft, Options { readers: 1, ..options })?;
-    env.force_sync().map_err(failed(&env))?;
+    force_sync(&env)?;
     if !close(env, CLOSE_TIMEOUT) {
         return Err(Fault::already_open(&draft));
     }
@@ -251,6 +251,11 @@ fn closing_event(folder: &Path) -> Option<heed::EnvClosingEvent> {
     folder.canonicalize().ok().and_then(heed::env_closing_event)
 }
 
+/// Returns when all commits are on the disk.
+pub(crate) fn force_sync(env: &Env) -> Result<(), Fault> {
+    if crate::world::skips_syncs() { Ok(()) } else { env.force_sync().map_err(failed(env)) }
+}
+
 /// Whether the environment has any table. All tables are created in one transaction. So if this returns true and a
 /// table is missing, the file is damaged, and the caller must not create that table again.
 pub(crate) fn has_tables(env: &Env) -> bool {
@@ -262,6 +267,10 @@ fn open_once(folder: &Path, options: Options) -> heed::Result<Env> {
     let mut open = EnvOpenOptions::new().read_txn_without_tls();
     open.map_size(options.map_bytes).max_dbs(options.tables).max_readers(options.readers);
     match options.sync {
+        // SAFETY: with this flag only a loss of power can damage the file, and a test group's files end with its test.
+        _ if crate::world::skips_syncs() => unsafe {
+            open.flags(EnvFlags::NO_SYNC);
+        },
         // SAFETY: with this flag a loss of power undoes at most the last commit, which the caller has accepted.
         Sync::LastCommitMayBeLost => unsafe {
             open.flags(EnvFlags::NO_META_SYNC);
@@ -285,8 +294,7 @@ fn open_once(folder: &Path, options: Options) -> heed::Result<Env> {
 #[expect(unsafe_code, reason = "a descriptor can only be borrowed by its number")]
 fn close_on_exec(env: &Env) -> Result<(), Fault> {
     // Skip the search in a simulation, which starts no child processes and opens thousands of environments.
-    #[cfg(feature = "sim")]
-    if crate::sim::world().is_some() {
+    if crate::world::is_simulated() {
         return Ok(());
     }
     let identity = |found: fs::Metadata| (found.dev(), found.ino());

@@ -80,6 +80,7 @@ pub(crate) struct Router(Arc<Inner>);
 struct Inner {
     runtime: Handle,
     security: (Security, Option<Credentials>),
+    is_simulated: bool,
     renewals: Option<RenewalConnections>,
     group: u128,
     configured: Vec<String>,
@@ -111,6 +112,7 @@ impl Router {
         let router = Self(Arc::new(Inner {
             runtime: runtime.clone(),
             security,
+            is_simulated: crate::world::is_simulated(),
             renewals,
             group: status.group,
             configured,
@@ -171,6 +173,10 @@ impl Router {
     /// Sends `Propose` requests to all endpoints that the client may use. Blocks the thread, and so works after the
     /// client's runtime has ended. See [`propose_blocking`].
     pub(super) fn propose_blocking(&self, requests: Vec<Request>, limit: Duration) {
+        // The addresses of a simulated network must not be tried with real sockets.
+        if self.0.is_simulated {
+            return;
+        }
         let addresses = match &*self.0.endpoints() {
             Endpoints { is_behind_proxy: true, .. } => self.0.configured.clone(),
             Endpoints { all, .. } => all.iter().map(|it| it.address.clone()).collect(),

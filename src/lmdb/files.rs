@@ -82,10 +82,15 @@ impl OpenFolder {
 
     /// Returns when the directory entries of the folder are on the disk.
     pub(crate) fn sync(&self) -> Result<(), Fault> {
-        let synced = self.file.sync_all();
+        let synced = sync_file(&self.file);
         point(Point::FolderSynced);
         synced.map_err(cannot("sync the folder", &self.path))
     }
+}
+
+/// Returns when the content and the metadata of a file are on the disk.
+pub(crate) fn sync_file(file: &File) -> io::Result<()> {
+    if crate::world::skips_syncs() { Ok(()) } else { file.sync_all() }
 }
 
 /// Replaces a small file atomically: after a loss of power it has either the old or the new content. If this fails for
@@ -113,7 +118,7 @@ impl FileDraft {
             let mut file = File::create(draft_of(path))?;
             io::Write::write_all(&mut file, content)?;
             point(Point::FileDrafted);
-            file.sync_all()?;
+            sync_file(&file)?;
             point(Point::FileSynced);
             Ok(())
         };

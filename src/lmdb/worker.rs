@@ -1,8 +1,8 @@
 //! Threads for writing to the disk. A [`Worker`] owns one thread, which handles the messages of a queue in order.
 
 use crate::error::{Fault, Reason};
-#[cfg(feature = "sim")]
-use crate::sim;
+#[cfg(feature = "testing")]
+use crate::world::workers::{Baton, Pump};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
@@ -20,8 +20,8 @@ pub(crate) struct Worker<M> {
     ///
     /// Keep this field after `messages`, because fields are dropped in order. Dropping the pump waits for the thread to
     /// end, and the thread ends only after `messages` is dropped. The other order would deadlock.
-    #[cfg(feature = "sim")]
-    pump: Option<sim::Pump>,
+    #[cfg(feature = "testing")]
+    pump: Option<Pump>,
     thread: thread::JoinHandle<()>,
     cause: Arc<OnceLock<Fault>>,
 }
@@ -56,7 +56,7 @@ impl<M: Send + 'static> Worker<M> {
         let panicked = Arc::clone(&cause);
         let inbox = Inbox {
             waiting,
-            #[cfg(feature = "sim")]
+            #[cfg(feature = "testing")]
             baton: None,
         };
         let run = move |inbox: &Inbox<M>| {
@@ -64,18 +64,18 @@ impl<M: Send + 'static> Worker<M> {
                 let _ = panicked.set(Fault::assertion(panic_text(&*panic)));
             }
         };
-        #[cfg(feature = "sim")]
-        let mut pump = sim::Pump::new();
-        #[cfg(feature = "sim")]
+        #[cfg(feature = "testing")]
+        let mut pump = Pump::new();
+        #[cfg(feature = "testing")]
         let (inbox, run) = simulated(inbox, run, pump.as_ref());
         let started = thread::Builder::new().name(name.to_owned()).spawn(move || run(&inbox));
         let thread =
             started.map_err(|error| Fault::disk(format!("cannot start thread {name}"), error))?;
-        #[cfg(feature = "sim")]
-        pump.iter_mut().for_each(sim::Pump::start);
+        #[cfg(feature = "testing")]
+        pump.iter_mut().for_each(Pump::start);
         Ok(Self {
             messages,
-            #[cfg(feature = "sim")]
+            #[cfg(feature = "testing")]
             pump,
             thread,
             cause,
@@ -85,8 +85,8 @@ impl<M: Send + 'static> Worker<M> {
     /// Queues a message. Fails with the cause if the thread has ended.
     pub(crate) fn send(&self, message: M) -> Result<(), Fault> {
         self.messages.send(message).map_err(|_| self.cause())?;
-        #[cfg(feature = "sim")]
-        self.pump.iter().for_each(sim::Pump::wake);
+        #[cfg(feature = "testing")]
+        self.pump.iter().for_each(Pump::wake);
         Ok(())
     }
 
@@ -99,7 +99,7 @@ impl<M: Send + 'static> Worker<M> {
     /// code must not call it.
     pub(crate) fn join(self) {
         drop(self.messages);
-        #[cfg(feature = "sim")]
+        #[cfg(feature = "testing")]
         drop(self.pump);
         // The thread catches the panic of its handler, so there is no error to report.
         let _ = self.thread.join();
@@ -109,19 +109,19 @@ impl<M: Send + 'static> Worker<M> {
 /// The receiving end of a [`Worker`]'s queue.
 pub(crate) struct Inbox<M> {
     waiting: mpsc::Receiver<M>,
-    #[cfg(feature = "sim")]
-    baton: Option<Arc<sim::Baton>>,
+    #[cfg(feature = "testing")]
+    baton: Option<Arc<Baton>>,
 }
 
 /// Puts the thread under the control of a simulation, if there is one. The simulation lets only one thread run at a
-/// time, and the thread waits for its turn ([`sim::Baton`]).
-#[cfg(feature = "sim")]
+/// time, and the thread waits for its turn ([`Baton`]).
+#[cfg(feature = "testing")]
 fn simulated<M>(
     inbox: Inbox<M>,
     run: impl FnOnce(&Inbox<M>) + Send + 'static,
-    pump: Option<&sim::Pump>,
+    pump: Option<&Pump>,
 ) -> (Inbox<M>, impl FnOnce(&Inbox<M>) + Send + 'static) {
-    let baton = pump.map(sim::Pump::baton);
+    let baton = pump.map(Pump::baton);
     let inbox = Inbox { baton: baton.clone(), ..inbox };
     let run = move |inbox: &Inbox<M>| {
         let _clock = baton.as_ref().map(|baton| baton.hold());
@@ -135,7 +135,7 @@ impl<M> Inbox<M> {
     /// Waits for a message, and returns all that are queued by then. Returns `None` when the worker was dropped or
     /// joined.
     pub(crate) fn next(&self) -> Option<Vec<M>> {
-        #[cfg(feature = "sim")]
+        #[cfg(feature = "testing")]
         let first = match &self.baton {
             Some(baton) => loop {
                 match self.waiting.try_recv() {
@@ -145,7 +145,7 @@ impl<M> Inbox<M> {
             },
             None => self.waiting.recv().ok()?,
         };
-        #[cfg(not(feature = "sim"))]
+        #[cfg(not(feature = "testing"))]
         let first = self.waiting.recv().ok()?;
         let mut batch = vec![first];
         batch.extend(self.waiting.try_iter());

@@ -128,7 +128,7 @@ impl Store {
 
     /// Makes all flushes durable.
     pub(crate) fn force_sync(&self) -> Result<(), Fault> {
-        self.env.force_sync().map_err(lmdb::failed(&self.env))
+        lmdb::force_sync(&self.env)
     }
 
     /// The size of the LMDB data file, in bytes.

@@ -408,8 +408,8 @@ impl RunningNode {
             server.shutdown(GRACE).await;
         }
         let (log, state) = member.stop(GRACE).await;
-        #[cfg(feature = "sim")]
-        crate::sim::let_others_end().await;
+        #[cfg(feature = "testing")]
+        crate::world::let_others_end().await;
         let closed = run_blocking(move || {
             // Close the log even if closing the state fails.
             let closed = [state.close(GRACE), log.close(GRACE)];
@@ -435,8 +435,7 @@ struct PrivateRuntime {
 
 impl PrivateRuntime {
     fn start() -> Result<Self> {
-        #[cfg(feature = "sim")]
-        if crate::sim::world().is_some() {
+        if crate::world::is_simulated() {
             return Ok(Self { handle: Handle::current(), own: None });
         }
         // All tasks are short, so two threads are enough. With one or two processors use a single thread: wake-ups

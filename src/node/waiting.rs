@@ -25,8 +25,7 @@ pub(super) struct StartReporter {
 impl StartReporter {
     pub(super) fn start(awaited: Awaited) -> Self {
         let (_running, ended) = mpsc::channel();
-        #[cfg(feature = "sim")]
-        if crate::sim::world().is_some() {
+        if crate::world::is_simulated() {
             return Self { _running };
         }
         let report = move || {

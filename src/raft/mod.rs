@@ -216,8 +216,7 @@ pub(crate) fn ended(fatal: &Fatal<Types>, panic: &Panic) -> Option<Fault> {
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    #[cfg(feature = "sim")]
-    if crate::sim::world().is_some() {
+    if crate::world::is_simulated() {
         return Ok(work());
     }
     match tokio::task::spawn_blocking(work).await {
@@ -230,8 +229,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 /// Drops a value on tokio's threads for blocking work, because dropping it can take long. The caller does not wait for
 /// the drop; only the shutdown of the runtime does.
 pub(crate) fn drop_in_background<T: Send + 'static>(old: T) {
-    #[cfg(feature = "sim")]
-    if crate::sim::world().is_some() {
+    if crate::world::is_simulated() {
         return drop(old);
     }
     drop(tokio::task::spawn_blocking(move || drop(old)));

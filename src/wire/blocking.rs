@@ -20,11 +20,6 @@ pub(crate) fn propose_blocking(
     requests: Vec<Request>,
     limit: Duration,
 ) {
-    // Send nothing in a simulation: it runs on a single thread, and this function needs a second thread.
-    #[cfg(feature = "sim")]
-    if crate::sim::world().is_some() {
-        return;
-    }
     let (done, is_done) = std::sync::mpsc::channel::<()>();
     let send = async move {
         let client = |address| {

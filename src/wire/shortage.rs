@@ -43,8 +43,7 @@ impl Spares {
     /// Opens spare sockets until there are `SPARES` of them. Returns false if the process runs out of descriptors.
     pub(super) fn refill(&self) -> bool {
         // Simulated sockets have no descriptors.
-        #[cfg(feature = "sim")]
-        if crate::sim::world().is_some() {
+        if crate::world::is_simulated() {
             return true;
         }
         let mut spares = self.0.lock().ignore_poison();

@@ -4,7 +4,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-#[cfg(not(feature = "sim"))]
+#[cfg(not(feature = "testing"))]
 pub(super) use tokio::net::{TcpListener as Listener, TcpStream as Stream};
 
 /// Implements `AsyncRead` and `AsyncWrite` for an enum in which each variant holds a stream.
@@ -48,15 +48,15 @@ macro_rules! delegate_io {
     };
 }
 
-#[cfg(feature = "sim")]
-#[path = "../tooling/simulated_socket.rs"]
+#[cfg(feature = "testing")]
+#[path = "simulated_socket.rs"]
 mod simulated;
-#[cfg(feature = "sim")]
+#[cfg(feature = "testing")]
 pub(super) use simulated::{SimulatedListener as Listener, Stream};
 
 /// The number of the stream's file descriptor, if it has one.
 pub(super) fn descriptor(stream: &Stream) -> Option<u64> {
-    #[cfg(feature = "sim")]
+    #[cfg(feature = "testing")]
     let Stream::Tcp(stream) = stream else { return None };
     #[cfg(unix)]
     return u64::try_from(std::os::fd::AsRawFd::as_raw_fd(stream)).ok();

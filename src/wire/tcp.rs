@@ -270,8 +270,8 @@ impl BoundPort {
 }
 
 fn listen(address: SocketAddr) -> io::Result<Listener> {
-    #[cfg(feature = "sim")]
-    if let Some(world) = crate::sim::world() {
+    #[cfg(feature = "testing")]
+    if let Some(world) = crate::world::network::current() {
         return world.bind(address).map(Listener::Simulated);
     }
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -281,7 +281,7 @@ fn listen(address: SocketAddr) -> io::Result<Listener> {
     socket.bind(address)?;
     detect_dead_callers(&SockRef::from(&socket))?;
     let listener = socket.listen(BACKLOG)?;
-    #[cfg(feature = "sim")]
+    #[cfg(feature = "testing")]
     let listener = Listener::Tcp(listener);
     Ok(listener)
 }
@@ -406,12 +406,12 @@ mod tests {
 
     /// Without TCP keepalive and a user timeout, the server would keep a connection open after the caller's machine has
     /// lost power.
-    #[cfg(all(target_os = "linux", not(feature = "sim")))]
+    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn an_accepted_connection_has_keepalive_and_a_user_timeout() {
         let listener = listen("127.0.0.1:0".parse().unwrap()).unwrap();
         let caller = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (accepted, _) = listener.accept().await.unwrap();
+        let (Stream::Tcp(accepted), ()) = listener.accept().await.unwrap() else { unreachable!() };
         let socket = SockRef::from(&accepted);
         assert!(socket.keepalive().unwrap());
         assert_eq!(socket.tcp_keepalive_time().unwrap(), KEEPALIVE_AFTER);

@@ -13,6 +13,8 @@ pub(super) fn is_endpoint_failure(error: &Error) -> bool {
         | Reason::ConnectionLost
         | Reason::TooManyRequests
         | Reason::Closed => true,
+        // The group's format level is too low for the request. Another endpoint does not help.
+        Reason::VersionsDiffer { detail } if detail.contains("and the group is at level") => false,
         reason => is_permanent(reason),
     }
 }

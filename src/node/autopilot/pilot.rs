@@ -463,8 +463,7 @@ impl Pilot {
     /// Opens the port as a replica that is not a member.
     async fn vacate(&mut self) -> Result<()> {
         // A start that has failed ends its runtime, and so closes its port. A simulation has no such runtime.
-        #[cfg(feature = "sim")]
-        if crate::sim::world().is_some() {
+        if crate::world::is_simulated() {
             sleep(Duration::from_millis(1)).await;
         }
         self.roster.own().restored = self.restored.map_or(0, |base| base.revision);

@@ -22,8 +22,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Checks the files every second, and fails the member if one is lost. `log_dir` is the separate log folder, if any.
 pub(crate) async fn watch_files(state: Arc<State>, log: LogStore, log_dir: Option<PathBuf>) {
     // A simulation uses a simulated disk, so skip the checks.
-    #[cfg(feature = "sim")]
-    if crate::sim::world().is_some() {
+    if crate::world::is_simulated() {
         return;
     }
     // All calls of the file system run on a blocking thread, because the disk may stall.

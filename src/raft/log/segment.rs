@@ -85,7 +85,7 @@ impl Segment {
         let file = file.map_err(tried)?;
         file.write_all_at(&bytes, 0).map_err(tried)?;
         point(Point::SegmentDrafted);
-        file.sync_all().map_err(tried)?;
+        lmdb::sync_file(&file).map_err(tried)?;
         fs::rename(&draft, &path).map_err(tried)?;
         point(Point::SegmentRenamed);
         folder.sync()?;
@@ -98,7 +98,7 @@ impl Segment {
         let path = folder.join(name(number));
         let tried = lmdb::cannot("open", &path);
         let file = File::options().read(true).write(true).open(&path).map_err(tried)?;
-        file.sync_all().map_err(tried)?;
+        lmdb::sync_file(&file).map_err(tried)?;
         Ok(Self { number, known: KnownFile::at(&path), path, file })
     }
 
@@ -147,6 +147,10 @@ impl Segment {
 
     /// Returns when all earlier writes are on the disk.
     pub(super) fn sync(&self) -> Result<(), Fault> {
+        if crate::world::skips_syncs() {
+            crate::world::take_time_of_sync();
+            return Ok(());
+        }
         let tried = lmdb::cannot("sync", &self.path);
         self.file.sync_data().map_err(tried)
     }

@@ -243,7 +243,7 @@ impl<T> Reload<T> {
     /// Puts the stored value into effect, or else the newest earlier value that is good.
     async fn begin_with(&self, entry: &KeyValue, updater: &ValueUpdater<T>) -> Result<()> {
         let Err(error) = self.adopt(entry, updater) else { return Ok(()) };
-        let accept = |stored: &[u8]| self.rules.accept(stored);
+        let accept = |stored: &[u8]| self.rules.decode_good(stored);
         if let Some(good) = self.history.newest_before(entry, accept).await? {
             self.history.remember(good.revision, &good.stored);
             updater.take_effect(Arc::new(good.value), good.revision);
@@ -285,7 +285,7 @@ impl<T> Reload<T> {
 
     /// Puts a stored value into effect if it is good.
     fn adopt(&self, entry: &KeyValue, updater: &ValueUpdater<T>) -> Result<()> {
-        let value = self.rules.accept(&entry.value)?;
+        let value = self.rules.decode_good(&entry.value)?;
         // The application may ask for the history as soon as it sees the value, so this comes first.
         self.history.remember(entry.mod_revision, &entry.value);
         updater.take_effect(Arc::new(value), entry.mod_revision);

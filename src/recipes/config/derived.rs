@@ -69,7 +69,7 @@ impl<T: Send + Sync + 'static> Config<T> {
                 let Some(entry) = source.client.get(&self.rules.key).await? else {
                     return Err(error);
                 };
-                let accept = |stored: &[u8]| build(&self.rules.accept(stored)?);
+                let accept = |stored: &[u8]| build(&self.rules.decode_good(stored)?);
                 let Some(good) = self.history.newest_before(&entry, accept).await? else {
                     return Err(error);
                 };

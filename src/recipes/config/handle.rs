@@ -186,7 +186,7 @@ impl<T> Config<T> {
     ///
     /// A value is good if it decodes and passes the check. Processes that use
     /// [`config_with`](crate::Client::config_with) add each such value: the process that has called [`set`](Self::set)
-    /// at once, and otherwise a reader within about a second. A value is missing if it was replaced while no process
+    /// at once, and otherwise a reader within about two seconds. A value is missing if it was replaced while no process
     /// ran that may write the history. The result leaves out values that fail the check of this process.
     ///
     /// # Errors
@@ -202,7 +202,7 @@ impl<T> Config<T> {
         self.history.copy_now().await;
         let copies = self.history.all_copies().await?.into_iter();
         let good = copies.filter_map(|(revision, stored)| {
-            Some(ConfigVersion { revision, value: self.rules.accept(&stored).ok()? })
+            Some(ConfigVersion { revision, value: self.rules.decode_good(&stored).ok()? })
         });
         Ok(good.collect())
     }
@@ -238,7 +238,7 @@ impl<T> Config<T> {
         self.history.copy_now().await;
         let stored = self.history.copy_of(revision).await?;
         let stored = stored.ok_or(Reason::NotInHistory { revision })?;
-        self.rules.accept(&stored)?;
+        self.rules.decode_good(&stored)?;
         self.store(stored).await
     }
 
@@ -322,7 +322,7 @@ impl<T: Serialize> Config<T> {
         if self.last_error().is_some()
             && let Some(entry) = client.get(key).await?
         {
-            self.rules.accept(&entry.value)?;
+            self.rules.decode_good(&entry.value)?;
         }
         Ok(false)
     }

@@ -27,7 +27,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The longest time that a reader waits before it writes a missing copy.
+/// The longest delay before a reader writes missing copies. A value that arrives during a delay waits for two.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 /// The delays are spread for up to this many readers of one key.
 const READERS_MAX: u32 = 4096;
@@ -110,6 +110,9 @@ impl ValueHistory {
             self.accepted.notified().await;
             // Values that arrive during the delay get a delay of their own. All readers would write them otherwise.
             let values = self.uncopied.lock().ignore_poison().clone();
+            if values.is_empty() {
+                continue;
+            }
             self.client.sleep(delay(getrandom::u32().unwrap_or(u32::MAX))).await;
             let mut pauses = RetryPauses::new();
             let copied = loop {

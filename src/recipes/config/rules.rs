@@ -32,7 +32,7 @@ impl<T> ValueRules<T> {
     }
 
     /// Decodes and checks a stored value.
-    pub(super) fn accept(&self, stored: &[u8]) -> Result<T> {
+    pub(super) fn decode_good(&self, stored: &[u8]) -> Result<T> {
         let value = (self.decoder)(self.key.as_bytes(), stored)?;
         self.run_checks(&value, "the value")?;
         Ok(value)
@@ -43,7 +43,7 @@ impl<T> ValueRules<T> {
     pub(super) fn to_stored(&self, value: &T) -> Result<Bytes> {
         let stored = (self.encoder)(value)?;
         if !self.checks.is_empty() {
-            self.accept(&stored)?;
+            self.decode_good(&stored)?;
         }
         Ok(stored)
     }

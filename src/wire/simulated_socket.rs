@@ -1,6 +1,6 @@
-//! Sockets that use the simulated network if a simulation has installed it, and TCP otherwise.
+//! Sockets that use the simulated network in a simulated process, and TCP otherwise.
 
-use crate::sim::{self, Io, Port};
+use crate::world::network::{self, Io, Port};
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -42,7 +42,7 @@ impl SimulatedListener {
 
 impl Stream {
     pub(in crate::wire) async fn connect(address: SocketAddr) -> io::Result<Self> {
-        match sim::world() {
+        match network::current() {
             Some(world) => world.connect(address).await.map(Self::Simulated),
             None => TcpStream::connect(address).await.map(Self::Tcp),
         }

@@ -1,0 +1,182 @@
+//! The thread that owns the processes of a test group, and moves their clocks forward.
+//!
+//! ```text
+//! a step:  the network delivers ─▶ process 0 runs until the end of the step ─▶ process 1 does ─▶ …
+//! ```
+//!
+//! A runtime with a paused clock runs until all its tasks wait, and then jumps to its next timer. The driver needs a
+//! thread of its own, because tokio does not run one runtime inside another.
+//!
+//! Invariant: between two steps, all processes that are not paused show the same time.
+
+use super::network::{Network, address_of};
+use super::process::{TaskStarter, TestFailure, TestProcess};
+use crate::client::Client;
+use crate::error::Result;
+use crate::node::{Node, NodeBuilder};
+use crate::poison::IgnorePoison;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::time::Instant;
+
+/// The length of a step while messages are under way, and so their usual latency.
+pub(super) const BUSY_STEP: Duration = Duration::from_millis(1);
+/// The length of a step after one in which nothing was sent. It makes idle time cheap.
+pub(super) const IDLE_STEP: Duration = Duration::from_millis(10);
+/// How far the group's clock is ahead of the real one. A new runtime's clock begins at the real time, and can only be
+/// moved forward to the group's.
+const HEAD_START: Duration = Duration::from_secs(24 * 3600);
+/// The default would exhaust the address space of a program that runs hundreds of groups.
+const MAP_BYTES: u64 = 1 << 30;
+
+/// Changes the options of a member.
+pub(super) type NodeSetup = Arc<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>;
+pub(super) type DriverJob = Box<dyn FnOnce(&mut Driver) + Send>;
+
+/// A place for a process, which stays when the process is killed.
+#[derive(Default)]
+pub(super) struct ProcessSlot {
+    pub(super) running: Option<TestProcess>,
+    tasks: Vec<TaskStarter>,
+}
+
+pub(super) struct Driver {
+    /// The members come first. Declared before `folder`, so that they end before their files are removed.
+    pub(super) slots: Vec<ProcessSlot>,
+    members: usize,
+    folder: TempDir,
+    setup: NodeSetup,
+    network: Network,
+    began: Instant,
+    elapsed: Arc<Mutex<Duration>>,
+    is_real_time: bool,
+    /// The first failure of a task that the test has not been told of.
+    pub(super) failure: Option<TestFailure>,
+}
+
+impl Driver {
+    pub(super) fn new(
+        (members, setup, is_real_time): (usize, NodeSetup, bool),
+        folder: TempDir,
+        network: Network,
+        elapsed: Arc<Mutex<Duration>>,
+    ) -> Self {
+        let slots = (0..members).map(|_| ProcessSlot::default()).collect();
+        let began = Instant::now() + HEAD_START;
+        Self { slots, members, folder, setup, network, began, elapsed, is_real_time, failure: None }
+    }
+
+    /// Runs jobs until the group is dropped. Returns a failure that no job has reported.
+    pub(super) fn serve(mut self, jobs: &Receiver<DriverJob>) -> Option<TestFailure> {
+        loop {
+            let job = match self.is_real_time {
+                true => jobs.recv_timeout(Duration::ZERO),
+                false => jobs.recv().map_err(RecvTimeoutError::from),
+            };
+            match job {
+                Ok(job) => job(&mut self),
+                Err(RecvTimeoutError::Timeout) => self.step(IDLE_STEP),
+                Err(RecvTimeoutError::Disconnected) => return self.failure.take(),
+            }
+        }
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        *self.elapsed.lock().ignore_poison()
+    }
+
+    pub(super) fn now(&self) -> Instant {
+        self.began + self.elapsed()
+    }
+
+    /// Moves the time forward by one step of at most `longest`.
+    pub(super) fn step(&mut self, longest: Duration) {
+        let length = longest.min(if self.network.deliver() { BUSY_STEP } else { IDLE_STEP });
+        if self.is_real_time {
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "this thread keeps pace with the real clock"
+            )]
+            std::thread::sleep(length);
+        }
+        let end = self.now() + length;
+        for ProcessSlot { running, tasks } in &mut self.slots {
+            if let Some(Err(failure)) = running.as_mut().map(|it| it.run(end, tasks)) {
+                self.failure.get_or_insert(failure);
+            }
+        }
+        *self.elapsed.lock().ignore_poison() += length;
+    }
+
+    /// Moves the time forward until `check` returns a value. Returns `None` after `limit`, or if a task has failed.
+    pub(super) fn run_until<T>(
+        &mut self,
+        limit: Duration,
+        mut check: impl FnMut(&mut Self) -> Option<T>,
+    ) -> Option<T> {
+        let end = self.elapsed().saturating_add(limit);
+        loop {
+            let (found, left) = (check(self), end.saturating_sub(self.elapsed()));
+            if found.is_some() || left.is_zero() || self.failure.is_some() {
+                return found;
+            }
+            // The timers of tokio count whole milliseconds.
+            self.step(if left < IDLE_STEP { BUSY_STEP } else { IDLE_STEP });
+        }
+    }
+
+    pub(super) fn addresses(members: usize) -> Vec<String> {
+        (0..members).map(|index| address_of(index).to_string()).collect()
+    }
+
+    /// Begins the start of a process that does not run.
+    pub(super) fn launch(&mut self, index: usize) -> Result<()> {
+        let addresses = Self::addresses(self.members);
+        let member = addresses.get(index).map(|address| {
+            let builder = Node::builder(self.folder.path().join(index.to_string()));
+            (self.setup)(builder.map_size(MAP_BYTES)).listen(address)
+        });
+        // After a restart the member may have no majority, until the test restarts another member.
+        let waits_until_ready = self.elapsed().is_zero();
+        let start = async move {
+            let Some(builder) = member else {
+                return Ok((Client::connect(addresses).await?, None));
+            };
+            let node = builder.form(addresses).await?;
+            if waits_until_ready {
+                node.ready().await?;
+            }
+            Ok((node.client(), Some(node)))
+        };
+        let process = TestProcess::new(index, self.network.of_process(index), self.now(), start)?;
+        self.slots[index].running = Some(process);
+        Ok(())
+    }
+
+    /// Runs a task in a process now, and after each of its restarts.
+    pub(super) fn add_task(&mut self, index: usize, task: TaskStarter) {
+        let slot = &mut self.slots[index];
+        slot.running.iter_mut().for_each(|process| process.spawn(&task));
+        slot.tasks.push(task);
+    }
+
+    /// The member that leads, if it reaches a majority of members that run and follow it.
+    pub(super) fn leader(&self) -> Option<usize> {
+        let status = |(index, slot): (usize, &ProcessSlot)| {
+            let process = slot.running.as_ref().filter(|it| !it.is_paused)?;
+            let node = process.node.as_ref()?;
+            Some((index, process.entry()?.enter(|| node.status())))
+        };
+        let all: Vec<_> = self.slots.iter().enumerate().filter_map(status).collect();
+        let leader = all.iter().find(|(leader, own)| {
+            let followers = all.iter().filter(|(index, it)| {
+                (it.leader, it.term) == (Some(own.id), own.term)
+                    && self.network.connects(*leader, *index)
+            });
+            own.leader == Some(own.id) && followers.count() > own.members.len() / 2
+        });
+        leader.map(|(index, _)| *index)
+    }
+}

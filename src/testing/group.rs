@@ -1,0 +1,473 @@
+//! [`Group`] and its builder: the calls of a test, which the driver thread carries out.
+
+use super::driver::{BUSY_STEP, Driver, DriverJob, IDLE_STEP, NodeSetup, ProcessSlot};
+use super::network::Network;
+use super::process::{ProcessEntry, TaskResult, TestFailure, TestProcess};
+use crate::client::Client;
+use crate::error::{Error, Fault, Reason, Result};
+use crate::node::NodeBuilder;
+use crate::poison::IgnorePoison;
+use crate::types::SessionOwner;
+use futures::FutureExt;
+use futures::channel::oneshot;
+use std::fmt;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, mpsc};
+use std::task::Poll;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use tracing::subscriber::NoSubscriber;
+
+/// The default of [`GroupBuilder::timeout`].
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The options of a test group. Made by [`Group::builder`].
+#[must_use = "a builder does nothing until `start` is called"]
+pub struct GroupBuilder {
+    members: usize,
+    setup: NodeSetup,
+    is_real_time: bool,
+    timeout: Duration,
+}
+
+/// Real members and clients in one test, with a simulated network and clock. See the [module](super) for a first test.
+///
+/// Each member or remote client is a *process*, and has an index. The members come first, from 0. Dropping the group
+/// kills all processes, and removes their files.
+///
+/// # Panics
+///
+/// A method panics, and so fails the test,
+/// - if a task of [`spawn`](Self::spawn) has panicked or returned an error;
+/// - if it gets an index that no process has;
+/// - if it waits longer than the [timeout](GroupBuilder::timeout), two minutes of simulated time.
+///
+/// # Cancel safety
+///
+/// If the future of a method is dropped after its first poll, the group still carries the call out. Only
+/// [`on`](Self::on) and [`run_until`](Self::run_until) stop.
+pub struct Group {
+    /// `None` only in the destructor.
+    driver: Option<(mpsc::Sender<DriverJob>, JoinHandle<Option<TestFailure>>)>,
+    network: Network,
+    elapsed: Arc<Mutex<Duration>>,
+    members: usize,
+    processes: Arc<AtomicUsize>,
+    timeout: Duration,
+}
+
+impl GroupBuilder {
+    /// Changes the options of each member, for example to `|node| node.keep_revisions(10)`.
+    ///
+    /// The group chooses the folders and addresses. Its network does not carry TLS.
+    pub fn node(
+        mut self,
+        setup: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+    ) -> Self {
+        self.setup = Arc::new(setup);
+        self
+    }
+
+    /// Lets the group's time pass by itself, and no faster than real time.
+    ///
+    /// Use this if the tasks wait for something outside the group, such as a database. Simulated time would run ahead
+    /// of its answers, so that their timeouts expire.
+    pub fn real_time(mut self) -> Self {
+        self.is_real_time = true;
+        self
+    }
+
+    /// How much of the group's time a call may wait before it panics. The default is two minutes.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Starts the members, and returns when all are ready.
+    ///
+    /// # Errors
+    ///
+    /// - [`BadMembers`](Reason::BadMembers) for a group without members.
+    /// - The errors of [`NodeBuilder::form`], for example for a bad option, or if the program may open no more files.
+    pub async fn start(self) -> Result<Group> {
+        let Self { members, setup, is_real_time, timeout } = self;
+        if members == 0 {
+            let detail = "a test group needs at least one member".to_owned();
+            return Err(Reason::BadMembers { detail }.into());
+        }
+        let cannot = |what: &'static str| move |error| Error::from(Fault::disk(what, error));
+        let folder =
+            tempfile::tempdir().map_err(cannot("cannot make the folder of a test group"))?;
+        let (network, elapsed) = (Network::default(), Arc::default());
+        let (jobs, queue) = mpsc::channel();
+        let shared = (network.clone(), Arc::clone(&elapsed));
+        // The processes log to the subscriber of the test's thread, if it has one.
+        let log =
+            tracing::dispatcher::get_default(|it| (!it.is::<NoSubscriber>()).then(|| it.clone()));
+        let serve = move || {
+            let _log = log.as_ref().map(tracing::dispatcher::set_default);
+            Driver::new((members, setup, is_real_time), folder, shared.0, shared.1).serve(&queue)
+        };
+        let thread = thread::Builder::new().name("quorate-testing".to_owned()).spawn(serve);
+        let driver =
+            Some((jobs, thread.map_err(cannot("cannot start the thread of a test group"))?));
+        let processes = Arc::new(members.into());
+        let group = Group { driver, network, elapsed, members, processes, timeout };
+        group.ask(move |driver| (0..members).try_for_each(|index| driver.launch(index))).await?;
+        // One founder that fails would keep the others waiting, so look at all of them at once.
+        let started = move |driver: &mut Driver| {
+            let outcomes =
+                driver.slots.iter().filter_map(|it| it.running.as_ref()?.outcome.clone());
+            match outcomes.collect::<Result<Vec<()>>>() {
+                Ok(started) => (started.len() == members).then_some(Ok(())),
+                Err(error) => Some(Err(error)),
+            }
+        };
+        group.wait("the start of the members", started).await?;
+        Ok(group)
+    }
+}
+
+impl Group {
+    /// Starts a group with this many members, and returns when all are ready.
+    ///
+    /// # Errors
+    ///
+    /// As for [`GroupBuilder::start`].
+    pub async fn start(members: usize) -> Result<Self> {
+        Self::builder(members).start().await
+    }
+
+    /// Returns a builder for a group with this many members.
+    pub fn builder(members: usize) -> GroupBuilder {
+        GroupBuilder { members, setup: Arc::new(|it| it), is_real_time: false, timeout: TIMEOUT }
+    }
+
+    /// Starts a process that has a remote client and no member, and returns its index.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`Client::connect`].
+    pub async fn add_client(&self) -> Result<usize> {
+        let processes = Arc::clone(&self.processes);
+        let add = move |driver: &mut Driver| {
+            driver.slots.push(ProcessSlot::default());
+            processes.fetch_add(1, Ordering::Relaxed)
+        };
+        let index = self.ask(add).await;
+        self.restart(index).await.map(|()| index)
+    }
+
+    /// The addresses of the members, for a client with options of your own. They exist only for the group's processes,
+    /// so connect inside [`on`](Self::on) or a task.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<String> {
+        Driver::addresses(self.members)
+    }
+
+    /// Runs `work` as a part of a process, and moves the time on until it ends.
+    ///
+    /// `work` may borrow from the test. It may return sessions, guards and the like, for a later call on the same
+    /// process. While the process is paused, `work` waits too.
+    ///
+    /// # Panics
+    ///
+    /// If the process does not run, or ends before `work`.
+    pub async fn on<T>(&self, index: usize, work: impl AsyncFnOnce(Client) -> T) -> T {
+        self.check(index);
+        let look = move |driver: &mut Driver| {
+            let process = driver.slots[index].running.as_ref()?;
+            Some((process.entry()?, process.is_paused))
+        };
+        let Some((entry, mut is_paused)) = self.ask(look).await else {
+            panic!("process {index} does not run: restart it first")
+        };
+        let (client, began) = (entry.client.clone(), self.elapsed());
+        let mut work = pin!(async { work(client).await });
+        loop {
+            let poll = poll_fn(|context| Poll::Ready(entry.enter(|| work.as_mut().poll(context))));
+            if !is_paused && let Poll::Ready(output) = poll.await {
+                return output;
+            }
+            self.check_timeout(began, format_args!("the closure on process {index}"));
+            let step = move |driver: &mut Driver| {
+                driver.step(BUSY_STEP);
+                look(driver)
+            };
+            match self.ask(step).await.filter(|(now, _)| ProcessEntry::is_same(now, &entry)) {
+                Some((_, is_paused_now)) => is_paused = is_paused_now,
+                None => panic!("process {index} has ended while `on` was running a closure in it"),
+            }
+        }
+    }
+
+    /// Runs `task` as a part of a process: it stops while the process is paused, dies with it, and starts again at each
+    /// [`restart`](Self::restart). The same holds for the tasks that it spawns, except that they do not start again.
+    ///
+    /// If the task panics or returns an error, the test fails. The task need not be `Send`.
+    pub async fn spawn(
+        &self,
+        index: usize,
+        task: impl AsyncFnOnce(Client) -> Result<(), Box<dyn std::error::Error>>
+        + Clone
+        + Send
+        + 'static,
+    ) {
+        self.check(index);
+        let start = move |_, client| {
+            let task = task.clone();
+            async move { task(client).await }.boxed_local()
+        };
+        self.ask(move |driver| driver.add_task(index, Box::new(start))).await;
+    }
+
+    /// Like [`spawn`](Self::spawn), for each process that the group has now. `task` gets the index of its process.
+    pub async fn spawn_on_all(
+        &self,
+        task: impl AsyncFnOnce(usize, Client) -> Result<(), Box<dyn std::error::Error>>
+        + Clone
+        + Send
+        + 'static,
+    ) {
+        for index in 0..self.processes.load(Ordering::Relaxed) {
+            let task = task.clone();
+            self.spawn(index, async move |client| -> TaskResult { task(index, client).await })
+                .await;
+        }
+    }
+
+    /// Moves the time on.
+    pub async fn run_for(&self, time: Duration) {
+        self.ask(move |driver| driver.run_until(time, |_| None::<()>)).await;
+    }
+
+    /// Moves the time on until `is_done` returns true. It is called at least every 10 ms of the group's time.
+    pub async fn run_until(&self, mut is_done: impl FnMut() -> bool) {
+        let began = self.elapsed();
+        while !is_done() {
+            self.check_timeout(began, format_args!("the condition of `run_until`"));
+            self.ask(|driver| driver.step(IDLE_STEP)).await;
+        }
+    }
+
+    /// The time that has passed in the group since its start.
+    #[must_use]
+    pub fn elapsed(&self) -> Duration {
+        *self.elapsed.lock().ignore_poison()
+    }
+
+    /// Moves the time on until a member leads the Raft group and reaches a majority, and returns its index. This is not
+    /// the leader of one of your elections.
+    pub async fn leader(&self) -> usize {
+        self.wait("a leader of the Raft group", |driver| driver.leader()).await
+    }
+
+    /// Ends a process at once, like `kill -9`. Its connections close, and a member keeps its files.
+    ///
+    /// The destructors of its tasks run, but they reach no other process. So its sessions stay until they expire.
+    pub async fn kill(&self, index: usize) {
+        self.check(index);
+        self.ask(move |driver| driver.slots[index].running = None).await;
+    }
+
+    /// Ends a process in order, as in a deployment: drops its tasks, and calls [`Node::shutdown`](crate::Node::shutdown)
+    /// or [`Client::clear_up`]. Moves the time on until the process has ended.
+    ///
+    /// # Panics
+    ///
+    /// If the shutdown of the node fails.
+    pub async fn shutdown(&self, index: usize) {
+        self.resume(index).await;
+        self.ask(move |it| it.slots[index].running.as_mut().map(TestProcess::begin_shutdown)).await;
+        let ended = self.transition(index, "a shutdown").await;
+        self.kill(index).await;
+        if let Err(error) = ended {
+            panic!("the shutdown of process {index} has failed: {error}");
+        }
+    }
+
+    /// Starts a process again, with its tasks. If it still runs, it is killed first. Moves the time on until the
+    /// process has its client. A member need not have found the others by then.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`NodeBuilder::form`] or [`Client::connect`]. The process then does not run.
+    pub async fn restart(&self, index: usize) -> Result<()> {
+        self.kill(index).await;
+        self.ask(move |driver| driver.launch(index)).await?;
+        let started = self.transition(index, "a start").await;
+        if started.is_err() {
+            self.kill(index).await;
+        }
+        started
+    }
+
+    /// Stops a process, like `SIGSTOP` or a long pause of its machine. Its connections stay open.
+    pub async fn pause(&self, index: usize) {
+        self.set_paused(index, true).await;
+    }
+
+    /// Lets a paused process continue. Its clock jumps to the group's time.
+    pub async fn resume(&self, index: usize) {
+        self.set_paused(index, false).await;
+    }
+
+    /// Cuts a process off from all others, like a firewall that drops its packets. That outlasts a restart.
+    pub async fn isolate(&self, index: usize) {
+        self.partition(&[index]).await;
+    }
+
+    /// Cuts these processes off from all others. They still reach each other.
+    pub async fn partition(&self, indexes: &[usize]) {
+        indexes.iter().for_each(|index| self.check(*index));
+        self.network.partition(indexes);
+    }
+
+    /// Ends all partitions. Bytes that were held up arrive, unless their connection was closed meanwhile.
+    pub async fn heal(&self) {
+        self.network.heal();
+    }
+
+    /// Revokes the sessions that the client of a process has opened, as if they had expired. The process notices that
+    /// when the time moves on. Clients that a task has connected by itself keep their sessions.
+    ///
+    /// # Panics
+    ///
+    /// If the process does not run, or the group has no leader.
+    pub async fn lose_sessions(&self, index: usize) {
+        self.check(index);
+        let look = move |driver: &mut Driver| {
+            let process = driver.slots[index].running.as_ref()?;
+            let member = process.node.as_ref().map(|node| SessionOwner::Member(node.id()));
+            Some((process.entry()?.client, member.unwrap_or(SessionOwner::RemoteClient)))
+        };
+        let Some((holder, owner)) = self.ask(look).await else {
+            panic!("process {index} does not run: restart it first")
+        };
+        let revoke = async |client: Client| {
+            let status = client.status().await?;
+            for lease in client.lease_list().without_keys().await? {
+                // The ids of all remote clients are in one range, and so are those of all processes of a member.
+                let is_of_other = holder.sender().runtime().is_of_earlier_process(lease.id);
+                if status.session_owner(lease.id) == Some(owner) && !is_of_other {
+                    match client.lease_revoke(lease.id).await {
+                        Err(error) if !matches!(error.reason(), Reason::LeaseNotFound { .. }) => {
+                            return Err(error);
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            Ok(())
+        };
+        if let Err(error) = self.on(self.leader().await, revoke).await {
+            panic!("cannot revoke the sessions of process {index}: {error}");
+        }
+    }
+
+    async fn set_paused(&self, index: usize, is_paused: bool) {
+        self.check(index);
+        let set = move |driver: &mut Driver| {
+            let now = driver.now();
+            driver.slots[index].running.iter_mut().for_each(|it| it.set_paused(is_paused, now));
+        };
+        self.ask(set).await;
+    }
+
+    /// Moves the time on until the start or the shutdown of a process has ended.
+    async fn transition(&self, index: usize, what: &str) -> Result<()> {
+        let outcome = move |driver: &mut Driver| match &driver.slots[index].running {
+            Some(process) => process.outcome.clone(),
+            None => Some(Ok(())),
+        };
+        self.wait(&format!("{what} of process {index}"), outcome).await
+    }
+
+    /// Moves the time on until `check` returns a value.
+    async fn wait<T: Send + 'static>(
+        &self,
+        what: &str,
+        check: impl FnMut(&mut Driver) -> Option<T> + Send + 'static,
+    ) -> T {
+        let timeout = self.timeout;
+        let found = self.ask(move |driver| driver.run_until(timeout, check)).await;
+        found.unwrap_or_else(|| self.time_out(format_args!("{what}")))
+    }
+
+    /// Runs `job` on the driver thread. Continues a panic of the job or of a task on the test's thread.
+    async fn ask<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Driver) -> T + Send + 'static,
+    ) -> T {
+        let (answer, answered) = oneshot::channel();
+        let job = move |driver: &mut Driver| {
+            let done = catch_unwind(AssertUnwindSafe(|| job(driver)));
+            // If the test has dropped the call, keep the failure for its next one.
+            driver.failure =
+                answer.send(driver.failure.take().map_or(done, Err)).err().and_then(Result::err);
+        };
+        if let Some((jobs, _)) = &self.driver {
+            drop(jobs.send(Box::new(job)));
+        }
+        answered
+            .await
+            .expect("the thread of the test group has ended")
+            .unwrap_or_else(|it| fail(it))
+    }
+
+    fn check(&self, index: usize) {
+        let count = self.processes.load(Ordering::Relaxed);
+        assert!(index < count, "there is no process {index}: the group has 0 to {}", count - 1);
+    }
+
+    fn check_timeout(&self, began: Duration, what: fmt::Arguments<'_>) {
+        if self.elapsed() - began >= self.timeout {
+            self.time_out(what);
+        }
+    }
+
+    fn time_out(&self, what: fmt::Arguments<'_>) -> ! {
+        let timeout = self.timeout;
+        panic!(
+            "the test group has waited {timeout:?} for {what}; GroupBuilder::timeout sets that limit"
+        )
+    }
+}
+
+/// Fails the test. `resume_unwind` prints nothing, so a message gets a new panic.
+fn fail(failure: TestFailure) -> ! {
+    match failure.downcast::<String>() {
+        Ok(message) => panic!("{message}"),
+        Err(other) => resume_unwind(other),
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        let Some((jobs, thread)) = self.driver.take() else { return };
+        drop(jobs);
+        let failure = thread.join().unwrap_or_else(Some);
+        if let Some(failure) = failure.filter(|_| !thread::panicking()) {
+            fail(failure);
+        }
+    }
+}
+
+impl fmt::Debug for Group {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut group = f.debug_struct("Group");
+        group
+            .field("members", &self.members)
+            .field("elapsed", &self.elapsed())
+            .finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for GroupBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GroupBuilder").field("members", &self.members).finish_non_exhaustive()
+    }
+}

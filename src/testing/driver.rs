@@ -9,7 +9,7 @@
 //!
 //! Invariant: between two steps, all processes that are not paused show the same time.
 
-use super::network::{Network, address_of};
+use super::network::{TestNetwork, address_of};
 use super::process::{TaskStarter, TestFailure, TestProcess};
 use crate::client::Client;
 use crate::error::Result;
@@ -48,7 +48,7 @@ pub(super) struct Driver {
     members: usize,
     folder: TempDir,
     setup: NodeSetup,
-    network: Network,
+    network: TestNetwork,
     began: Instant,
     elapsed: Arc<Mutex<Duration>>,
     is_real_time: bool,
@@ -60,7 +60,7 @@ impl Driver {
     pub(super) fn new(
         (members, setup, is_real_time): (usize, NodeSetup, bool),
         folder: TempDir,
-        network: Network,
+        network: TestNetwork,
         elapsed: Arc<Mutex<Duration>>,
     ) -> Self {
         let slots = (0..members).map(|_| ProcessSlot::default()).collect();

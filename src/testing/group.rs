@@ -1,7 +1,7 @@
 //! [`Group`] and its builder: the calls of a test, which the driver thread carries out.
 
 use super::driver::{BUSY_STEP, Driver, DriverJob, IDLE_STEP, NodeSetup, ProcessSlot};
-use super::network::Network;
+use super::network::TestNetwork;
 use super::process::{ProcessEntry, TaskResult, TestFailure, TestProcess};
 use crate::client::Client;
 use crate::error::{Error, Fault, Reason, Result};
@@ -52,7 +52,7 @@ pub struct GroupBuilder {
 pub struct Group {
     /// `None` only in the destructor.
     driver: Option<(mpsc::Sender<DriverJob>, JoinHandle<Option<TestFailure>>)>,
-    network: Network,
+    network: TestNetwork,
     elapsed: Arc<Mutex<Duration>>,
     members: usize,
     processes: Arc<AtomicUsize>,
@@ -101,7 +101,7 @@ impl GroupBuilder {
         let cannot = |what: &'static str| move |error| Error::from(Fault::disk(what, error));
         let folder =
             tempfile::tempdir().map_err(cannot("cannot make the folder of a test group"))?;
-        let (network, elapsed) = (Network::default(), Arc::default());
+        let (network, elapsed) = (TestNetwork::default(), Arc::default());
         let (jobs, queue) = mpsc::channel();
         let shared = (network.clone(), Arc::clone(&elapsed));
         // The processes log to the subscriber of the test's thread, if it has one.

@@ -1,6 +1,6 @@
 //! The network of a test group: streams in memory between its processes.
 //!
-//! Bytes and connection requests move only in [`Network::deliver`], which the driver calls between two steps. Between
+//! Bytes and connection requests move only in [`TestNetwork::deliver`], which the driver calls between two steps. Between
 //! processes on different sides of a partition nothing moves, as behind a firewall that drops packets.
 //!
 //! Invariant: the bytes of a stream arrive in order and once, followed by its end.
@@ -31,7 +31,7 @@ pub(super) fn address_of(index: usize) -> SocketAddr {
 
 /// The network of one group. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Network(Arc<Mutex<Links>>);
+pub(super) struct TestNetwork(Arc<Mutex<Links>>);
 
 #[derive(Debug, Default)]
 struct Links {
@@ -94,7 +94,7 @@ impl End {
     }
 }
 
-impl Network {
+impl TestNetwork {
     fn links(&self) -> MutexGuard<'_, Links> {
         self.0.lock().ignore_poison()
     }
@@ -180,7 +180,7 @@ impl Pipe {
 /// The network, for one process.
 #[derive(Debug)]
 struct Interface {
-    network: Network,
+    network: TestNetwork,
     index: usize,
 }
 

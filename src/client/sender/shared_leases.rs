@@ -19,7 +19,7 @@ const REMEMBERED_MAX: usize = 1024;
 type GrantFuture = BoxFuture<'static, Result<LeaseId>>;
 
 #[derive(Default)]
-pub(in crate::client) struct SharedLeases {
+pub(crate) struct SharedLeases {
     /// Oldest first.
     leases: Mutex<Vec<SharedLease>>,
     /// The shortest time to live that the group grants, once the group has refused a shorter one.
@@ -38,7 +38,7 @@ struct SharedLease {
 }
 
 /// The lease for a put.
-pub(in crate::client) enum FoundLease {
+pub(crate) enum FoundLease {
     Granted(LeaseId),
     /// Each waiting put drives the grant, so a put that is dropped or no longer polled does not hold up the others.
     Pending(Shared<GrantFuture>),
@@ -61,7 +61,7 @@ impl SharedLease {
 
 impl SharedLeases {
     /// Returns a lease that lives at least `time` from now on. If no lease fits, calls `grant` with a time to live.
-    pub(in crate::client) fn find<F: Future<Output = Result<LeaseId>> + Send + 'static>(
+    pub(crate) fn find<F: Future<Output = Result<LeaseId>> + Send + 'static>(
         &self,
         caller: Option<Caller>,
         time: Duration,
@@ -92,12 +92,12 @@ impl SharedLeases {
     }
 
     /// Gives no further put this lease.
-    pub(in crate::client) fn forget(&self, id: LeaseId) {
+    pub(crate) fn forget(&self, id: LeaseId) {
         self.leases.lock().ignore_poison().retain(|it| it.id.get() != Some(&id));
     }
 
     /// Forgets a grant that has failed, although other puts may still hold it.
-    pub(in crate::client) fn forget_grant(&self, failed: &Shared<GrantFuture>) {
+    pub(crate) fn forget_grant(&self, failed: &Shared<GrantFuture>) {
         let is_failed = |it: &SharedLease| {
             it.grant.as_ref().and_then(WeakShared::upgrade).is_some_and(|it| it.ptr_eq(failed))
         };
@@ -105,7 +105,7 @@ impl SharedLeases {
     }
 
     /// Raises shorter times to `floor` from now on.
-    pub(in crate::client) fn set_floor(&self, floor: Duration) {
+    pub(crate) fn set_floor(&self, floor: Duration) {
         *self.floor.lock().ignore_poison() = floor.min(limits::TTL_MAX);
     }
 }

@@ -94,16 +94,16 @@ impl KeyProvider for Ring {
 
 /// A group for the Diffie-Hellman key exchange over an elliptic curve.
 #[derive(Debug)]
-struct Group {
+struct KxGroup {
     name: NamedGroup,
     algorithm: &'static agreement::Algorithm,
 }
 
-static X25519: Group = Group { name: NamedGroup::X25519, algorithm: &agreement::X25519 };
-static P256: Group = Group { name: NamedGroup::secp256r1, algorithm: &agreement::ECDH_P256 };
-static P384: Group = Group { name: NamedGroup::secp384r1, algorithm: &agreement::ECDH_P384 };
+static X25519: KxGroup = KxGroup { name: NamedGroup::X25519, algorithm: &agreement::X25519 };
+static P256: KxGroup = KxGroup { name: NamedGroup::secp256r1, algorithm: &agreement::ECDH_P256 };
+static P384: KxGroup = KxGroup { name: NamedGroup::secp384r1, algorithm: &agreement::ECDH_P384 };
 
-impl SupportedKxGroup for Group {
+impl SupportedKxGroup for KxGroup {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
         let secret = EphemeralPrivateKey::generate(self.algorithm, &SystemRandom::new());
         let secret = secret.map_err(|_| GetRandomFailed)?;

@@ -64,7 +64,7 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
     };
     let secret = || Secret("wrong".into());
     let counting = |prefix| TxnOp {
-        when: vec![crate::Compare::count(KeyRange::prefix(prefix)).above(0u64)],
+        when: vec![crate::types::Compare::count(KeyRange::prefix(prefix)).above(0u64)],
         ..single(Op::put("a/1", ""))
     };
     let tick = crate::api::LeaseTick { deciding_term: 1, time: wait, grants: 0, deadlines: vec![] };

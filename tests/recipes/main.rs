@@ -5,5 +5,6 @@ mod discovery;
 mod elections;
 mod group;
 mod leases;
+mod permissions;
 mod transact;
 mod versions;

@@ -127,15 +127,13 @@ impl Gateway {
         match request {
             // A follower or a deposed leader forwards these as a member, whenever it finds a leader. So it must not
             // decide by an old policy.
-            Request::ChangeMembers { .. } | Request::MoveLeader { .. }
-                if !self.context.leader.current().is_me
-                    || self.context.version()?.policy().is_enabled() =>
-            {
-                if self.leader_has_auth(deadline).await? {
-                    self.applied(self.confirm_leader(deadline).await?.index, deadline).await?;
-                } else {
+            Request::ChangeMembers { .. } | Request::MoveLeader { .. } => {
+                // The call itself needs a confirmed leader too, so a group without a majority loses nothing here.
+                let confirmed = self.confirm_leader(deadline).await?;
+                if !self.leader_has_auth(deadline).await? {
                     return Ok(());
                 }
+                self.applied(confirmed.index, deadline).await?;
             }
             Request::Events | Request::Autopilot { .. } | Request::Backup { offset: 1.., .. } => {}
             // A state below this level has nothing that was written under a policy.
@@ -145,19 +143,17 @@ impl Gateway {
         self.check(deadline, |policy| self.rights(policy)?.require(needed)).await
     }
 
-    /// Whether authentication is on at the leader. If it is off, a follower that lags or was removed need not catch up.
+    /// Whether authentication is on, according to a leader that a quorum confirms. If it is off, a follower that lags or
+    /// was removed need not catch up.
     async fn leader_has_auth(&self, deadline: Instant) -> Result<bool, Error> {
-        let own = || async {
-            let status = self.answer_auth(AuthRequest::Status, deadline).await?;
-            Ok(Response::Auth(Box::new(status)))
-        };
+        let own = || async { Ok(Response::Auth(Box::new(self.confirmed_status(deadline).await?))) };
         let request = Request::Auth(Box::new(AuthRequest::Status));
         match self.on_leader(own, request, false, deadline).await {
             Ok(Response::Auth(it)) => {
                 Ok(!matches!(*it, AuthResponse::Status(it) if !it.is_enabled))
             }
             Ok(_) => Ok(true),
-            // A leader of an older version does not know the request.
+            // A leader of an older version does not know the request. The caller has confirmed that it leads.
             Err(error) if matches!(error.reason(), Reason::Malformed { .. }) => {
                 Ok(self.context.level.current() >= Level::AUTH)
             }

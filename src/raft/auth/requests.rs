@@ -8,7 +8,7 @@ use crate::mvcc::{PolicyState, Rights};
 use crate::raft::requests::gateway::Gateway;
 use crate::types::AuthStatus;
 use std::sync::Arc;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 impl Gateway {
     pub(crate) async fn answer_auth(
@@ -24,6 +24,9 @@ impl Gateway {
             };
             self.proof.iter().for_each(|it| it.store(Arc::new(CallerProof::Login(verified))));
             return Ok(AuthResponse::Done);
+        }
+        if self.is_of_member && matches!(request, AuthRequest::Status) {
+            return self.confirmed_status(deadline).await;
         }
         self.context.catch_up_if_possible(deadline).await?;
         let version = self.context.version()?;
@@ -60,6 +63,15 @@ impl Gateway {
                 self.answer_with_secrets(request, own, deadline).await?
             }
         })
+    }
+
+    /// The status for a member, which skips the check of an operator's call if authentication is off. Fails without a
+    /// quorum, because a deposed leader may not know that authentication was switched on.
+    pub(super) async fn confirmed_status(&self, deadline: Instant) -> Result<AuthResponse, Error> {
+        let started = Instant::now();
+        let late = |_| Reason::DeadlinePassed { waited: started.elapsed() };
+        timeout_at(deadline, self.context.catch_up()).await.map_err(late)??;
+        Ok(AuthResponse::Status(self.auth_status(self.context.version()?.policy())))
     }
 
     fn auth_status(&self, policy: &PolicyState) -> AuthStatus {

@@ -12,6 +12,7 @@ use crate::mvcc::PolicyState;
 use crate::raft::levels::raise_level::wait_for_auth;
 use crate::raft::observation::record::RequestTimes;
 use crate::raft::requests::gateway::Gateway;
+use std::collections::BTreeMap;
 
 impl Gateway {
     /// Names the callers, and returns whether the proposals can go to the log at once. If not, they must go through
@@ -22,14 +23,8 @@ impl Gateway {
         if proposals.iter().any(|it| it.summary.kind == CommandKind::Auth) {
             return false;
         }
-        if !policy.is_enabled() {
-            // If authentication is on when these entries are applied, they have no effect, and the client repeats them.
-            proposals.iter_mut().for_each(|proposal| proposal.caller = None);
-            return true;
-        }
-        let is_admitted = self.is_forwarded_by_member(policy, forwarded)
-            || self.name_callers(policy, proposals).is_ok()
-                && proposals.iter().all(|it| refusal(policy, it).is_none());
+        let is_admitted =
+            self.check_writes(policy, proposals, forwarded).is_ok_and(|it| it.is_empty());
         if is_admitted {
             self.record_writes(policy, proposals, forwarded);
         }
@@ -52,22 +47,24 @@ impl Gateway {
             wait_for_auth(&self.context, deadline).await?;
         }
         let mut is_current = false;
-        let refusals = loop {
-            match self.check_writes(&mut proposals, forwarded)? {
-                Ok(refusals) if is_current || refusals.iter().all(Option::is_none) => {
-                    break refusals;
-                }
+        let mut refusals = loop {
+            let checked =
+                self.check_writes(self.context.version()?.policy(), &mut proposals, forwarded);
+            match checked {
+                Ok(refusals) if is_current || refusals.is_empty() => break refusals,
                 Err(reason) if is_current || reason == LoginRefusal::Ended.into() => {
                     return Err(reason.into());
                 }
                 _ if self.context.catch_up_if_possible(deadline).await? => is_current = true,
                 // This member may lack the entry that gives the right. Leave the decision to apply.
-                Ok(refusals) => break vec![None; refusals.len()],
+                Ok(_) => break BTreeMap::new(),
                 Err(_) => return Err(Reason::NoLeader.into()),
             }
         };
-        let all = proposals.into_iter().zip(&refusals);
-        let allowed: Vec<_> = all.filter(|(_, it)| it.is_none()).map(|it| it.0).collect();
+        let count = proposals.len();
+        let all = proposals.into_iter().enumerate();
+        let allowed: Vec<_> =
+            all.filter(|(at, _)| !refusals.contains_key(at)).map(|it| it.1).collect();
         if let Ok(version) = self.context.state.version() {
             self.record_writes(version.policy(), &allowed, forwarded);
         }
@@ -75,29 +72,31 @@ impl Gateway {
             true => Vec::new().into_iter(),
             false => self.propose(allowed, forwarded, times).await?.into_iter(),
         };
-        let outcome = |refusal: Option<Reason>| match refusal {
+        let outcome = |at| match refusals.remove(&at) {
             Some(reason) => Some(Err(reason.into())),
             None => outcomes.next(),
         };
-        Ok(refusals.into_iter().filter_map(outcome).collect())
+        Ok((0..count).filter_map(outcome).collect())
     }
 
-    /// Names the callers. Returns the refusal of each proposal, or that of the whole call.
+    /// Names the callers. Returns the refusals of single proposals by their positions, or the refusal of the whole call.
+    /// An empty map needs no allocation.
     fn check_writes(
         &self,
+        policy: &PolicyState,
         proposals: &mut [EncodedProposal],
         forwarded: bool,
-    ) -> Result<Result<Vec<Option<Reason>>, Reason>, Error> {
-        let version = self.context.version()?;
-        let policy = version.policy();
+    ) -> Result<BTreeMap<usize, Reason>, Reason> {
+        let mut refusals = BTreeMap::new();
         if !policy.is_enabled() {
+            // If authentication is on when these entries are applied, they have no effect, and the client repeats them.
             proposals.iter_mut().for_each(|proposal| proposal.caller = None);
+        } else if !self.is_forwarded_by_member(policy, forwarded) {
+            self.name_callers(policy, proposals)?;
+            let all = proposals.iter().enumerate();
+            refusals.extend(all.filter_map(|(at, it)| Some((at, refusal(policy, it)?))));
         }
-        if !policy.is_enabled() || self.is_forwarded_by_member(policy, forwarded) {
-            return Ok(Ok(vec![None; proposals.len()]));
-        }
-        let named = self.name_callers(policy, proposals);
-        Ok(named.map(|()| proposals.iter().map(|it| refusal(policy, it)).collect()))
+        Ok(refusals)
     }
 
     /// Whether another member has received the writes from their clients. They then keep the callers that it has named,
@@ -128,7 +127,10 @@ impl Gateway {
     }
 
     fn record_writes(&self, policy: &PolicyState, proposals: &[EncodedProposal], forwarded: bool) {
-        if !audit::records_writes() || self.is_forwarded_by_member(policy, forwarded) {
+        if !policy.is_enabled()
+            || !audit::records_writes()
+            || self.is_forwarded_by_member(policy, forwarded)
+        {
             return;
         }
         for proposal in proposals.iter().filter(|it| it.caller.is_some()) {

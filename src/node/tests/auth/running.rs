@@ -131,6 +131,55 @@ async fn recipes_are_allowed_by_name_and_another_user_cannot_end_a_session() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn permissions_by_name_cover_the_priorities_of_an_election_and_the_health_of_instances() {
+    let mut it = Protected::start(
+        1,
+        policy().user(User::new("eve").role("eve")).role(AccessRole::new("eve")),
+    )
+    .await;
+    let grants = [
+        ("ann", Permission::election("boss")),
+        ("ann", Permission::register("mail")),
+        ("bob", Permission::observe("boss")),
+        ("bob", Permission::discover("mail")),
+        ("eve", Permission::Monitor),
+        ("eve", Permission::read_write(KeyRange::prefix("quorate/service/"))),
+    ];
+    for (role, permission) in grants {
+        it.auth().grant(role, permission).await.unwrap();
+    }
+    let (ann, bob) = (it.ann(0).await, it.by_certificate(0, "bob").await);
+    let eve = it.by_certificate(0, "eve").await;
+    let session = ann.session(TTL).await.unwrap();
+
+    let _leadership = session.election("boss").priority(10).campaign("ann").await.unwrap();
+    let priorities = || KeyRange::prefix("quorate/election-priority/boss/");
+    for reader in [&bob, &eve] {
+        assert_eq!(reader.range(priorities()).await.unwrap().count, 1);
+        assert_denied(reader.delete(priorities()).await);
+    }
+    assert_denied(ann.put("quorate/election-priority/other/a", "").await);
+
+    let (health, signal) = tokio::sync::watch::channel(false);
+    let registration = session.register_with_health("mail", &"a", signal.clone()).await.unwrap();
+    assert_eq!(bob.discover_or_all::<String>("mail").await.unwrap().snapshot().len(), 1);
+    let mut serving = bob.discover::<String>("mail").await.unwrap();
+    health.send_replace(true);
+    timeout(LONG, serving.changed()).await.unwrap().unwrap();
+    registration.update(&"b").await.unwrap();
+    registration.leave().await.unwrap();
+    assert_denied(bob.put("quorate/service-down/mail/a", "").await);
+    assert_denied(ann.put("quorate/service-down/other/a", "").await);
+
+    // A role that has only the first prefix is refused at once, and not when the instance has to leave the list.
+    let session = eve.session(TTL).await.unwrap();
+    assert_denied(session.register_with_health("mail", &"c", signal).await);
+    assert_denied(eve.discover_or_all::<String>("mail").await);
+    session.register("mail", &"c").await.unwrap().leave().await.unwrap();
+    it.group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_write_in_a_batch_has_its_own_caller() {
     let mut it = Protected::start(3, policy()).await;
     let follower = it.group.follower();

@@ -1,0 +1,121 @@
+//! Tests of calls that wait at a member in a minority, while the majority changes the policy.
+
+use quorate::auth::{Credentials, Policy, User};
+use quorate::testing::Group;
+use quorate::{Client, ClientBuilder, ErrorKind};
+use std::time::Duration;
+
+const PASSWORD: &str = "correct horse battery";
+/// Longer than each partition.
+const TIMEOUT: Duration = Duration::from_secs(50);
+
+/// A group with a user `root` that has a password, and with authentication off. Also returns a process without a member.
+async fn prepared(members: usize) -> (Group, usize) {
+    let group = Group::start(members).await.unwrap();
+    let prepare = async |client: Client| {
+        client.auth().apply(Policy::new().user(User::root())).await?;
+        client.auth().set_password("root", PASSWORD).await
+    };
+    group.run_for(Duration::from_secs(3)).await;
+    group.on(0, prepare).await.unwrap();
+    let remote = group.add_client().await.unwrap();
+    (group, remote)
+}
+
+fn only(group: &Group, member: usize) -> ClientBuilder {
+    let endpoints = [group.addresses().remove(member)];
+    Client::builder().endpoints(endpoints).only_endpoints().plaintext().timeout(TIMEOUT)
+}
+
+#[tokio::test]
+async fn an_operators_call_at_a_deposed_leader_or_its_follower_is_checked_by_the_new_policy() {
+    for asks_leader in [true, false] {
+        let (group, remote) = prepared(5).await;
+        let leader = group.leader().await;
+        let (follower, other) = ((leader + 1) % 5, (leader + 2) % 5);
+        let builder = only(&group, if asks_leader { leader } else { follower });
+        let anonymous = group.on(remote, async |_| builder.connect().await).await.unwrap();
+        let id = group.on(follower, async |it| it.status().await).await.unwrap().id;
+
+        group.partition(&[leader, follower, remote]).await;
+        let calls = async move {
+            tokio::join!(
+                anonymous.remove_member(id).into_future(),
+                anonymous.move_leader(id).into_future()
+            )
+        };
+        let mut task = None;
+        group.on(remote, async |_| task = Some(tokio::spawn(calls))).await;
+        group.run_for(Duration::from_secs(5)).await;
+        group.on(other, async |it| it.auth().enable().await).await.unwrap();
+        group.heal().await;
+
+        let (removed, moved) = group.on(remote, async |_| task.unwrap().await).await.unwrap();
+        assert_eq!(removed.unwrap_err().kind(), ErrorKind::Unauthenticated);
+        assert_eq!(moved.unwrap_err().kind(), ErrorKind::Unauthenticated);
+        assert_eq!(group.on(other, async |it| it.members().await).await.unwrap().len(), 5);
+    }
+}
+
+#[tokio::test]
+async fn an_operators_call_without_a_majority_fails_as_unavailable_and_has_no_effect() {
+    let (group, remote) = prepared(3).await;
+    let leader = group.leader().await;
+    let builder = only(&group, leader).timeout(Duration::from_secs(5));
+    let anonymous = group.on(remote, async |_| builder.connect().await).await.unwrap();
+    let id = group.on((leader + 1) % 3, async |it| it.status().await).await.unwrap().id;
+    group.partition(&[leader, remote]).await;
+    let error = group.on(remote, async |_| anonymous.remove_member(id).await).await.unwrap_err();
+    assert!(error.is_retryable(), "{error}");
+    group.heal().await;
+    assert_eq!(group.on(leader, async |it| it.members().await).await.unwrap().len(), 3);
+}
+
+/// The leader sends a removed member no more entries, so that member can never catch up.
+#[tokio::test]
+async fn a_removed_follower_forwards_an_operators_call_while_authentication_is_off() {
+    let (group, remote) = prepared(2).await;
+    let leader = group.leader().await;
+    let builder = only(&group, 1 - leader).timeout(Duration::from_secs(5));
+    let anonymous = group.on(remote, async |_| builder.connect().await).await.unwrap();
+    let id = group.on(1 - leader, async |it| it.status().await).await.unwrap().id;
+    group.on(remote, async |_| anonymous.remove_member(id).await).await.unwrap();
+    group.on(leader, async |it| it.put("later", "").await).await.unwrap();
+    // Only the leader knows that it has nothing to do.
+    group.on(remote, async |_| anonymous.remove_member(id).await).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_write_whose_login_ends_on_its_way_is_repeated_after_a_new_login_and_applied_once() {
+    // Each new password ends the login. The client can log in again only if it is the same text.
+    for password in [PASSWORD, "another password"] {
+        let (group, remote) = prepared(3).await;
+        let leader = group.leader().await;
+        let follower = (leader + 1) % 3;
+        group.on(leader, async |it| it.auth().enable().await).await.unwrap();
+        let builder = only(&group, follower).credentials(Credentials::password("root", PASSWORD));
+        let root = group.on(remote, async |_| builder.connect().await).await.unwrap();
+        group.on(remote, async |_| root.put("k", "first").await).await.unwrap();
+
+        // The follower admits the write under the old login, and holds it until it reaches the leader.
+        group.partition(&[follower, remote]).await;
+        group.run_for(Duration::from_secs(5)).await;
+        let mut task = None;
+        let put = async move { root.put("k", "second").await };
+        group.on(remote, async |_| task = Some(tokio::spawn(put))).await;
+        group.run_for(Duration::from_millis(200)).await;
+        group.on(leader, async |it| it.auth().set_password("root", password).await).await.unwrap();
+        group.heal().await;
+
+        let written = group.on(remote, async |_| task.unwrap().await).await.unwrap();
+        let stored = group.on(leader, async |it| it.get("k").await).await.unwrap().unwrap();
+        if password == PASSWORD {
+            assert_eq!((written.unwrap(), stored.version), (stored.mod_revision, 2));
+        } else {
+            assert_eq!(
+                (written.unwrap_err().kind(), stored.version),
+                (ErrorKind::Unauthenticated, 1)
+            );
+        }
+    }
+}

@@ -4,7 +4,8 @@
 //! service, and a caller that connects over TCP. It ends after the group was shut down and started again.
 //!
 //! What it shows: the caller finds each registered instance with its description. An instance disappears from the list
-//! when it leaves or its session ends. During an outage of the group the caller keeps the list that it has.
+//! when it leaves, when its session ends, and while it reports that it cannot serve. If no instance serves, a caller can
+//! fall back to all. During an outage of the group the caller keeps the list that it has.
 
 #![allow(clippy::print_stdout)] // an example prints what it does
 
@@ -13,6 +14,7 @@ use quorate::{Client, Node, Result, Session};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// The description of an instance.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,9 +38,11 @@ async fn main() -> Result<()> {
 
     let caller = Client::connect([address.clone()]).await?;
     let mut billing = caller.discover::<Instance>("billing").await?;
-    let (first, kept) = instance(&address, "10.0.0.1:80").await?;
-    let (second, leaving) = instance(&address, "10.0.0.2:80").await?;
-    let (third, dying) = instance(&address, "10.0.0.3:80").await?;
+    // In production each instance has a signal of its own, which its health check sets.
+    let (health, signal) = watch::channel(true);
+    let (first, kept) = instance(&address, "10.0.0.1:80", &signal).await?;
+    let (second, leaving) = instance(&address, "10.0.0.2:80", &signal).await?;
+    let (third, dying) = instance(&address, "10.0.0.3:80", &signal).await?;
     wait_for_list(&mut billing, &["10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80"]).await?;
 
     let own = billing.get(kept.id()).expect("it is there");
@@ -47,6 +51,13 @@ async fn main() -> Result<()> {
         billing.changed().await?;
     }
     println!("the first takes more of the traffic now");
+
+    health.send_replace(false);
+    wait_for_list(&mut billing, &[]).await?;
+    let fallback = caller.discover_or_all::<Instance>("billing").await?;
+    assert_eq!(fallback.snapshot().len(), 3);
+    println!("no instance serves, and a caller that falls back knows all three");
+    health.send_replace(true);
 
     leaving.leave().await?;
     wait_for_list(&mut billing, &["10.0.0.1:80", "10.0.0.3:80"]).await?;
@@ -61,7 +72,7 @@ async fn main() -> Result<()> {
     println!("the group is down, and the caller keeps its list");
 
     let node = start(folder.path(), &address).await?;
-    let (fourth, new) = instance(&address, "10.0.0.4:80").await?;
+    let (fourth, new) = instance(&address, "10.0.0.4:80", &signal).await?;
     while billing.get(new.id()).is_none() {
         billing.changed().await?;
     }
@@ -76,11 +87,15 @@ async fn start(folder: &Path, address: &str) -> Result<Node> {
 
 /// Registers an instance. In production each instance is a process with a client of its own. If the session is lost,
 /// because the machine was suspended for example, the instance is registered again automatically.
-async fn instance(group: &str, address: &str) -> Result<(Session, Registration)> {
+async fn instance(
+    group: &str,
+    address: &str,
+    health: &watch::Receiver<bool>,
+) -> Result<(Session, Registration)> {
     let session = Client::connect([group]).await?.session(TTL).await?;
     let version = "1.4.2".to_owned();
     let instance = Instance { address: address.to_owned(), version, weight: 10 };
-    let registration = session.register("billing", &instance).await?;
+    let registration = session.register_with_health("billing", &instance, health.clone()).await?;
     Ok((session, registration))
 }
 
@@ -91,7 +106,7 @@ async fn wait_for_list(billing: &mut Mirror<Instance>, addresses: &[&str]) -> Re
         let mut found: Vec<&str> = found.values().map(|it| &*it.address).collect();
         found.sort_unstable();
         if found == addresses {
-            println!("the caller knows {}", found.join(", "));
+            println!("the caller knows [{}]", found.join(", "));
             return Ok(());
         }
         billing.changed().await?;

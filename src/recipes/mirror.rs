@@ -17,10 +17,11 @@
 
 use super::range_watch::{RangeUpdate, RangeWatch, end_of_copy, next_change, until_end};
 use crate::client::{Client, Codec, Map, Task};
-use crate::error::{Error, Result};
+use crate::error::{Error, Reason, Result};
 use crate::types::{Event, KeyRange, KeyValue, Revision};
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -173,17 +174,30 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Map<T> {
     /// # Ok(()) }
     /// ```
     pub async fn mirror(&self) -> Result<Mirror<T>> {
-        let (client, prefix, codec) = self.parts();
-        let decoder = EntryDecoder { prefix: Bytes::copy_from_slice(prefix), codec };
+        let (client, prefix, _) = self.parts();
         let (range, entries, revision) = RangeWatch::open(client, KeyRange::prefix(prefix)).await?;
+        let updates = stream::unfold(range, async |mut range| Some((range.next().await, range)));
+        Ok(Mirror::follow(self, (&entries, revision), updates.boxed()))
+    }
+}
+
+impl<T: DeserializeOwned + Send + Sync + 'static> Mirror<T> {
+    /// Makes a copy of `map` that begins with these entries, and applies `updates` until the first error.
+    pub(super) fn follow(
+        map: &Map<T>,
+        (entries, revision): (&[KeyValue], Revision),
+        updates: BoxStream<'static, Result<RangeUpdate>>,
+    ) -> Self {
+        let (client, prefix, codec) = map.parts();
+        let decoder = EntryDecoder { prefix: Bytes::copy_from_slice(prefix), codec };
         let mut first = State::empty(revision);
-        first.replace(decoder.decode_all(&entries), revision);
+        first.replace(decoder.decode_all(entries), revision);
         let (sender, state) = watch::channel(first);
         let updates = async move {
-            let error = until_end(keep_current(range, decoder, &sender)).await;
+            let error = until_end(keep_current(updates, decoder, &sender)).await;
             sender.send_modify(|state| state.end = Some(error));
         };
-        Ok(Mirror { state, client: client.clone(), _task: Arc::new(client.spawn(updates)) })
+        Self { state, client: client.clone(), _task: Arc::new(client.spawn(updates)) }
     }
 }
 
@@ -314,7 +328,7 @@ impl<T> Mirror<T> {
 
 /// Applies each change of the range to the copy, until the watch fails permanently. Returns that error.
 async fn keep_current<T: DeserializeOwned>(
-    mut range: RangeWatch,
+    mut updates: BoxStream<'static, Result<RangeUpdate>>,
     decoder: EntryDecoder,
     sender: &watch::Sender<State<T>>,
 ) -> Error {
@@ -322,7 +336,7 @@ async fn keep_current<T: DeserializeOwned>(
     loop {
         let update = match next.take() {
             Some(update) => update,
-            None => range.next().await,
+            None => updates.next().await.unwrap_or_else(|| Err(Reason::Closed.into())),
         };
         match update {
             Ok(RangeUpdate::Reread(entries, revision)) => {
@@ -340,7 +354,7 @@ async fn keep_current<T: DeserializeOwned>(
                 loop {
                     edits.extend(changes.events.iter().map(|event| decoder.decode_event(event)));
                     bytes += changes.events.iter().map(value_bytes).sum::<usize>();
-                    next = range.next().now_or_never();
+                    next = updates.next().now_or_never().flatten();
                     match next.take() {
                         Some(Ok(RangeUpdate::Changes(more)))
                             if edits.len() < EDITS_MAX && bytes < BYTES_MAX =>

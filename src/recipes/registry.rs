@@ -19,7 +19,16 @@
 //! The task also writes the key again if another client deletes it or revokes the lease. The task runs until the
 //! application drops the registration, or closes the session on which it called `register`.
 //!
+//! An instance with a health signal has its key under one of two names. One transaction moves it, at most once a second:
+//!
+//! ```text
+//! quorate/service/billing/…a7-0   ◀── true ── the signal ── false ──▶   quorate/service-down/billing/…a7-0
+//! ```
+//!
+//! [`Client::discover`] reads only the first prefix, in every version. [`Client::discover_or_all`] reads both.
+//!
 //! Invariants
+//! - Each write that creates the key under one name deletes it under the other. So no revision has an instance twice.
 //! - Each key is written by only one registration. The registration reuses its key when it registers the instance
 //!   again, so that the list of instances never contains an instance twice.
 //! - A late write under an old lease cannot replace a write under the new lease, because each write compares the lease
@@ -27,23 +36,27 @@
 //! - If a registration is dropped, its key is deleted, even if a write of the key is still under way.
 //! - An instance is registered again with its latest description.
 
-use super::backoff::RetryPauses;
+mod entry;
+mod fallback;
+mod health;
+
 use super::mirror::Mirror;
 use super::wait_queue::loss_of;
 use crate::client::{Client, Codec, Session, Task};
-use crate::error::{Error, ErrorKind, Reason, Result};
-use crate::poison::IgnorePoison;
-use crate::types::{Compare, Op, OpResult, Revision, recipe_prefix};
+use crate::error::{Error, Reason, Result};
+use crate::types::{Compare, Op, OpResult, Revision, TxnOutcome, recipe_prefix};
 use bytes::Bytes;
-use futures::future::select;
-use futures::{FutureExt, select_biased};
+use entry::InstanceEntry;
+use fallback::FallbackWatch;
+use futures::{StreamExt, stream};
+use health::HealthSignal;
 use serde::{Serialize, de::DeserializeOwned};
 use std::fmt;
-use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
-/// The registration of a service instance. Made by [`Session::register`].
+/// The registration of a service instance. Made by [`Session::register`] and [`Session::register_with_health`].
 ///
 /// Dropping it removes the instance in the background. If the process is killed, the group removes the instance when the
 /// lease of the session expires.
@@ -67,35 +80,11 @@ use std::time::Duration;
 /// ```
 #[must_use = "the instance is taken out when this is dropped"]
 pub struct Registration {
-    entry: Arc<Entry>,
+    entry: Arc<InstanceEntry>,
     /// The byte offset in the key at which the instance id begins.
     id_at: usize,
-    /// The background task that registers the instance again after its session or its key is lost.
+    /// The background task that follows the health signal, and registers the instance again after a loss.
     task: Option<Task>,
-}
-
-/// The data that a registration shares with its task.
-struct Entry {
-    /// The session on which the application has called `register`.
-    session: Session,
-    key: Bytes,
-    state: Mutex<State>,
-}
-
-struct State {
-    /// The latest description of the instance.
-    value: Bytes,
-    /// The revision of the newest `update` that is known to have succeeded; 0 before the first.
-    written: Revision,
-    /// The session to whose lease the key is attached, or is about to be attached. It begins as `Entry::session`, and
-    /// the task replaces it by a new session after each loss.
-    holder: Session,
-    /// The revision at which `register` created the key; `None` until that write is answered.
-    created: Option<Revision>,
-    /// Why the registration has ended. Once this is set, the task does not register the instance again.
-    end: Option<Error>,
-    /// True if the key certainly does not exist, so that `drop` need not delete it.
-    is_gone: bool,
 }
 
 impl fmt::Debug for Registration {
@@ -146,30 +135,83 @@ impl Session {
         service: impl AsRef<str>,
         instance: &T,
     ) -> Result<Registration> {
-        let value = Codec::Json.encode(instance)?;
-        let prefix = prefix(service.as_ref());
-        let key = format!("{prefix}{}", self.key_suffix());
-        let state = State {
-            value,
-            written: Revision::from(0),
-            holder: self.clone(),
-            created: None,
-            end: None,
-            is_gone: false,
-        };
-        let (session, state) = (self.clone(), Mutex::new(state));
-        let entry = Arc::new(Entry { session, key: Bytes::from(key), state });
+        self.register_value(service.as_ref(), Codec::Json.encode(instance)?, None).await
+    }
+
+    /// Registers an instance that is listed only while `health` is `true`.
+    ///
+    /// A process can be alive and still unable to serve: it fills its cache, has lost its database, or is about to stop.
+    /// Its session shows none of that.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// let session = client.session(std::time::Duration::from_secs(10)).await?;
+    /// let (health, signal) = tokio::sync::watch::channel(false);
+    /// let registration = session.register_with_health("billing", &"10.0.0.7:80", signal).await?;
+    ///
+    /// let mut instances = client.discover::<String>("billing").await?;
+    /// assert!(instances.snapshot().is_empty());
+    ///
+    /// health.send_replace(true); // the cache is full
+    /// instances.changed().await?;
+    /// assert!(instances.get(registration.id()).is_some());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Guarantees
+    ///
+    /// - [`Client::discover`] lists the instance only while the group stores it as serving, also in versions before
+    ///   0.1.2. An instance whose signal begins as `false` is not listed before the signal has been `true`.
+    /// - The registration writes a change at once, and then at most one a second. The last state is always written,
+    ///   after an outage as soon as the group accepts writes again.
+    /// - The instance keeps its id, its latest description and its health when it is registered again after a loss.
+    /// - **If all senders are dropped, the instance does not serve.** So keep a sender as long as the registration. If
+    ///   the task that checks the health owns the sender and panics, the instance leaves the list.
+    ///
+    /// # Errors
+    ///
+    /// As for [`register`](Self::register).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped and the key was written, the client removes the instance in the background.
+    pub async fn register_with_health<T: Serialize>(
+        &self,
+        service: impl AsRef<str>,
+        instance: &T,
+        health: watch::Receiver<bool>,
+    ) -> Result<Registration> {
+        self.register_value(service.as_ref(), Codec::Json.encode(instance)?, Some(health)).await
+    }
+
+    async fn register_value(
+        &self,
+        service: &str,
+        value: Bytes,
+        health: Option<watch::Receiver<bool>>,
+    ) -> Result<Registration> {
+        let ([prefix, down_prefix], id) = (prefixes(service), self.key_suffix());
+        let key = |prefix| Bytes::from(format!("{prefix}{id}"));
+        let keys = (key(&prefix), health.is_some().then(|| key(&down_prefix)));
+        let health = HealthSignal::new(health);
+        let is_serving = health.is_serving();
+        let entry = Arc::new(InstanceEntry::new(self, keys, value.clone(), is_serving));
         let mut registration = Registration { entry, id_at: prefix.len(), task: None };
         let entry = &registration.entry;
-        let put = self.client().put(&entry.key, entry.state().value.clone());
-        match put.lease(self.lease_id()).await {
-            Ok(revision) => entry.state().created = Some(revision),
+        // This write names both keys. So if one is too long or not permitted, it fails now and not at the first move.
+        let placing = entry.placing(is_serving, &value, self.lease_id());
+        match placing.into_iter().fold(self.client().txn(), |txn, op| txn.then(op)).await {
+            Ok(outcome) => entry.state().created = Some(outcome.revision),
             Err(error) => {
                 entry.state().is_gone = !error.may_have_applied();
                 return Err(error);
             }
         }
-        registration.task = Some(self.client().spawn(Arc::clone(entry).keep()));
+        registration.task = Some(self.client().spawn(Arc::clone(entry).keep(health)));
         Ok(registration)
     }
 }
@@ -230,7 +272,7 @@ impl Registration {
         end.or_else(|| session.client().ended())
     }
 
-    /// Changes the description of the instance.
+    /// Changes the description of the instance. Whether the instance serves does not change.
     ///
     /// # Errors
     ///
@@ -254,15 +296,21 @@ impl Registration {
         let value = Codec::Json.encode(instance)?;
         let entry = &self.entry;
         loop {
+            entry.wait_for_task().await;
             let lease = entry.state().holder.lease_id();
-            let there = Compare::lease(&entry.key).equals(lease);
-            let put = Op::put(&entry.key, value.clone()).lease(lease);
-            let answer = entry.session.client().txn().when(there).then(put).await;
+            let there = |key| Compare::lease(key).equals(lease);
+            let put = |key| Op::put(key, value.clone()).lease(lease);
+            let mut txn =
+                entry.session.client().txn().when(there(&entry.key)).then(put(&entry.key));
+            if let Some(down) = &entry.down_key {
+                txn = txn.otherwise(Op::txn([there(down)], [put(down)], []));
+            }
+            let answer = txn.await;
             if answer.as_ref().is_err_and(|error| !error.may_have_applied()) {
                 return answer.map(|outcome| outcome.revision);
             }
             let mut state = entry.state();
-            let written = answer.as_ref().ok().filter(|outcome| outcome.succeeded);
+            let written = answer.as_ref().ok().filter(|outcome| has_written(outcome));
             let written = written.map(|outcome| outcome.revision);
             // Store the description, which the task needs if it has to register the instance again. Skip that if a
             // newer update has already succeeded: the answers to concurrent updates may arrive out of order.
@@ -299,7 +347,10 @@ impl Registration {
             // any write of the task that is still in flight.
             holder.close().await?;
         }
-        entry.session.client().delete(&entry.key).await?;
+        entry
+            .keys()
+            .fold(entry.session.client().txn(), |txn, key| txn.then(Op::delete(key)))
+            .await?;
         entry.state().is_gone = true;
         Ok(())
     }
@@ -307,7 +358,7 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let Entry { session, key, .. } = &*self.entry;
+        let session = &self.entry.session;
         if session.client().is_forked() {
             return;
         }
@@ -317,137 +368,24 @@ impl Drop for Registration {
         if holder.lease_id() != session.lease_id() {
             holder.revoke_after(Duration::ZERO);
         } else if !state.is_gone {
-            session.delete_in_background(key, state.created);
+            // While a move is unanswered, the key can have either name.
+            let known = self.entry.key_for(state.is_serving);
+            for key in self.entry.keys().filter(|key| *key == known || state.created.is_none()) {
+                session.delete_in_background(key, state.created);
+            }
         }
     }
 }
 
-/// A guard that revokes the session's lease in the background on drop, even if other clones of the session exist.
-struct RevokeOnDrop(Session);
-
-impl Drop for RevokeOnDrop {
-    fn drop(&mut self) {
-        self.0.revoke_after(Duration::ZERO);
-    }
-}
-
-impl Entry {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().ignore_poison()
-    }
-
-    /// Stops the task from registering the instance again. Returns the latest session, to whose lease the key may still
-    /// be attached.
-    fn end(&self, why: Error) -> Session {
-        let mut state = self.state();
-        state.end.get_or_insert(why);
-        state.holder.clone()
-    }
-
-    /// Registers the instance again after each loss of its session or its key.
-    async fn keep(self: Arc<Self>) {
-        let error = select_biased! {
-            // The application has closed its session. That also closes the sessions that this task has opened, so
-            // nothing is left to clean up.
-            () = self.session.closed().fuse() => loss_of(&self.session),
-            error = self.renew().fuse() => error,
-        };
-        match error.kind() {
-            ErrorKind::Closed | ErrorKind::LeaseExpired => {}
-            _ => tracing::warn!(%error, "an instance of a service will not be registered again"),
-        }
-        drop(self.end(error));
-    }
-
-    async fn renew(&self) -> Error {
-        let mut pauses = RetryPauses::new();
-        loop {
-            let holder = self.state().holder.clone();
-            select(pin!(holder.lost()), holder.key_lost(&self.key, None)).await;
-            let again = async {
-                // Revoke the old lease only after the write: the key may still be attached to it, and the instance
-                // would briefly vanish from the list. Never revoke the session that the application has opened.
-                let is_own = holder.lease_id() != self.session.lease_id();
-                let _lost = is_own.then(|| RevokeOnDrop(holder));
-                let successor = self.session.reopen().await?;
-                if !self.take_over(&successor) {
-                    return Err(Reason::SessionLost.into());
-                }
-                // If the write fails, mark the new session as lost, so that the next iteration retries without waiting.
-                // Delay the revocation of its lease, because the key may be attached to that lease.
-                let written = self.write(&successor).await;
-                written.inspect_err(|_| successor.revoke_after(successor.ttl()))
-            };
-            match again.await {
-                Ok(()) => pauses = RetryPauses::new(),
-                Err(error) if self.is_final(&error) => return error,
-                Err(error) => {
-                    tracing::warn!(%error, "an instance of a service could not be registered again yet");
-                    pauses.wait(self.session.client()).await;
-                }
-            }
-        }
-    }
-
-    /// Whether the task must give up registering the instance after this error.
-    fn is_final(&self, error: &Error) -> bool {
-        error.kind() == ErrorKind::LeaseExpired || self.session.client().is_final(error)
-    }
-
-    /// Records `successor` as the session whose lease holds the key. Returns `false` if the registration has ended.
-    fn take_over(&self, successor: &Session) -> bool {
-        let mut state = self.state();
-        let is_on = state.end.is_none();
-        if is_on {
-            state.holder = successor.clone();
-        }
-        is_on
-    }
-
-    /// Writes the key with the latest description, under the lease of `holder`. If that session is lost meanwhile,
-    /// returns `Ok` although the key may not be written: `renew` notices the loss and tries again.
-    async fn write(&self, holder: &Session) -> Result<()> {
-        let mut pauses = RetryPauses::new();
-        while holder.is_alive() {
-            let value = self.state().value.clone();
-            match self.put(holder, &value).await {
-                Ok(true) if self.state().value == value => {
-                    tracing::info!(lease = %holder.lease_id(), "an instance of a service is registered again");
-                    return Ok(());
-                }
-                Ok(_) => {}
-                Err(error) if matches!(error.reason(), Reason::LeaseNotFound { .. }) => {
-                    holder.revoke_after(Duration::ZERO);
-                }
-                Err(error) if error.is_retryable() || error.kind() == ErrorKind::NoSpace => {
-                    pauses.wait(holder.client()).await;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    /// Writes the key under the lease of `holder`. If the key already exists, reads it, and overwrites it only if it
-    /// has not changed since that read. Returns whether the key was written.
-    async fn put(&self, holder: &Session, value: &Bytes) -> Result<bool> {
-        let client = holder.client();
-        let put = Op::put(&self.key, value.clone()).lease(holder.lease_id());
-        let absent = client.txn().when(Compare::absent(&self.key));
-        let outcome = absent.then(put.clone()).otherwise(Op::get(&self.key)).await?;
-        let Some(OpResult::Get(Some(found))) = outcome.results.first() else {
-            return Ok(outcome.succeeded);
-        };
-        // The key exists, because its old lease has not ended yet, or because the answer to an earlier write was lost.
-        // Overwrite the key only if it is unchanged, so that this write cannot replace a newer one if it is delayed.
-        let unchanged = Compare::mod_revision(&self.key).equals(found.mod_revision);
-        Ok(client.txn().when(unchanged).then(put).await?.succeeded)
-    }
+/// Whether the transaction of an update has found the key under one of its names.
+fn has_written(outcome: &TxnOutcome) -> bool {
+    outcome.succeeded || matches!(&outcome.results[..], [OpResult::Txn(nested)] if nested.succeeded)
 }
 
 impl Client {
-    /// Lists all instances of a service, and keeps the list current. The [`Mirror`] maps the [id](Registration::id) of
-    /// each instance to its description.
+    /// Lists the instances of a service, and keeps the list current. The [`Mirror`] maps the [id](Registration::id) of
+    /// each instance to its description. An instance with a [health signal](Session::register_with_health) is listed
+    /// only while it serves.
     ///
     /// During an outage of the group the last known instances stay in the list. If one of them does not answer, try
     /// another.
@@ -480,12 +418,67 @@ impl Client {
     where
         T: DeserializeOwned + Send + Sync + 'static,
     {
-        self.mirror(prefix(service.as_ref())).await
+        let [serving, _] = prefixes(service.as_ref());
+        self.mirror(serving).await
+    }
+
+    /// Lists the instances of a service that serve, or all its registered instances if none serves.
+    ///
+    /// If all instances check the same database, or a health check is wrong, they all report a failure at once. With
+    /// [`discover`](Self::discover), consumers then have no instance, although many requests might still succeed.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// # let client = node.client();
+    /// # let session = client.session(std::time::Duration::from_secs(10)).await?;
+    /// let (health, signal) = tokio::sync::watch::channel(false);
+    /// let sick = session.register_with_health("billing", &"10.0.0.7:80", signal).await?;
+    ///
+    /// let mut instances = client.discover_or_all::<String>("billing").await?;
+    /// assert!(instances.get(sick.id()).is_some(), "no instance serves, so all are listed");
+    ///
+    /// let healthy = session.register("billing", &"10.0.0.8:80").await?;
+    /// instances.changed().await?;
+    /// assert!(instances.snapshot().keys().eq([healthy.id()]));
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Guarantees
+    ///
+    /// - The list is always that of one revision. So an instance whose health changes is never listed twice, and the
+    ///   list is empty only if no instance is registered.
+    /// - If an instance stays in the list when its health changes, the mirror reports no change of it. So a load
+    ///   balancer that uses `Mirror::changes` keeps its connection.
+    ///
+    /// An instance whose description does not decode as a `T` is left out, as in every mirror. If it serves, it still
+    /// prevents the fallback. [`Mirror::last_error`] reports it.
+    ///
+    /// # Errors
+    ///
+    /// The error of the group if it does not answer in time, or refuses the request.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub async fn discover_or_all<T>(&self, service: impl AsRef<str>) -> Result<Mirror<T>>
+    where
+        T: DeserializeOwned + Send + Sync + 'static,
+    {
+        let [serving, down] = prefixes(service.as_ref());
+        let watch = FallbackWatch::open(self, [&serving, &down]).await?;
+        let (entries, revision) = watch.list();
+        let updates = stream::unfold(watch, async |mut watch| Some((watch.next().await, watch)));
+        // The keys of these entries are the ids alone, so the mirror has no prefix to remove.
+        Ok(Mirror::follow(&self.map(""), (&entries, revision), updates.boxed()))
     }
 }
 
-fn prefix(service: &str) -> String {
-    recipe_prefix("service", service)
+/// The prefixes of the instances of a service that serve, and of those that do not.
+fn prefixes(service: &str) -> [String; 2] {
+    ["service", "service-down"].map(|kind| recipe_prefix(kind, service))
 }
 
 #[cfg(test)]

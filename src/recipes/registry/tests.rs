@@ -7,6 +7,7 @@ use crate::client::{Client, Session};
 use crate::error::{ErrorKind, Reason};
 use crate::recipes::Mirror;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 const TTL: Duration = Duration::from_secs(10);
@@ -259,4 +260,88 @@ async fn a_thousand_instances_survive_a_lost_session_and_are_removed_when_it_is_
     }
     session.close().await.unwrap();
     assert!(fake.keys().is_empty());
+}
+
+/// A new group in which the instance `a` serves, and the sender of its health signal.
+async fn instance_with_health() -> (Fake, watch::Sender<bool>, Registration) {
+    let fake = Fake::new();
+    let (health, signal) = watch::channel(true);
+    let session = session(&fake.remote_client()).await;
+    let registration = session.register_with_health("billing", &"a", signal).await.unwrap();
+    (fake, health, registration)
+}
+
+/// The kind in each key.
+fn places(fake: &Fake) -> Vec<String> {
+    fake.keys().iter().map(|key| key.split('/').nth(1).unwrap().to_owned()).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_health_arrives_although_a_move_is_refused_delayed_or_not_answered() {
+    let failed = || Fault::RefuseEach(Reason::DiskFailed { detail: String::new() });
+    for last in [true, false] {
+        for faults in [
+            vec![Fault::LoseAnswer],
+            vec![Fault::LoseAnswer, failed()],
+            vec![Fault::Hang],
+            vec![Fault::Delay(TTL * 2)],
+            vec![Fault::DelayAnswer(TTL * 2)],
+            vec![Fault::RefuseEach(Reason::NoSpace); 3],
+        ] {
+            let (fake, health, registration) = instance_with_health().await;
+            faults.iter().for_each(|fault| fake.next(Kind::Propose, fault.clone()));
+            health.send_replace(false);
+            sleep(Duration::from_millis(1)).await;
+            health.send_replace(last);
+            for _ in 0..600 {
+                sleep(Duration::from_millis(100)).await;
+                assert_eq!(fake.keys().len(), 1, "{faults:?}");
+            }
+            assert_eq!(
+                places(&fake),
+                [if last { "service" } else { "service-down" }],
+                "{faults:?}"
+            );
+            assert!(registration.ended().is_none());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn ending_a_registration_while_a_move_is_unanswered_leaves_no_key() {
+    let second = Duration::from_secs(1);
+    for fault in [Fault::Delay(second), Fault::DelayAnswer(second)] {
+        for leaves in [true, false] {
+            let (fake, health, registration) = instance_with_health().await;
+            let session = registration.session().clone();
+            fake.next(Kind::Propose, fault.clone());
+            health.send_replace(false);
+            sleep(second / 2).await;
+            match leaves {
+                true => registration.leave().await.unwrap(),
+                false => drop(registration),
+            }
+            sleep(TTL).await;
+            assert!(session.is_alive() && fake.keys().is_empty(), "{fault:?}: {:?}", fake.keys());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_instance_that_stops_serving_while_its_lost_lease_still_exists_is_never_in_both_places()
+{
+    let (fake, health, registration) = instance_with_health().await;
+    // The move is still unanswered when the session is lost.
+    fake.cut_off(registration.session().lease_id());
+    sleep(TTL * 8 / 10).await;
+    fake.next(Kind::Propose, Fault::Hang);
+    health.send_replace(false);
+    for _ in 0..40 {
+        fake.change_leader();
+        sleep(Duration::from_millis(500)).await;
+        assert_eq!(fake.keys().len(), 1);
+    }
+    assert!(!registration.session().is_alive());
+    fake.expire(registration.session().lease_id());
+    assert_eq!(places(&fake), ["service-down"]);
 }

@@ -6,6 +6,7 @@
 //! client NAME SEEN ADDRESSES…               a remote client, which does the same
 //! write FOLDER                              makes the data that later versions have to open
 //! secure …, limited …                       a member and a client with certificates: see permissions.rs
+//! recipes …                                 a member that uses an election and a service: see recipes.rs
 //!
 //! in:   stop                           out:  began VERSION             the version of its key NAME
 //!       end                                  ack VERSION REVISION PAUSE_US
@@ -18,6 +19,7 @@
 
 mod data;
 mod permissions;
+mod recipes;
 mod write;
 
 use quorate::{Client, Event, KeyRange, Node, Result, Revision};
@@ -48,8 +50,11 @@ async fn main() {
             permissions::run_member(tls, folder, address, &arguments[3..]).await
         }
         ["limited", tls, address] => permissions::run_client(tls, address).await,
+        ["recipes", shared, folder, address, ..] => {
+            recipes::run_member(shared, folder, address, &arguments[3..]).await
+        }
         ["write", folder] => write::write(Path::new(folder)).await,
-        _ => panic!("member, client, secure, limited or write, not {arguments:?}"),
+        _ => panic!("member, client, secure, limited, recipes or write, not {arguments:?}"),
     };
     match done {
         Ok(()) => say("ended"),

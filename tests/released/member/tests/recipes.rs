@@ -1,0 +1,135 @@
+//! Processes of a released version and of the current one share an election and a service. `make upgrade` builds the
+//! programs and runs this.
+
+#![expect(clippy::disallowed_methods, reason = "this test runs against real clocks and processes")]
+
+mod process;
+
+use process::{NEW, PATIENCE, Process, form, old};
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+const OLD: usize = 0;
+const LOW: usize = 1;
+const HIGH: usize = 2;
+
+struct Mixed {
+    members: [Process; 3],
+    folder: tempfile::TempDir,
+}
+
+impl Mixed {
+    /// Starts one member of the old version, and two of the new version.
+    fn start() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let mode = ["recipes", folder.path().to_str().unwrap()];
+        Self { members: form([&old(), NEW, NEW], mode, folder.path()).0, folder }
+    }
+
+    fn order(&mut self, member: usize, order: &str) {
+        assert_eq!(self.members[member].ask(order), "done");
+    }
+
+    /// Waits until each of these members gives this answer.
+    fn expect(&mut self, members: &[usize], question: &str, expected: &str) {
+        for member in members {
+            until(|| match self.members[*member].ask(question) {
+                answer if answer == expected => Ok(()),
+                answer => Err(format!("{question} of {member}: {answer:?}, not {expected:?}")),
+            });
+        }
+    }
+
+    /// Waits until `name` works as the leader, and checks that all members name that leader with its token.
+    fn expect_leader(&mut self, name: &str) {
+        let line = until(|| match leaders(self.folder.path()).pop() {
+            Some(line) if line.split(' ').next() == Some(name) => Ok(line),
+            other => Err(format!("the last leader is {other:?}, not {name}")),
+        });
+        for member in &mut self.members {
+            assert_eq!(member.ask("leader"), line);
+        }
+    }
+
+    fn expect_instances(&mut self, serving: &str, or_all: &str) {
+        self.expect(&[OLD, LOW, HIGH], "instances", serving);
+        self.expect(&[LOW, HIGH], "instances-or-all", or_all);
+    }
+}
+
+/// The name and the token of each leader that has worked, the first one first.
+fn leaders(folder: &Path) -> Vec<String> {
+    let text = std::fs::read_to_string(folder.join("leaders")).unwrap_or_default();
+    text.lines().map(str::to_owned).collect()
+}
+
+fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
+    let began = Instant::now();
+    loop {
+        match attempt() {
+            Ok(value) => return value,
+            Err(state) => assert!(began.elapsed() < PATIENCE, "{state}"),
+        }
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn old_and_new_candidates_lead_one_at_a_time_with_rising_tokens() {
+    let mut it = Mixed::start();
+    it.order(OLD, "stand old 0");
+    it.expect_leader("old");
+    it.order(LOW, "stand low 1");
+    it.expect(&[OLD], "candidates", "2");
+    it.order(HIGH, "stand high 10");
+    it.expect(&[OLD], "candidates", "3");
+    it.expect_leader("old");
+
+    // The priority counts before the order of arrival.
+    it.order(OLD, "withdraw");
+    it.expect_leader("high");
+    it.order(OLD, "stand old 0");
+    it.expect(&[OLD], "candidates", "3");
+
+    it.order(LOW, "eligible false");
+    it.expect(&[OLD], "candidates", "2");
+    it.order(HIGH, "eligible false");
+    it.expect_leader("old");
+
+    it.order(LOW, "eligible true");
+    it.expect(&[OLD], "candidates", "2");
+    it.order(OLD, "withdraw");
+    it.expect_leader("low");
+
+    let leaders = leaders(it.folder.path());
+    println!("{leaders:?}");
+    let parse = |line: &String| {
+        let (name, token) = line.split_once(' ').unwrap();
+        (name.to_owned(), token.parse::<u64>().expect(line))
+    };
+    let (names, tokens): (Vec<_>, Vec<_>) = leaders.iter().map(parse).unzip();
+    assert_eq!(names, ["old", "high", "old", "low"]);
+    assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
+}
+
+#[test]
+fn old_and_new_consumers_see_the_serving_instances_of_both_versions() {
+    let mut it = Mixed::start();
+    it.order(LOW, "register a");
+    it.order(HIGH, "register b");
+    it.expect_instances("", "a b");
+    it.order(OLD, "register old");
+    it.expect_instances("old", "old");
+    it.order(LOW, "serving true");
+    it.expect_instances("a old", "a old");
+    it.order(HIGH, "serving true");
+    it.order(LOW, "serving false");
+    it.expect_instances("b old", "b old");
+    it.order(OLD, "leave");
+    it.expect_instances("b", "b");
+    it.order(HIGH, "serving false");
+    it.expect_instances("", "a b");
+    it.order(LOW, "leave");
+    it.expect_instances("", "b");
+}

@@ -10,7 +10,7 @@
 //! - [`Session`] is a lease that the client keeps alive. Locks and elections need a session.
 //! - [`recipes`] has locks, leader election, mirrors, shared configuration and service discovery.
 #![cfg_attr(feature = "tls", doc = "- [`Tls`] has the certificates of members and clients.")]
-#![cfg_attr(feature = "testing", doc = "- [`testing`] runs a group with faults inside a test of your service.")]
+#![cfg_attr(feature = "testing", doc = "- [`testing`] runs a group with faults inside a test.")]
 //! - [`auth`] has users, roles and permissions.
 //! - [`Status`], [`Health`] and [`GroupEvent`] show an operator the condition of a member and its group.
 //! - [`Backup`] inspects and restores the backups that [`Node::backup`] writes.

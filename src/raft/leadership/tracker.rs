@@ -15,7 +15,7 @@
 //! the whole process is paused, the pause cannot use up both timeouts. This member then has time to read the messages
 //! that arrived during the pause before it reports that there is no leader.
 
-use crate::error::{Error, ErrorKind, Reason};
+use crate::error::{Error, ErrorKind, LoginRefusal, Reason};
 use crate::logging::{Due, LoggedCondition};
 use crate::poison::IgnorePoison;
 use crate::raft::Types;
@@ -415,6 +415,8 @@ fn convert_leader_error(own: u64, error: Error) -> Error {
     let is_its_end = match error.reason() {
         Reason::MemberRemoved { node } => node.get() != own,
         Reason::GroupMismatch => true,
+        // The login of the client has ended. The client has to learn that, in order to log in again.
+        Reason::Unauthenticated { cause: LoginRefusal::Ended } => false,
         _ => matches!(
             error.kind(),
             ErrorKind::Storage | ErrorKind::Closed | ErrorKind::Unauthenticated

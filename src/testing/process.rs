@@ -43,6 +43,7 @@ impl ProcessEntry {
 }
 
 /// How a start or a shutdown has ended.
+#[expect(clippy::large_enum_variant, reason = "a process has at most one at a time")]
 enum Transition {
     Started(Result<(Client, Option<Node>)>),
     ShutDown(Result<()>),

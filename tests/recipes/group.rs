@@ -30,7 +30,6 @@ async fn count_seconds(group: &Group, index: usize) -> Arc<AtomicUsize> {
             own.fetch_add(1, SeqCst);
         }
     };
-    #[expect(clippy::disallowed_methods, reason = "services spawn tasks without an owner")]
     group.on(index, async |_| drop(tokio::spawn(count))).await;
     seconds
 }
@@ -279,7 +278,6 @@ async fn a_closure_for_a_killed_process_fails_the_test() {
 
 #[tokio::test]
 #[ignore = "a measurement: `make test-groups`"]
-#[expect(clippy::print_stdout, reason = "the figures are the result")]
 async fn two_hundred_groups_fail_over_at_once() {
     let (mut starts, mut failovers) = (Vec::new(), Vec::new());
     for _ in 0..21 {

@@ -42,6 +42,7 @@ async fn fill(client: &Client, keys: usize) {
     }
 }
 
+#[expect(clippy::needless_pass_by_value, reason = "the callers pass the result of a read")]
 fn pairs(entries: Vec<KeyValue>) -> Vec<(String, String)> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     entries.iter().map(|kv| (text(&kv.key), text(&kv.value))).collect()

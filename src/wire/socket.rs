@@ -33,6 +33,17 @@ macro_rules! delegate_io {
                 }
             }
 
+            // After a failed handshake rustls writes once more, and its alert is not in the first buffer.
+            fn poll_write_vectored(
+                self: Pin<&mut Self>,
+                context: &mut Context<'_>,
+                buffers: &[io::IoSlice<'_>],
+            ) -> Poll<io::Result<usize>> {
+                match self.get_mut() {
+                    $($(#[$only])? Self::$variant(it) => Pin::new(it).poll_write_vectored(context, buffers),)*
+                }
+            }
+
             fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
                 match self.get_mut() {
                     $($(#[$only])? Self::$variant(it) => Pin::new(it).poll_flush(context),)*

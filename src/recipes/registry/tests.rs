@@ -283,7 +283,7 @@ async fn the_last_health_arrives_although_a_move_is_refused_delayed_or_not_answe
         for faults in [
             vec![Fault::LoseAnswer],
             vec![Fault::LoseAnswer, failed()],
-            vec![Fault::Hang],
+            vec![Fault::Refuse(Reason::DeadlinePassed { waited: TTL })],
             vec![Fault::Delay(TTL * 2)],
             vec![Fault::DelayAnswer(TTL * 2)],
             vec![Fault::RefuseEach(Reason::NoSpace); 3],

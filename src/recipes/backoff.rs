@@ -1,6 +1,7 @@
 //! Exponential backoff with jitter for the retries of a recipe, so that a group's clients do not all retry at once.
 
-use crate::client::Client;
+use crate::client::{Client, Session};
+use crate::error::Result;
 use std::time::Duration;
 
 const SPAN_MIN: Duration = Duration::from_millis(50);
@@ -20,5 +21,21 @@ impl RetryPauses {
         let half = self.span / 2;
         self.span = (self.span * 2).min(SPAN_MAX);
         client.sleep(half + half * (getrandom::u32().unwrap_or(0) % 1024) / 1024).await;
+    }
+}
+
+/// Repeats a read, or a write that is safe to repeat, until the group answers it or the session is lost.
+pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
+    session: &Session,
+    mut call: impl FnMut() -> F,
+) -> Result<T> {
+    let mut pauses = RetryPauses::new();
+    loop {
+        match session.run(call()).await? {
+            Err(error) if error.is_retryable() => {
+                session.run(pauses.wait(session.client())).await?
+            }
+            answer => return answer,
+        }
     }
 }

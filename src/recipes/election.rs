@@ -36,7 +36,7 @@ pub use observer::Leader;
 pub use view::LeaderView;
 
 use super::meters::{CounterMeter, GaugeMeter, Metric};
-use super::wait_queue::QueueEntry;
+use super::session_key::SessionKey;
 use crate::client::Session;
 use crate::error::Result;
 use crate::types::OpResult;
@@ -258,7 +258,7 @@ impl Election {
     }
 
     /// Waits until this candidate may lead. It has an entry in the queue only while it is eligible.
-    async fn wait_for_turn(&self, name: Bytes) -> Result<QueueEntry> {
+    async fn wait_for_turn(&self, name: Bytes) -> Result<SessionKey> {
         loop {
             self.session.run(self.eligibility.until_eligible()).await??;
             select_biased! {

@@ -15,7 +15,9 @@
 
 use super::AnyError;
 use super::meters::{Metric, TimeMeter};
-use super::wait_queue::{QueueEntry, WaitQueue};
+use super::process_name::process_name;
+use super::session_key::SessionKey;
+use super::wait_queue::WaitQueue;
 use crate::client::{Client, Session};
 use crate::error::{DefaultsTo, Error, Result, Work};
 use crate::types::{Compare, FencingToken};
@@ -60,7 +62,7 @@ const HELD: Metric = Metric {
 #[derive(Debug)]
 #[must_use = "the lock is released when the guard is dropped"]
 pub struct LockGuard {
-    entry: QueueEntry,
+    entry: SessionKey,
     _held: Stopwatch,
 }
 
@@ -195,7 +197,7 @@ impl Session {
 }
 
 impl LockGuard {
-    fn new(entry: QueueEntry) -> Self {
+    fn new(entry: SessionKey) -> Self {
         Self { _held: Stopwatch::start(HELD, entry.session()), entry }
     }
 
@@ -285,27 +287,6 @@ impl LockGuard {
     pub async fn release(self) -> Result<()> {
         self.entry.release().await
     }
-}
-
-/// Returns `host:pid`, the default value of a contender's key. It shows operators which process has asked for a lock.
-fn process_name() -> Bytes {
-    thread_local! {
-        // Cache the host name for speed. Use a thread-local, because a fork could leave a global half initialized.
-        static HOST: String = host_name();
-    }
-    if cfg!(feature = "sim") {
-        // Use a fixed name, because a simulation with a given seed must run identically on every machine.
-        return "host:1".into();
-    }
-    let name = |host: &String| format!("{host}:{}", std::process::id());
-    HOST.try_with(name).unwrap_or_else(|_| name(&host_name())).into()
-}
-
-fn host_name() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
-    let host =
-        host.or_else(|| ["HOSTNAME", "COMPUTERNAME"].iter().find_map(|it| std::env::var(it).ok()));
-    host.as_deref().map_or("unknown", str::trim).to_owned()
 }
 
 #[cfg(test)]

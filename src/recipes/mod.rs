@@ -39,10 +39,13 @@ pub mod config;
 mod discover;
 pub mod election;
 pub mod lock;
+mod lost_session;
 mod meters;
 pub mod mirror;
+mod process_name;
 mod range_watch;
 pub mod registry;
+mod session_key;
 mod wait_queue;
 
 pub use config::{Config, ConfigBuilder, ConfigVersion, Derived};

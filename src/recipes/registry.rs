@@ -41,7 +41,7 @@ mod fallback;
 mod health;
 
 use super::mirror::Mirror;
-use super::wait_queue::loss_of;
+use super::session_key::loss_of;
 use crate::client::{Client, Codec, Session, Task};
 use crate::error::{Error, Reason, Result};
 use crate::types::{Compare, Op, OpResult, Revision, TxnOutcome, recipe_prefix};

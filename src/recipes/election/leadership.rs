@@ -15,7 +15,7 @@ use crate::client::Task;
 use crate::error::{DefaultsTo, Error, Reason, Result, Work};
 use crate::recipes::AnyError;
 use crate::recipes::meters::RaisedGauge;
-use crate::recipes::wait_queue::QueueEntry;
+use crate::recipes::session_key::SessionKey;
 use crate::types::{Compare, FencingToken};
 use bytes::Bytes;
 use futures::future::select;
@@ -62,7 +62,7 @@ pub struct Leadership {
 /// The state of one leadership. A [`LeaderView`](super::LeaderView) refers to it weakly.
 #[derive(Debug)]
 pub(super) struct LeaderTerm {
-    pub(super) entry: QueueEntry,
+    pub(super) entry: SessionKey,
     phase: watch::Sender<Phase>,
     /// Whether `stop_requested` or `is_stop_requested` has told the application to stop.
     is_stop_seen: AtomicBool,
@@ -105,7 +105,7 @@ async fn until_phase(phase: &watch::Sender<Phase>, least: Phase) {
 impl Leadership {
     /// Begins a leadership. When `hand_over` completes, the leader is asked to stop, and has the time `grace` for that.
     pub(super) fn new(
-        entry: QueueEntry,
+        entry: SessionKey,
         hand_over: impl Future<Output = ()> + Send + 'static,
         grace: Duration,
         leading: RaisedGauge,

@@ -19,7 +19,8 @@ use crate::client::{Client, Session};
 use crate::error::{Error, ErrorKind, Result};
 use crate::recipes::backoff::RetryPauses;
 use crate::recipes::range_watch::{RangeUpdate, RangeWatch};
-use crate::recipes::wait_queue::{QueueEntry, WaitQueue};
+use crate::recipes::session_key::SessionKey;
+use crate::recipes::wait_queue::WaitQueue;
 use crate::types::{Event, KeyValue};
 use bytes::Bytes;
 use futures::future::Either;
@@ -49,7 +50,7 @@ impl PriorityQueue {
         &self,
         session: &Session,
         name: &Bytes,
-    ) -> Result<QueueEntry> {
+    ) -> Result<SessionKey> {
         let note = (self.priority > 0).then(|| Bytes::from(self.priority.to_string()));
         loop {
             let waiting = self.entries.wait_with_note(session, name.clone(), note.clone());

@@ -11,18 +11,15 @@
 
 use super::Election;
 use super::leadership::{Leadership, WorkEnd};
-use crate::error::{DefaultsTo, Error, Reason, Result, Work};
+use crate::error::{DefaultsTo, Error, Result, Work};
 use crate::recipes::AnyError;
 use crate::recipes::backoff::RetryPauses;
+use crate::recipes::lost_session::{recover, unless_closed};
 use futures::future::FusedFuture;
 use futures::{FutureExt, select_biased};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// The minimum delay before a lost session's lease is revoked. The normal delay is a tenth of the lease's time to live.
-const REVOKE_DELAY_MIN: Duration = Duration::from_millis(100);
 
 impl Election {
     /// Campaigns in a loop, and runs `work` each time this candidate becomes leader.
@@ -82,7 +79,7 @@ impl Election {
         mut work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
     ) -> Work<impl Future<Output = Result<T>> + DefaultsTo<AnyError>, E> {
         let (name, mut election) = (name.into(), self.clone());
-        Work::new(self.unless_closed(async move {
+        Work::new(unless_closed(&self.session, async move {
             loop {
                 let held = election.campaign_until_elected(&name).await?;
                 let working = async { work(held.0.clone()).await.map_err(Error::of_work) };
@@ -136,7 +133,7 @@ impl Election {
         mut work: impl AsyncFnMut(Arc<Leadership>) -> Result<T, E>,
     ) -> Work<impl Future<Output = Result<Option<T>>> + DefaultsTo<AnyError>, E> {
         let (name, mut election) = (name.into(), self.clone());
-        Work::new(self.unless_closed(async move {
+        Work::new(unless_closed(&self.session, async move {
             let mut shutdown = pin!(async { drop(shutdown.await) }.fuse());
             while !shutdown.is_terminated() {
                 let held = select_biased! {
@@ -179,7 +176,7 @@ impl Election {
         Fut: Future<Output = Result<()>>,
     {
         let (name, mut election) = (name.into(), self.clone());
-        self.unless_closed(async {
+        unless_closed(&self.session, async {
             loop {
                 let held = election.campaign_until_elected(&name).await?;
                 let working = work(held.0.clone());
@@ -191,51 +188,13 @@ impl Election {
         .await
     }
 
-    /// Runs `campaigns`, but fails with `SessionLost` as soon as the application closes `self.session`. That holds even
-    /// if this session was lost earlier and the candidate now campaigns with a new one.
-    async fn unless_closed<T>(&self, campaigns: impl Future<Output = Result<T>>) -> Result<T> {
-        select_biased! {
-            () = self.session.closed().fuse() => Err(Reason::SessionLost.into()),
-            result = campaigns.fuse() => result,
-        }
-    }
-
     /// Campaigns until this candidate leads, and replaces the session of `self` whenever it is lost.
     async fn campaign_until_elected(&mut self, name: &str) -> Result<ResignOnDrop> {
         let mut pauses = RetryPauses::new();
         loop {
             match self.campaign(name).await {
                 Ok(leadership) => return Ok(ResignOnDrop(Arc::new(leadership))),
-                Err(error) if matches!(error.reason(), Reason::SessionLost) => {
-                    pauses.wait(self.session.client()).await;
-                    if !self.session.is_alive() {
-                        *self = self.with_new_session().await?;
-                        // Reset the backoff, or the pause would grow with each session lost before the candidate leads.
-                        pauses = RetryPauses::new();
-                    }
-                }
-                // Deleting keys or compacting history can free space.
-                Err(error) if *error.reason() == Reason::NoSpace => {
-                    pauses.wait(self.session.client()).await;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Returns the same election with a new session. Call this after its session was lost.
-    async fn with_new_session(&self) -> Result<Self> {
-        // Revoke the lost session's lease to delete this candidate's old queue entry. Otherwise the new entry would
-        // wait behind it until that lease expires. The delay lets other work under the lost session stop first.
-        self.session.revoke_after((self.session.ttl() / 10).max(REVOKE_DELAY_MIN));
-        // Do not use `Session::reopen` here. It links the two sessions, so closing the old session would revoke the new
-        // lease before the leader's work is dropped.
-        let (client, mut pauses) = (self.session.client(), RetryPauses::new());
-        let may_pass = |it: &Error| matches!(it.reason(), Reason::NoSpace | Reason::SessionLost);
-        loop {
-            match client.session(self.session.ttl()).await {
-                Err(error) if error.is_retryable() || may_pass(&error) => pauses.wait(client).await,
-                opened => return Ok(Self { session: opened?, ..self.clone() }),
+                Err(error) => recover(&mut self.session, error, &mut pauses).await?,
             }
         }
     }

@@ -7,7 +7,7 @@ use crate::client::Session;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::poison::IgnorePoison;
 use crate::recipes::backoff::RetryPauses;
-use crate::recipes::wait_queue::loss_of;
+use crate::recipes::session_key::loss_of;
 use crate::types::{Compare, KeyValue, LeaseId, Op, OpResult, Revision};
 use bytes::Bytes;
 use futures::future::{Either, select};

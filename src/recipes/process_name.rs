@@ -1,0 +1,24 @@
+//! The name under which operators see a process that has not chosen one.
+
+use bytes::Bytes;
+
+/// Returns `host:pid`, the default value of a contender's key. It shows operators which process has asked for a lock.
+pub(super) fn process_name() -> Bytes {
+    thread_local! {
+        // Cache the host name for speed. Use a thread-local, because a fork could leave a global half initialized.
+        static HOST: String = host_name();
+    }
+    if cfg!(feature = "sim") {
+        // Use a fixed name, because a simulation with a given seed must run identically on every machine.
+        return "host:1".into();
+    }
+    let name = |host: &String| format!("{host}:{}", std::process::id());
+    HOST.try_with(name).unwrap_or_else(|_| name(&host_name())).into()
+}
+
+fn host_name() -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
+    let host =
+        host.or_else(|| ["HOSTNAME", "COMPUTERNAME"].iter().find_map(|it| std::env::var(it).ok()));
+    host.as_deref().map_or("unknown", str::trim).to_owned()
+}

@@ -1,0 +1,306 @@
+//! A key under the lease of a session, whose existence grants something: a lock, a permit, a shard, or a run of a job.
+//!
+//! Invariants
+//! - The key ends in a [`KeySuffix`], so no other holder writes it, and `Client::force_out` recognizes it.
+//! - Creating the key is idempotent. After a lost answer the write is repeated, and the key keeps the create revision of
+//!   the first attempt. That revision is the fencing token.
+//! - Dropping a [`SessionKey`] deletes the key in the background. If an attempt to write the key was not answered, the
+//!   client repeats the deletion for a while: that write may be applied late, and its key would block other processes.
+
+use super::backoff::RetryPauses;
+use crate::client::{KeySuffix, Session, Task};
+use crate::error::{Error, Reason, Result};
+use crate::types::{Compare, FencingToken, KeyValue, Op, OpResult, Revision, TxnOutcome};
+use bytes::Bytes;
+use futures::future::select;
+use futures::{FutureExt, select_biased};
+use std::future::{Future, IntoFuture, pending};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The type is not `Clone`, because its destructor deletes the key.
+#[derive(Debug)]
+pub(super) struct SessionKey {
+    session: Session,
+    key: Bytes,
+    /// A second key that is created and deleted together with `key`.
+    note: Option<Bytes>,
+    /// The key's unique last part (lease id and number); `None` once `release` has freed it for reuse by the session.
+    suffix: Option<KeySuffix>,
+    /// The revision that created the key; `None` until it is known.
+    created: Option<Revision>,
+    /// True if an attempt to write the key was not answered, so that the group may still apply it.
+    in_doubt: bool,
+    /// Whether `drop` has nothing to delete: the key does not exist, or its background deletion was already requested.
+    removed: AtomicBool,
+    /// The error to report to the holder once another client has taken the key away, for example by deleting it.
+    taken: watch::Sender<Option<Error>>,
+    /// The task that watches the key, and sets `taken`.
+    key_watch: Option<Task>,
+}
+
+impl SessionKey {
+    /// Chooses a key below `prefix`. The caller has to write it.
+    pub(super) fn new(session: &Session, prefix: &str) -> Self {
+        let suffix = session.key_suffix();
+        let key = Bytes::from(format!("{prefix}{suffix}"));
+        // `in_doubt` starts as true, because the caller may drop the future while the first write is still in flight.
+        let removed = AtomicBool::new(false);
+        let (session, suffix, taken) = (session.clone(), Some(suffix), watch::Sender::new(None));
+        Self {
+            session,
+            key,
+            note: None,
+            suffix,
+            created: None,
+            in_doubt: true,
+            removed,
+            taken,
+            key_watch: None,
+        }
+    }
+
+    pub(super) fn session(&self) -> &Session {
+        &self.session
+    }
+
+    pub(super) fn key(&self) -> &Bytes {
+        &self.key
+    }
+
+    /// If the conditions hold, creates a key below `prefix`, and runs `also` in the same transaction. Otherwise returns
+    /// `None`. Retries for as long as the session is alive.
+    pub(super) async fn create(
+        session: &Session,
+        (prefix, value): (&str, Bytes),
+        conditions: &[Compare],
+        mut also: Vec<Op>,
+    ) -> Result<Option<Self>> {
+        let mut key = Self::new(session, prefix);
+        also.push(key.put(value));
+        key.insert(conditions, also).await?;
+        Ok(key.created.is_some().then_some(key))
+    }
+
+    /// The operation that writes the key.
+    pub(super) fn put(&self, value: Bytes) -> Op {
+        Op::put(&self.key, value).lease(self.session.lease_id())
+    }
+
+    /// The operation that writes a second key, which is later deleted together with this one.
+    pub(super) fn put_note(&mut self, key: Bytes, value: Bytes) -> Op {
+        Op::put(self.note.insert(key), value).lease(self.session.lease_id())
+    }
+
+    /// Records the outcome of the caller's only attempt to write the key: its revision, or `None` if it had no effect.
+    pub(super) fn set_created(&mut self, created: Option<Revision>) {
+        (self.created, self.in_doubt) = (created, false);
+        self.removed.store(created.is_none(), Ordering::Relaxed);
+    }
+
+    /// Records that a transaction has deleted the key.
+    pub(super) fn set_removed(&self) {
+        self.removed.store(!self.in_doubt, Ordering::Relaxed);
+    }
+
+    /// Makes the key count as [lost](Self::lost) from now on, without deleting it.
+    pub(super) fn set_lost(&self) {
+        self.taken.send_modify(|taken| *taken = taken.take().or(Some(Reason::SessionLost.into())));
+    }
+
+    /// Starts the watch that tells the holder if another client takes the key away. Fails if the session has expired by
+    /// the local clock, because the process may have been paused since its last answer from the group.
+    pub(super) fn watched(mut self) -> Result<Self> {
+        if !self.session.is_alive() {
+            return Err(loss_of(&self.session));
+        }
+        let key_lost = self.session.key_lost(&self.key, self.created);
+        let taken = self.taken.clone();
+        let task = async move { drop(taken.send_replace(Some(key_lost.await))) };
+        self.key_watch = Some(self.session.client().spawn(task));
+        Ok(self)
+    }
+
+    /// Completes when the session is lost, or another client has taken the key away, for example by deleting it.
+    pub(super) async fn lost(&self) {
+        select(pin!(self.session.lost()), pin!(self.until_taken())).await;
+    }
+
+    /// Like [`Self::lost`], but the future borrows nothing, and does not keep the session alive.
+    pub(super) fn lost_owned(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (lost, mut taken) = (self.session.lost_owned(), self.taken.subscribe());
+        async move {
+            let taken = async { drop(taken.wait_for(Option::is_some).await) };
+            select(pin!(lost), pin!(taken)).await;
+        }
+    }
+
+    /// Whether the key is not [lost](Self::lost) at this moment.
+    pub(super) fn is_held(&self) -> bool {
+        self.session.is_alive() && self.taken.borrow().is_none()
+    }
+
+    /// Runs `work` until it ends or the key is [lost](Self::lost).
+    pub(super) async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
+        select_biased! {
+            error = self.until_taken().fuse() => Err(error),
+            // Check again: the key may have been deleted or taken over during the last poll of `work`.
+            ran = self.session.run(work).fuse() => ran.and_then(|it| self.taken().map_or(Ok(it), Err)),
+        }
+    }
+
+    fn taken(&self) -> Option<Error> {
+        self.taken.borrow().clone()
+    }
+
+    async fn until_taken(&self) -> Error {
+        // `wait_for` fails only if the channel's sender is dropped, and `self` owns that sender.
+        let _ = self.taken.subscribe().wait_for(Option::is_some).await;
+        // If the session is lost too, return the session's error: it names the cause of the key's deletion.
+        self.taken().filter(|_| self.session.is_alive()).unwrap_or_else(|| loss_of(&self.session))
+    }
+
+    pub(super) fn token(&self) -> FencingToken {
+        FencingToken::from(self.created().get())
+    }
+
+    /// The condition that the key still exists.
+    pub(super) fn held(&self) -> Compare {
+        Compare::create_revision(&self.key).equals(self.created())
+    }
+
+    /// Replaces the value of the key.
+    pub(super) async fn set_value(&self, value: Bytes) -> Result<()> {
+        // Keep the key's current lease: `Client::force_out` may have attached the key to another lease to evict us.
+        let put = Op::put(&self.key, value).ignore_lease();
+        let done = self.session.client().txn().when(self.held()).then(put).await?;
+        if done.succeeded { Ok(()) } else { Err(Reason::SessionLost.into()) }
+    }
+
+    /// Deletes the key. Fails if the key no longer exists, or another client has taken it away.
+    pub(super) async fn remove(&self) -> Result<()> {
+        self.remove_with(Vec::new()).await
+    }
+
+    /// Like [`Self::remove`]. If the key still exists, the same transaction runs `also`.
+    pub(super) async fn remove_with(&self, also: Vec<Op>) -> Result<()> {
+        // Read `taken` before deleting the key, because the key's watch also sets `taken` for our own deletion.
+        let taken = self.taken();
+        let mut txn = self.session.client().txn().when(self.held()).then(Op::delete(&self.key));
+        if let Some(note) = &self.note {
+            // Delete the note also if another client has deleted the key.
+            txn = txn.then(Op::delete(note)).otherwise(Op::delete(note));
+        }
+        let done = also.into_iter().fold(txn, |txn, op| txn.then(op)).await?;
+        self.set_removed();
+        match taken {
+            None if done.succeeded => Ok(()),
+            taken => Err(taken.unwrap_or_else(|| Reason::SessionLost.into())),
+        }
+    }
+
+    /// Like [`Self::remove`], but also lets the session reuse the key. If each contender had a new key, a busy lock would
+    /// leave a tombstone for each contender, and each insertion would have to scan past the recent tombstones.
+    pub(super) async fn release(mut self) -> Result<()> {
+        self.remove().await?;
+        if let Some(suffix) = self.suffix.take().filter(|_| !self.in_doubt) {
+            suffix.reuse();
+        }
+        Ok(())
+    }
+
+    /// Removes the key in the background.
+    pub(super) fn remove_later(&self) {
+        if !self.removed.swap(true, Ordering::Relaxed) {
+            // If an unanswered write may still create the key again, delete the key whatever its create revision is.
+            // That is safe, because such a key is never used again.
+            let created = self.created.filter(|_| !self.in_doubt);
+            for key in [&self.key].into_iter().chain(&self.note) {
+                self.session.delete_in_background(key, created);
+            }
+        }
+    }
+
+    pub(super) fn created(&self) -> Revision {
+        // The application gets a guard only after `created` is set, so the fallback is never used. It is `u64::MAX` and
+        // not 0 to be safe: a missing key has create revision 0, so with 0 `held()` would be true for a missing key.
+        self.created.unwrap_or_else(|| Revision::from(u64::MAX))
+    }
+
+    /// Sends the transaction that creates the key, and retries until the group answers. If the conditions hold and the
+    /// key does not exist, the transaction runs the operations in `then`, which write the key. Otherwise it reads the
+    /// key.
+    pub(super) async fn insert(
+        &mut self,
+        conditions: &[Compare],
+        then: Vec<Op>,
+    ) -> Result<TxnOutcome> {
+        let client = self.session.client().clone();
+        let mut pauses = RetryPauses::new();
+        let mut in_doubt = false;
+        // Read the key without its value. The answer then has a known small size, so the client can batch the write.
+        let own_key = Op::range(&self.key).keys_only().limit(1);
+        loop {
+            let conditions = conditions.iter().cloned().chain([Compare::absent(&self.key)]);
+            let mut txn = conditions.fold(client.txn(), |txn, condition| txn.when(condition));
+            for op in &then {
+                txn = txn.then(op.clone());
+            }
+            let outcome = self.session.run(txn.otherwise(own_key.clone()).into_future()).await?;
+            match outcome {
+                Ok(outcome) => {
+                    // If the key exists already, an earlier attempt was applied, and its answer was lost.
+                    let earlier =
+                        existing(outcome.results.first()).ok().map(|kv| kv.create_revision);
+                    self.created = outcome.succeeded.then_some(outcome.revision).or(earlier);
+                    self.in_doubt = in_doubt;
+                    self.removed.store(self.created.is_none() && !in_doubt, Ordering::Relaxed);
+                    return Ok(outcome);
+                }
+                Err(error) if matches!(error.reason(), Reason::LeaseNotFound { .. }) => {
+                    self.session.revoke_after(Duration::ZERO);
+                    return Err(Reason::SessionLost.into());
+                }
+                // Retry at once. The transaction was applied, but the group has not kept its answer. If the transaction
+                // wrote the key, the next attempt reads that key.
+                Err(error) if matches!(error.reason(), Reason::AnswerNotKept { .. }) => {}
+                Err(error) if error.is_retryable() => {
+                    in_doubt |= error.may_have_applied();
+                    self.session.run(pauses.wait(&client)).await?;
+                }
+                Err(error) => {
+                    // The error is permanent. `drop` has to delete the key only if this attempt or an earlier one may
+                    // have been applied.
+                    self.in_doubt = in_doubt | error.may_have_applied();
+                    self.removed.store(!self.in_doubt, Ordering::Relaxed);
+                    return Err(error);
+                }
+            }
+        }
+    }
+}
+
+impl Drop for SessionKey {
+    fn drop(&mut self) {
+        self.remove_later();
+    }
+}
+
+/// Returns the error that says why `session` is lost. [`Session::run`] fails at once with that error on a lost session.
+pub(super) fn loss_of(session: &Session) -> Error {
+    let ran = session.run(pending::<()>()).now_or_never();
+    ran.and_then(Result::err).unwrap_or_else(|| Reason::SessionLost.into())
+}
+
+/// Extracts a contender's own key-value from the result of reading it. The key is missing if its lease has ended or
+/// another client has deleted it. Both cases are reported as `SessionLost`.
+pub(super) fn existing(result: Option<&OpResult>) -> Result<&KeyValue> {
+    match result {
+        Some(OpResult::Get(kv)) => kv.as_ref(),
+        Some(OpResult::Range(page)) => page.entries.first(),
+        _ => None,
+    }
+    .ok_or_else(|| Reason::SessionLost.into())
+}

@@ -118,6 +118,8 @@ named! {
         SecondGroupIsNotSought, ReadyWithoutVote, InterruptedRefoundingIsEmpty, SurvivorIsForgotten,
         // A transaction as a closure.
         RangeMissesDeletes,
+        // Shards, jobs and semaphores.
+        ShardFollowsPlanAlone, FreedShardIsNotClaimed, JobOnlyLocks, OnePermitTooMany,
     }
 }
 

@@ -8,7 +8,7 @@
 //! - [`Client`] sends requests to a group, in this process or remote. [`client`] has the types of these requests.
 //! - [`Watch`] yields changes of keys. [`Map`] is a key prefix with values of one type.
 //! - [`Session`] is a lease that the client keeps alive. Locks and elections need a session.
-//! - [`recipes`] has locks, leader election, mirrors, shared configuration and service discovery.
+//! - [`recipes`] has locks, leader election, shards, jobs, shared configuration, service discovery and more.
 #![cfg_attr(feature = "tls", doc = "- [`Tls`] has the certificates of members and clients.")]
 #![cfg_attr(feature = "testing", doc = "- [`testing`] runs a group with faults inside a test.")]
 //! - [`auth`] has users, roles and permissions.

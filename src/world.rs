@@ -2,10 +2,10 @@
 //!
 //! The test groups of `quorate::testing` and this repository's simulation both run each process on a tokio runtime of
 //! its own, and control its clock. So timers and tasks need no replacement. This module covers what is left: sockets
-//! (`world/network.rs`), worker threads (`world/workers.rs`), and syncs of the disk.
+//! (`world/network.rs`), worker threads (`world/workers.rs`), syncs of the disk, and the wall clock.
 //!
 //! Invariants
-//! - Without the feature `testing` all functions here are constants, and the compiler removes their uses.
+//! - Without the feature `testing` the compiler removes all checks for a simulated process.
 //! - Code outside a simulated process behaves as it does without that feature. So real nodes and test groups work in
 //!   one program.
 
@@ -20,6 +20,16 @@ pub(crate) fn is_simulated() -> bool {
     return network::current().is_some();
     #[cfg(not(feature = "testing"))]
     false
+}
+
+/// The wall clock of the calling process, which may be simulated.
+#[expect(clippy::disallowed_methods, reason = "a schedule names times of the wall clock")]
+pub(crate) fn system_time() -> std::time::SystemTime {
+    #[cfg(feature = "testing")]
+    if let Some(world) = network::current() {
+        return world.system_time();
+    }
+    std::time::SystemTime::now()
 }
 
 /// Whether the calling code is part of a test group. Its members never lose power, and so do not sync their files.

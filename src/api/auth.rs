@@ -254,7 +254,10 @@ layout!(enum PolicyChange {
 layout!(enum TokenChange { 1 => Add { digest, caller }, 2 => Used(digests) });
 
 layout!(enum Access { 1 => Read, 2 => Write, 3 => ReadWrite });
-layout!(enum RecipeUse { 1 => Lock, 2 => Election, 3 => Observe, 4 => Register, 5 => Discover });
+layout!(enum RecipeUse {
+    1 => Lock, 2 => Election, 3 => Observe, 4 => Register, 5 => Discover, 6 => Shards, 7 => Route, 8 => Job,
+    9 => Semaphore, 10 => RwLock, 11 => Barrier, 12 => Counter, 13 => Ids, 14 => WorkerId, 15 => Queue
+});
 layout!(enum Permission {
     1 => Keys { range, access }, 2 => Recipe { usage, name, namespace }, 3 => Monitor, 4 => Operate, 5 => Backup,
 });

@@ -6,7 +6,7 @@
 use super::Client;
 use super::runtime::ForkSafe;
 use crate::error::{Error, ErrorKind, Reason};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::task::JoinSet;
 
 /// Owns a task of [`Client::spawn`], and aborts the task when it is dropped. In a forked child, dropping it does nothing.
@@ -58,6 +58,19 @@ impl Client {
     /// ```
     pub async fn sleep(&self, duration: Duration) {
         self.sender().sleep(duration).await;
+    }
+
+    /// The wall clock of this process, by which [jobs](crate::recipes::job) start. This is [`SystemTime::now`], except in a
+    /// [test group](crate::_docs::test_your_service), which simulates the clock.
+    ///
+    /// ```
+    /// # fn f(client: quorate::Client, run: quorate::recipes::JobRun) {
+    /// let late = client.system_time().duration_since(run.slot());
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn system_time(&self) -> SystemTime {
+        crate::world::system_time()
     }
 
     /// Returns the error that all requests get once the client's node was shut down, its runtime has ended, or this

@@ -429,7 +429,8 @@ pub enum Reason {
     /// transaction has changed nothing.
     ConditionFailed,
     /// The application's [check](crate::recipes::config::ConfigBuilder::validate) of a configuration has refused a
-    /// value, or a [derived value](crate::recipes::Config::map) cannot be built from it. The value has no effect.
+    /// value, or a [derived value](crate::recipes::Config::map) cannot be built from it, or a
+    /// [counter](crate::recipes::counter) would overflow. The value has no effect.
     ValueRefused {
         /// The key, and the application's explanation.
         detail: String,

@@ -268,8 +268,8 @@ impl RoleGrants {
         let others = role.permissions.iter().filter(|it| it.keys().is_empty());
         let others: Vec<_> = others.cloned().collect();
         if others.contains(&Permission::Monitor) {
-            let queues = ["quorate/lock/", "quorate/election/", "quorate/election-priority/"];
-            keys.extend(queues.map(|prefix| (KeyRange::prefix(prefix), Access::Read)));
+            let kinds = ["lock", "election", "election-priority", "shards", "job"];
+            keys.extend(kinds.map(|it| (KeyRange::prefix(format!("quorate/{it}/")), Access::Read)));
         }
         keys.sort_by(|(one, _), (other, _)| one.start.cmp(&other.start));
         let read = keys.iter().filter(|(_, access)| access.reads());

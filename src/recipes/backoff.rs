@@ -1,7 +1,7 @@
 //! Exponential backoff with jitter for the retries of a recipe, so that a group's clients do not all retry at once.
 
 use crate::client::{Client, Session};
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use std::time::Duration;
 
 const SPAN_MIN: Duration = Duration::from_millis(50);
@@ -32,7 +32,8 @@ pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
     let mut pauses = RetryPauses::new();
     loop {
         match session.run(call()).await? {
-            Err(error) if error.is_retryable() => {
+            // A compaction can remove the revision of a read between two of its pages.
+            Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
                 session.run(pauses.wait(session.client())).await?
             }
             answer => return answer,

@@ -1,14 +1,15 @@
-//! Locks, leader election, shared configuration, mirrors and service discovery, built on the client.
+//! Locks, leader election, shards, jobs, shared configuration and more, built on the client.
 //!
-//! ```text
-//! Session::lock ────────┐                                ┌── Client::config     one value, read without waiting
-//! Session::election     │                                ├── Client::mirror     all values below a prefix
-//!   campaign, run… ─────┴─ wait_queue.rs  range_watch.rs ┼── Client::discover   what Session::register has written
-//!                                                        └── Election::observe
-//! ```
-//!
-//! A *wait queue* grants a lock or a leadership to its contenders in the order of their arrival. A *range watch* keeps
-//! a local copy of a key range current.
+//! | you need | recipe |
+//! |---|---|
+//! | one process at a time | [`lock`], [`election`] |
+//! | a few processes at a time | [`semaphore`], [`rw_lock`] |
+//! | work that is spread over the processes | [`shards`], [`queue`] |
+//! | work that runs once, on a schedule | [`job`] |
+//! | processes that wait for each other | [`barrier`] |
+//! | numbers | [`counter`], [`ids`], [`worker_id`] |
+//! | shared data in the memory of each process | [`config`], [`mirror`] |
+//! | the instances of a service | [`registry`] |
 //!
 //! The recipes use only the public API, so an application can [write its own](crate::_docs::recipes#write-your-own-recipe).
 //!
@@ -24,8 +25,8 @@
 //!
 //! # Keys
 //!
-//! Locks, elections and services have their keys below `quorate/lock/`, `quorate/election/` and `quorate/service/`,
-//! where an operator can read them. Configuration and mirrors use the keys that you name.
+//! A recipe has its keys below `quorate/<kind>/<name>/`, such as `quorate/lock/nightly/`, where an operator can read them.
+//! Configuration and mirrors use the keys that you name.
 //!
 //! To take a lock or leadership away from a holder, call [`Client::force_out`](crate::Client::force_out) with its lease
 //! id, which the holder's key contains in hexadecimal. The next contender begins after the holder has stopped.
@@ -34,25 +35,50 @@
 //! half a second if it can reach the group, and otherwise within the time to live of its session.
 
 mod backoff;
+pub mod barrier;
 pub mod config;
+pub mod counter;
 #[cfg(feature = "discover")]
 mod discover;
 pub mod election;
+mod guard;
+pub mod ids;
+pub mod job;
 pub mod lock;
 mod lost_session;
 mod meters;
 pub mod mirror;
 mod process_name;
+pub mod queue;
+mod range_copy;
 mod range_watch;
 pub mod registry;
+pub mod rw_lock;
+pub mod semaphore;
 mod session_key;
+pub mod shards;
+mod sized_queue;
 mod wait_queue;
+pub mod worker_id;
 
+pub use barrier::Barrier;
 pub use config::{Config, ConfigBuilder, ConfigVersion, Derived};
+pub use counter::Counter;
 pub use election::{Election, Leader, LeaderView, Leadership};
+pub use ids::Ids;
+pub use job::{Job, JobRun, Missed, Schedule};
 pub use lock::LockGuard;
 pub use mirror::Mirror;
+pub use queue::{QueueTask, WorkQueue};
 pub use registry::Registration;
+pub use rw_lock::{ReadGuard, RwLock, WriteGuard};
+pub use semaphore::{Permit, Semaphore};
+pub use shards::{Shard, ShardOwners, Shards};
+pub use worker_id::WorkerId;
 
 /// The default error type of the application's [work](crate::Work).
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+fn bad_option(detail: String) -> crate::error::Error {
+    crate::error::Reason::BadOption { detail }.into()
+}

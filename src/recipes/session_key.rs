@@ -110,6 +110,15 @@ impl SessionKey {
         self.taken.send_modify(|taken| *taken = taken.take().or(Some(Reason::SessionLost.into())));
     }
 
+    /// Makes the key count as lost, and deletes it in the background.
+    pub(super) fn give_up(&self) {
+        // In a forked child, a thread of the parent may have held the lock of `taken`.
+        if !self.session.client().is_forked() {
+            self.set_lost();
+            self.remove_later();
+        }
+    }
+
     /// Starts the watch that tells the holder if another client takes the key away. Fails if the session has expired by
     /// the local clock, because the process may have been paused since its last answer from the group.
     pub(super) fn watched(mut self) -> Result<Self> {

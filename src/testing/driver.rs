@@ -9,6 +9,7 @@
 //!
 //! Invariant: between two steps, all processes that are not paused show the same time.
 
+use super::clock::WallClock;
 use super::network::{TestNetwork, address_of};
 use super::process::{TaskStarter, TestFailure, TestProcess};
 use crate::client::Client;
@@ -36,8 +37,8 @@ pub(super) type NodeSetup = Arc<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync
 pub(super) type DriverJob = Box<dyn FnOnce(&mut Driver) + Send>;
 
 /// A place for a process, which stays when the process is killed.
-#[derive(Default)]
 pub(super) struct ProcessSlot {
+    pub(super) clock: WallClock,
     pub(super) running: Option<TestProcess>,
     tasks: Vec<TaskStarter>,
 }
@@ -50,6 +51,8 @@ pub(super) struct Driver {
     setup: NodeSetup,
     network: TestNetwork,
     began: Instant,
+    /// The clock of a new process begins at the time of this one.
+    pub(super) clock: WallClock,
     elapsed: Arc<Mutex<Duration>>,
     is_real_time: bool,
     /// The first failure of a task that the test has not been told of.
@@ -63,9 +66,27 @@ impl Driver {
         network: TestNetwork,
         elapsed: Arc<Mutex<Duration>>,
     ) -> Self {
-        let slots = (0..members).map(|_| ProcessSlot::default()).collect();
         let began = Instant::now() + HEAD_START;
-        Self { slots, members, folder, setup, network, began, elapsed, is_real_time, failure: None }
+        let (slots, clock) = (Vec::new(), WallClock::new(crate::world::system_time(), began));
+        let mut driver = Self {
+            slots,
+            members,
+            folder,
+            setup,
+            network,
+            began,
+            clock,
+            elapsed,
+            is_real_time,
+            failure: None,
+        };
+        (0..members).for_each(|_| driver.add_slot());
+        driver
+    }
+
+    pub(super) fn add_slot(&mut self) {
+        let clock = WallClock::new(self.clock.at(self.now()), self.now());
+        self.slots.push(ProcessSlot { clock, running: None, tasks: Vec::new() });
     }
 
     /// Runs jobs until the group is dropped. Returns a failure that no job has reported.
@@ -102,7 +123,7 @@ impl Driver {
             std::thread::sleep(length);
         }
         let end = self.now() + length;
-        for ProcessSlot { running, tasks } in &mut self.slots {
+        for ProcessSlot { running, tasks, .. } in &mut self.slots {
             if let Some(Err(failure)) = running.as_mut().map(|it| it.run(end, tasks)) {
                 self.failure.get_or_insert(failure);
             }
@@ -150,7 +171,8 @@ impl Driver {
             }
             Ok((node.client(), Some(node)))
         };
-        let process = TestProcess::new(index, self.network.of_process(index), self.now(), start)?;
+        let world = self.network.of_process(index, self.slots[index].clock.clone());
+        let process = TestProcess::new(index, world, self.now(), start)?;
         self.slots[index].running = Some(process);
         Ok(())
     }

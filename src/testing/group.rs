@@ -1,6 +1,6 @@
 //! [`Group`] and its builder: the calls of a test, which the driver thread carries out.
 
-use super::driver::{BUSY_STEP, Driver, DriverJob, IDLE_STEP, NodeSetup, ProcessSlot};
+use super::driver::{BUSY_STEP, Driver, DriverJob, IDLE_STEP, NodeSetup};
 use super::network::TestNetwork;
 use super::process::{ProcessEntry, TaskResult, TestFailure, TestProcess};
 use crate::client::Client;
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::task::Poll;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tracing::subscriber::NoSubscriber;
 
 /// The default of [`GroupBuilder::timeout`].
@@ -154,7 +154,7 @@ impl Group {
     pub async fn add_client(&self) -> Result<usize> {
         let processes = Arc::clone(&self.processes);
         let add = move |driver: &mut Driver| {
-            driver.slots.push(ProcessSlot::default());
+            driver.add_slot();
             processes.fetch_add(1, Ordering::Relaxed)
         };
         let index = self.ask(add).await;
@@ -257,6 +257,23 @@ impl Group {
     #[must_use]
     pub fn elapsed(&self) -> Duration {
         *self.elapsed.lock().ignore_poison()
+    }
+
+    /// Sets the wall clocks of all processes, for example to just before the slot of a [job](crate::recipes::job). They
+    /// begin at the real time, and move with the group's time. [`Client::system_time`] reads them. Timers and sessions do
+    /// not depend on them.
+    pub async fn set_clocks(&self, time: SystemTime) {
+        let set = move |driver: &mut Driver| {
+            let clocks = driver.slots.iter().map(|it| &it.clock).chain([&driver.clock]);
+            clocks.for_each(|clock| clock.set(time, driver.now()));
+        };
+        self.ask(set).await;
+    }
+
+    /// Like [`set_clocks`](Self::set_clocks), for one process. Its clock keeps the difference after a restart.
+    pub async fn set_clock(&self, index: usize, time: SystemTime) {
+        self.check(index);
+        self.ask(move |driver| driver.slots[index].clock.set(time, driver.now())).await;
     }
 
     /// Moves the time on until a member leads the Raft group and reaches a majority, and returns its index. This is not

@@ -32,6 +32,7 @@
 //! - Groups do not affect each other, nor real nodes and clients in the same program.
 //! - A run is not repeatable in detail: Raft's timeouts are random, as in production.
 
+mod clock;
 mod driver;
 mod group;
 mod network;

@@ -5,6 +5,7 @@
 //!
 //! Invariant: the bytes of a stream arrive in order and once, followed by its end.
 
+use super::clock::WallClock;
 use crate::poison::IgnorePoison;
 use crate::world::network::{Io, Port, World};
 use futures::FutureExt;
@@ -100,8 +101,8 @@ impl TestNetwork {
     }
 
     /// The network as the process with this index uses it.
-    pub(super) fn of_process(&self, index: usize) -> Arc<dyn World> {
-        Arc::new(Interface { network: self.clone(), index })
+    pub(super) fn of_process(&self, index: usize, clock: WallClock) -> Arc<dyn World> {
+        Arc::new(Interface { network: self.clone(), index, clock })
     }
 
     /// Puts these processes on a new side, on which they reach only each other.
@@ -177,14 +178,19 @@ impl Pipe {
     }
 }
 
-/// The network, for one process.
+/// The network and the wall clock, for one process.
 #[derive(Debug)]
 struct Interface {
     network: TestNetwork,
     index: usize,
+    clock: WallClock,
 }
 
 impl World for Interface {
+    fn system_time(&self) -> std::time::SystemTime {
+        self.clock.at(tokio::time::Instant::now())
+    }
+
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Io>>> {
         let (answer, answered) = oneshot::channel();
         self.network.links().requests.push(ConnectionRequest { from: self.index, to, answer });

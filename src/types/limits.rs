@@ -68,9 +68,12 @@ pub const OUTSTANDING_MAX: usize = 4096;
 /// the current interval.
 pub const CLIENT_IDLE: Duration = Duration::from_secs(3600);
 
+/// The most [shards](crate::recipes::shards) under one name. Their plan has to fit into one value.
+pub const SHARDS_MAX: u32 = 64 * 1024;
+
 /// The largest [policy](crate::auth::Policy), in bytes of its stored form. A user takes about 130 bytes.
 pub const POLICY_BYTES_MAX: usize = 1024 * 1024;
-/// The longest name of a user or a role, in bytes.
+/// The longest name of a user, a role or an owner of shards, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
 /// The longest password, in bytes.
 pub const PASSWORD_BYTES_MAX: usize = 1024;

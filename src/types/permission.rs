@@ -17,6 +17,8 @@ use std::str::FromStr;
 /// | `lock nightly` | taking the lock |
 /// | `election scheduler`, `observe scheduler` | standing in the election; only seeing its leader |
 /// | `register mail`, `discover mail` | registering instances of the service; only finding them |
+/// | `shards orders`, `route orders` | owning these shards; only looking their owners up |
+/// | `job a`, `semaphore a`, `rw-lock a`, `barrier a`, `counter a`, `ids a`, `worker-id a`, `queue a` | using that recipe |
 /// | `lock nightly within shop/` | the same, in a [namespace](crate::Client::namespace) |
 /// | `monitor`, `operate`, `backup` | see the variants |
 ///
@@ -38,17 +40,17 @@ pub enum Permission {
         /// Whether they may be read, written, or both.
         access: Access,
     },
-    /// Using one lock, election or service.
+    /// Using one recipe, such as a lock, by its name.
     Recipe {
         /// The recipe, and how it may be used.
         usage: RecipeUse,
-        /// The name of the lock, election or service.
+        /// The name that the application gives to the recipe.
         name: String,
         /// The prefix of the client's namespace. Empty for a client without one.
         namespace: Bytes,
     },
-    /// Reading a member's events, the status of replicas and the list of leases, and the locks and elections outside of
-    /// namespaces.
+    /// Reading a member's events, the status of replicas and the list of leases, and the locks, elections, shards and jobs
+    /// outside of namespaces.
     Monitor,
     /// Compacting the history, changing the members, moving the leadership, and founding a group again.
     Operate,
@@ -91,6 +93,26 @@ pub enum RecipeUse {
     Register,
     /// Discovering the instances of a service.
     Discover,
+    /// Owning shards, and looking their owners up.
+    Shards,
+    /// Looking up the owners of shards.
+    Route,
+    /// Running a job, and reading its record.
+    Job,
+    /// Taking the permits of a semaphore.
+    Semaphore,
+    /// Taking a read-write lock, as a reader or a writer.
+    RwLock,
+    /// Waiting at a barrier.
+    Barrier,
+    /// Reading and changing a counter.
+    Counter,
+    /// Getting unique ids.
+    Ids,
+    /// Taking a worker id.
+    WorkerId,
+    /// Pushing and taking the tasks of a work queue.
+    Queue,
 }
 
 /// The error for text that is not a [`Permission`].
@@ -103,12 +125,22 @@ pub enum RecipeUse {
 pub struct BadPermission(String);
 
 /// For each use of a recipe: its word in the text form, the kinds in the recipe's keys, and the access that it needs.
-const RECIPES: [(RecipeUse, &str, &[&str], Access); 5] = [
+const RECIPES: [(RecipeUse, &str, &[&str], Access); 15] = [
     (RecipeUse::Lock, "lock", &["lock"], Access::ReadWrite),
     (RecipeUse::Election, "election", ELECTION_KINDS, Access::ReadWrite),
     (RecipeUse::Observe, "observe", ELECTION_KINDS, Access::Read),
     (RecipeUse::Register, "register", SERVICE_KINDS, Access::ReadWrite),
     (RecipeUse::Discover, "discover", SERVICE_KINDS, Access::Read),
+    (RecipeUse::Shards, "shards", &["shards"], Access::ReadWrite),
+    (RecipeUse::Route, "route", &["shards"], Access::Read),
+    (RecipeUse::Job, "job", &["job"], Access::ReadWrite),
+    (RecipeUse::Semaphore, "semaphore", &["semaphore"], Access::ReadWrite),
+    (RecipeUse::RwLock, "rw-lock", &["rw-lock"], Access::ReadWrite),
+    (RecipeUse::Barrier, "barrier", &["barrier"], Access::ReadWrite),
+    (RecipeUse::Counter, "counter", &["counter"], Access::ReadWrite),
+    (RecipeUse::Ids, "ids", &["ids"], Access::ReadWrite),
+    (RecipeUse::WorkerId, "worker-id", &["worker-id"], Access::ReadWrite),
+    (RecipeUse::Queue, "queue", &["queue"], Access::ReadWrite),
 ];
 const ELECTION_KINDS: &[&str] = &["election", "election-priority"];
 const SERVICE_KINDS: &[&str] = &["service", "service-down"];
@@ -166,6 +198,56 @@ impl Permission {
     /// Allows discovering the instances of a service.
     pub fn discover(service: impl Into<String>) -> Self {
         Self::recipe(RecipeUse::Discover, service.into())
+    }
+
+    /// Allows owning shards, and looking their owners up.
+    pub fn shards(name: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::Shards, name.into())
+    }
+
+    /// Allows looking up the owners of shards.
+    pub fn route(name: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::Route, name.into())
+    }
+
+    /// Allows running a job, and reading its record.
+    pub fn job(name: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::Job, name.into())
+    }
+
+    /// Allows taking the permits of a semaphore.
+    pub fn semaphore(name: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::Semaphore, name.into())
+    }
+
+    /// Allows taking a read-write lock, as a reader or a writer.
+    pub fn rw_lock(name: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::RwLock, name.into())
+    }
+
+    /// Allows waiting at a barrier.
+    pub fn barrier(name: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::Barrier, name.into())
+    }
+
+    /// Allows reading and changing a counter.
+    pub fn counter(name: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::Counter, name.into())
+    }
+
+    /// Allows getting unique ids.
+    pub fn ids(name: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::Ids, name.into())
+    }
+
+    /// Allows taking a worker id.
+    pub fn worker_id(name: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::WorkerId, name.into())
+    }
+
+    /// Allows pushing and taking the tasks of a work queue.
+    pub fn queue(name: impl Into<String>) -> Self {
+        Self::recipe(RecipeUse::Queue, name.into())
     }
 
     fn recipe(usage: RecipeUse, name: String) -> Self {
@@ -308,14 +390,15 @@ impl FromStr for Permission {
         let unknown = || {
             BadPermission(format!(
                 "`{}` is not a permission. Write one of: read key KEY, read prefix PREFIX, read range START END, read \
-                 from START, read all, the same with write or read-write; lock, election, observe, register or \
-                 discover with NAME, and optionally within PREFIX; monitor, operate, backup",
+                 from START, read all, the same with write or read-write; lock, election, observe, register, \
+                 discover, shards, route, job, semaphore, rw-lock, barrier, counter, ids, worker-id or queue with NAME, \
+                 and optionally within PREFIX; monitor, operate, backup",
                 text.trim().escape_debug()
             ))
         };
         let words: Vec<&str> = text.trim_start_matches('\u{feff}').split_whitespace().collect();
         let (first, rest) = words.split_first().ok_or_else(unknown)?;
-        let first = first.to_ascii_lowercase();
+        let first = first.to_ascii_lowercase().replace('_', "-");
         let is = |word: &str, keyword: &str| word.eq_ignore_ascii_case(keyword);
         if let Some((usage, ..)) = RECIPES.iter().find(|(_, word, ..)| *word == first) {
             let (name, namespace) = match rest {
@@ -332,7 +415,7 @@ impl FromStr for Permission {
             ("backup", []) => return Ok(Self::Backup),
             ("read", _) => Access::Read,
             ("write", _) => Access::Write,
-            ("read-write" | "read_write" | "readwrite", _) => Access::ReadWrite,
+            ("read-write" | "readwrite", _) => Access::ReadWrite,
             _ => return Err(unknown()),
         };
         let range = match rest {

@@ -26,6 +26,8 @@ pub trait World: Send + Sync + std::fmt::Debug + 'static {
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Io>>>;
     /// Opens a port for the process that is running now.
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Port>>;
+    /// The wall clock of the process that is running now.
+    fn system_time(&self) -> std::time::SystemTime;
 }
 
 thread_local! {

@@ -10,7 +10,8 @@ use serde_json::json;
 
 const PERMISSIONS: &str = "Permissions:
   read|write|read-write  key KEY | prefix PREFIX | range START END | from START | all
-  lock|election|observe|register|discover  NAME [within PREFIX]
+  lock|election|observe|register|discover|shards|route|job  NAME [within PREFIX]
+  semaphore|rw-lock|barrier|counter|ids|worker-id|queue  NAME [within PREFIX]
   monitor | operate | backup
 In a key or a name, %20 is a space and %25 a percent sign.";
 

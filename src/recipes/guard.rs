@@ -1,0 +1,52 @@
+//! The methods that the guards of several recipes have in common.
+
+/// Adds `held`, `lost` and `run` to a type whose field `key` is a [`SessionKey`](super::session_key::SessionKey).
+/// `$what` names the thing that the guard holds. With `release`, also adds that method.
+macro_rules! guard_methods {
+    ($what:literal) => {
+        #[doc = concat!("A condition for your own transactions. It is false once ", $what, " can have passed on.")]
+        pub fn held(&self) -> Compare {
+            self.key.held()
+        }
+
+        #[doc = concat!("Completes when this process no longer holds ", $what, ", for example because its session is lost.")]
+        ///
+        /// # Cancel safety
+        ///
+        /// May be dropped and called again.
+        pub async fn lost(&self) {
+            self.key.lost().await;
+        }
+
+        #[doc = concat!("Runs `work` until it ends or ", $what, " is [lost](Self::lost).")]
+        ///
+        /// # Errors
+        ///
+        /// `SessionLost` after the loss. `work` is then dropped at its current `await`.
+        ///
+        /// # Cancel safety
+        ///
+        /// Dropping the future drops `work`.
+        pub async fn run<F: Future>(&self, work: F) -> Result<F::Output> {
+            self.key.run(work).await
+        }
+    };
+    ($what:literal, release) => {
+        guard_methods!($what);
+
+        #[doc = concat!("Releases ", $what, ", and waits for the group's confirmation. Dropping releases it in the background.")]
+        ///
+        /// # Errors
+        ///
+        /// `SessionLost` if it was lost already. After any other error the release continues in the background.
+        ///
+        /// # Cancel safety
+        ///
+        /// If the future is dropped, the release continues in the background.
+        pub async fn release(self) -> Result<()> {
+            self.key.release().await
+        }
+    };
+}
+
+pub(super) use guard_methods;

@@ -1,0 +1,79 @@
+//! Replicas need numbers for new records that no other replica uses, without a write to the group for each.
+//!
+//! ```
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let folder = tempfile::tempdir()?;
+//! # let node = quorate::Node::builder(folder.path()).solo().await?;
+//! # let client = node.client();
+//! let orders = client.ids("orders");
+//! let first = orders.next().await?; // one write reserves 1,024 ids
+//! let second = orders.next().await?; // from memory
+//! assert!(0 < first && first < second);
+//! # Ok(()) }
+//! ```
+//!
+//! # Guarantees
+//!
+//! - No id is given twice in a group, under any name. That also holds after a restore or recovery, under the same
+//!   [conditions](crate::_docs::backup) as for fencing tokens. It needs no fencing, no session and no clock.
+//! - Ids have gaps, and are not in the order of time. They rise only for calls on one [`Ids`] that never overlap.
+//! - An id is a positive `i64`. It can exceed 2⁵³, so send it to JavaScript as text.
+//!
+//! A write of `quorate/ids/<name>/reserved` at revision R reserves the ids from R × 1,024 on.
+
+use crate::client::Client;
+use crate::error::{Reason, Result};
+use crate::poison::IgnorePoison;
+use crate::types::recipe_prefix;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+/// The ids that one write reserves. All versions must use the same number, or their blocks would overlap.
+const BLOCK: i64 = 1024;
+
+/// A source of unique ids. Made by [`Client::ids`]. The [module](self) has a program.
+#[derive(Clone, Debug)]
+pub struct Ids {
+    client: Client,
+    key: String,
+    reserved: Arc<Mutex<Range<i64>>>,
+}
+
+impl Client {
+    /// A source of [unique ids](crate::recipes::ids). Make it once in a process: its clones share the reserved ids. The
+    /// name is that of the [permission](crate::auth::Permission::ids).
+    #[must_use]
+    pub fn ids(&self, name: impl AsRef<str>) -> Ids {
+        let key = recipe_prefix("ids", name.as_ref()) + "reserved";
+        Ids { client: self.clone(), key, reserved: Arc::default() }
+    }
+}
+
+impl Ids {
+    /// Returns a new id.
+    ///
+    /// # Errors
+    ///
+    /// - The errors of [`Client::put`], if the reserved ids are used up. It is always safe to call again.
+    /// - [`ValueRefused`](Reason::ValueRefused) if a restore has raised the group's revision to 2⁵³.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future can leave a gap.
+    pub async fn next(&self) -> Result<i64> {
+        // A forked child has a copy of its parent's reserved ids, and must not use them.
+        self.client.ended().map_or(Ok(()), Err)?;
+        if let Some(id) = self.reserved.lock().ignore_poison().next() {
+            return Ok(id);
+        }
+        let revision = self.client.put(&self.key, "").await?;
+        let end = i64::try_from(revision.next().get()).ok().and_then(|it| it.checked_mul(BLOCK));
+        let end = end.ok_or_else(|| Reason::ValueRefused {
+            detail: format!("the revision {revision} is too high for ids of 63 bits: restore with a smaller bump"),
+        })?;
+        let first = end - BLOCK;
+        *self.reserved.lock().ignore_poison() = first + 1..end;
+        Ok(first)
+    }
+}

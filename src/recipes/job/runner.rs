@@ -1,0 +1,371 @@
+//! Waits for the slots of a job, races the other processes for each, and runs the application's work.
+//!
+//! No process leads. Each one whose clock has reached a slot sends the same transaction: if `state` is unchanged and no
+//! run lasts, mark the slot as done and create the key below `running/`. The wall clock decides only when a process tries.
+
+use super::schedule::{Missed, Schedule, from_millis, to_millis};
+use super::state::{JobKeys, JobState, RUNS_KEPT, StoredRun};
+use crate::client::{Codec, Session};
+use crate::error::{DefaultsTo, Result, Work};
+use crate::fault::{Bug, bug};
+use crate::recipes::AnyError;
+use crate::recipes::backoff::{RetryPauses, until_answered};
+use crate::recipes::guard::guard_methods;
+use crate::recipes::lost_session::{recover, unless_closed};
+use crate::recipes::range_copy::{RangeCopy, from_json};
+use crate::recipes::session_key::SessionKey;
+use crate::types::{Compare, FencingToken, KeyRange, Op};
+use futures::future::{BoxFuture, FusedFuture};
+use futures::{FutureExt, select_biased};
+use std::future::pending;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tokio::time::Instant;
+
+/// The longest sleep before a process reads the wall clock again. Timers do not notice when that clock is set.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
+/// A process warns if a slot has started that is this many milliseconds ahead of its own clock.
+const AHEAD_MS_MAX: u64 = 5 * 60_000;
+/// A process logs at most one warning for a job in this time.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+/// The characters of an error that the record of a run keeps.
+const ERROR_CHARS_MAX: usize = 500;
+/// After the signal to shut down, a process waits this long for the answer to a start that it has sent.
+const START_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// A job, and the options with which this process takes part. Made by [`Session::job`]. The [module](super) has a program.
+#[derive(Clone, Debug)]
+#[must_use = "the process takes part only during `run` or `run_until`"]
+pub struct Job {
+    session: Session,
+    name: String,
+    keys: JobKeys,
+    schedule: Schedule,
+    missed: Missed,
+    retries: u32,
+}
+
+/// One run of a job. The work of [`Job::run`] gets it.
+///
+/// It counts as [lost](Self::lost) once that work has ended, also for tasks that the work has spawned.
+#[derive(Debug)]
+pub struct JobRun {
+    key: SessionKey,
+    record_key: String,
+    record: StoredRun,
+}
+
+/// Ends the run when it is dropped, even if tasks of the application still have the [`JobRun`].
+struct StartedRun(Arc<JobRun>);
+
+/// The state of one call of [`Job::run_until`].
+struct Runner<'a> {
+    job: &'a Job,
+    process: String,
+    session: Session,
+    /// Whether this call has stored its schedule, or found it stored. It then follows the schedule of later processes.
+    has_set_schedule: bool,
+    warned: Option<Instant>,
+}
+
+/// A run that is due, by the keys in `copy`.
+struct DueRun {
+    copy: RangeCopy,
+    state: JobState,
+    slot_ms: u64,
+    attempt: u32,
+}
+
+impl Session {
+    /// The [job](crate::recipes::job) with this name. If processes give different schedules, all follow that of the
+    /// process that has started last.
+    pub fn job(&self, name: impl AsRef<str>, schedule: Schedule) -> Job {
+        let (name, keys) = (name.as_ref().to_owned(), JobKeys::new(name.as_ref()));
+        Job { session: self.clone(), name, keys, schedule, missed: Missed::default(), retries: 0 }
+    }
+}
+
+impl Job {
+    /// What this process does about missed slots. The default is [`Missed::RunLatest`].
+    pub fn missed(self, missed: Missed) -> Self {
+        Self { missed, ..self }
+    }
+
+    /// Starts a slot again, up to `retries` times, if its run was [interrupted](super::RunOutcome::Interrupted). The default
+    /// is 0. The work must be safe to repeat, with [`JobRun::slot`] as its idempotency key. A run that fails is not repeated.
+    pub fn retry_interrupted(self, retries: u32) -> Self {
+        Self { retries, ..self }
+    }
+
+    /// Like [`run_until`](Self::run_until), without a signal to shut down. It returns only with an error.
+    ///
+    /// # Errors
+    ///
+    /// As for `run_until`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `run_until`.
+    pub fn run<E: Into<AnyError>>(
+        &self,
+        name: impl Into<String>,
+        work: impl AsyncFnMut(Arc<JobRun>) -> Result<(), E>,
+    ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<AnyError>, E> {
+        self.run_until(name, pending::<()>(), work)
+    }
+
+    /// Runs `work` for each slot that this process wins. When `shutdown` completes, lets a run finish, and returns. The
+    /// [record of the runs](crate::Client::job_status) shows the process as `name`.
+    ///
+    /// An error of `work` is recorded and logged, and the job goes on with its next slot. If the session is lost, `work` is
+    /// dropped, and the job goes on with a new session. Inside `tokio::spawn`, write `async move` for `work` and capture
+    /// no references.
+    ///
+    /// # Errors
+    ///
+    /// - [`BadOption`](crate::Reason::BadOption) if the policy for missed slots is out of range. Nothing is changed.
+    /// - [`SessionLost`](crate::Reason::SessionLost) if the application has closed the session.
+    /// - [`WrongType`](crate::Reason::WrongType) if another program has overwritten the job's state.
+    /// - The error of the group if it refuses the process permanently.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`. Its run counts as interrupted.
+    pub fn run_until<E: Into<AnyError>>(
+        &self,
+        name: impl Into<String>,
+        shutdown: impl Future,
+        mut work: impl AsyncFnMut(Arc<JobRun>) -> Result<(), E>,
+    ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<AnyError>, E> {
+        let (process, session) = (name.into(), self.session.clone());
+        let mut runner =
+            Runner { job: self, process, session, has_set_schedule: false, warned: None };
+        Work::new(unless_closed(&self.session, async move {
+            self.missed.check()?;
+            let mut shutdown = pin!(async { drop(shutdown.await) }.fuse());
+            while let Some(run) = runner.next_run(shutdown.as_mut()).await? {
+                let began = Instant::now();
+                let working =
+                    async { work(Arc::clone(&run.0)).await.err().map(|it| it.into().to_string()) };
+                match run.0.run(working).await {
+                    Ok(error) => runner.finish(&run.0, began.elapsed(), error).await?,
+                    Err(loss) => runner.warn(&format!("a run is interrupted: {loss}")),
+                }
+            }
+            Ok(())
+        }))
+    }
+}
+
+impl Runner<'_> {
+    /// Waits until this process has won a slot. Returns `None` after `shutdown` has completed.
+    async fn next_run(
+        &mut self,
+        mut shutdown: Pin<&mut impl FusedFuture<Output = ()>>,
+    ) -> Result<Option<StartedRun>> {
+        let mut pauses = RetryPauses::new();
+        while !shutdown.is_terminated() {
+            let due = select_biased! {
+                () = shutdown => break,
+                due = self.until_due().boxed().fuse() => due,
+            };
+            // Do not drop a start at once: it may win its slot, which no other process would then run.
+            let overdue = async {
+                shutdown.as_mut().await;
+                self.session.client().sleep(START_WAIT_MAX).await;
+            };
+            let start: BoxFuture<'_, _> = async { self.start(due?).await }.boxed();
+            let started = select_biased! {
+                started = start.fuse() => started,
+                () = overdue.fuse() => break,
+            };
+            match started {
+                Ok(Some(run)) => return Ok(Some(run)),
+                Err(error) if !shutdown.is_terminated() => select_biased! {
+                    () = shutdown => {}
+                    recovered = recover(&mut self.session, error, &mut pauses).fuse() => recovered?,
+                },
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    async fn until_due(&mut self) -> Result<DueRun> {
+        let (keys, session) = (&self.job.keys, self.session.clone());
+        let mut copy = RangeCopy::read(&session, keys.all.clone()).await?;
+        loop {
+            let stored: Option<JobState> = copy.get(&keys.state).map(from_json).transpose()?;
+            self.has_set_schedule |=
+                stored.as_ref().is_some_and(|it| it.schedule == self.job.schedule.text);
+            let state = match stored {
+                Some(state) if self.has_set_schedule => state,
+                stored => {
+                    self.set_schedule(&copy, stored.map_or(0, |it| it.done_ms)).await?;
+                    copy = RangeCopy::read(&session, keys.all.clone()).await?;
+                    continue;
+                }
+            };
+            let is_idle = copy.below(&keys.running).next().is_none();
+            let Some(schedule) = self.schedule_in(&state).filter(|_| is_idle) else {
+                copy.changed().await?;
+                continue;
+            };
+            if let Some(run) = self.interrupted_run(&copy) {
+                return Ok(DueRun {
+                    copy,
+                    state,
+                    slot_ms: run.slot_ms,
+                    attempt: run.attempt.saturating_add(1),
+                });
+            }
+            let slot_ms = select_biased! {
+                changed = copy.changed().fuse() => { changed?; continue }
+                slot_ms = self.until_slot(&schedule, state.done_ms).fuse() => slot_ms?,
+            };
+            return Ok(DueRun { copy, state, slot_ms, attempt: 1 });
+        }
+    }
+
+    async fn until_slot(&mut self, schedule: &Schedule, done_ms: u64) -> Result<u64> {
+        loop {
+            let now = self.now();
+            if let Some(slot) = schedule.due(done_ms, now, self.job.missed) {
+                return Ok(slot);
+            }
+            if done_ms > now + AHEAD_MS_MAX {
+                let (ahead, key) = ((done_ms - now) / 1000, &self.job.keys.state);
+                self.warn(&format!(
+                    "the slots of the next {ahead} s are used up: correct the clock of this or another process, and if that \
+                     was ahead, delete the key {key}"
+                ));
+            }
+            let left = schedule
+                .after(now)
+                .map_or(SLEEP_MAX, |it| Duration::from_millis(it.saturating_sub(now)));
+            self.session.run(self.session.client().sleep(left.min(SLEEP_MAX))).await?;
+        }
+    }
+
+    /// Stores this process's schedule. Its slots begin now, or a new job would at once run for a time before it existed.
+    async fn set_schedule(&self, copy: &RangeCopy, done_ms: u64) -> Result<()> {
+        let state =
+            JobState { schedule: self.job.schedule.text.clone(), done_ms: done_ms.max(self.now()) };
+        let key = &self.job.keys.state;
+        let put = Op::put(key, Codec::Json.encode(&state)?);
+        let write = || {
+            self.session.client().txn().when(copy.unchanged(key)).then(put.clone()).into_future()
+        };
+        until_answered(&self.session, write).await.map(drop)
+    }
+
+    /// The stored schedule. `None` if this program cannot parse it, and so leaves the job to the other processes.
+    fn schedule_in(&mut self, state: &JobState) -> Option<Schedule> {
+        if state.schedule == self.job.schedule.text {
+            return Some(self.job.schedule.clone());
+        }
+        let parsed = state.schedule.parse();
+        self.warn(&match &parsed {
+            Ok(schedule) => format!(
+                "this process follows the schedule {schedule} of a process that has started later"
+            ),
+            Err(error) => format!("this process cannot follow the stored schedule: {error}"),
+        });
+        parsed.ok()
+    }
+
+    /// The newest run, if it was interrupted and may start again. No run may last in `copy`.
+    fn interrupted_run(&self, copy: &RangeCopy) -> Option<StoredRun> {
+        let newest = copy.below(&self.job.keys.runs).max_by_key(|kv| kv.mod_revision)?;
+        let run: StoredRun = from_json(newest).ok()?;
+        let late = Duration::from_millis(self.now().saturating_sub(run.slot_ms));
+        let is_too_late = matches!(self.job.missed, Missed::SkipAfter(late_max) if late > late_max);
+        (run.took_ms.is_none() && run.attempt <= self.job.retries && !is_too_late).then_some(run)
+    }
+
+    /// Returns `None` if another process was faster.
+    async fn start(
+        &self,
+        DueRun { copy, state, slot_ms, attempt }: DueRun,
+    ) -> Result<Option<StartedRun>> {
+        let (keys, process) = (&self.job.keys, self.process.clone());
+        let record = StoredRun {
+            slot_ms,
+            attempt,
+            process,
+            started_ms: self.now(),
+            took_ms: None,
+            error: None,
+        };
+        let record_keys = (0..RUNS_KEPT).map(|it| format!("{}{it:02}", keys.runs));
+        // A missing key gives `None`, which sorts before all revisions.
+        let record_key =
+            record_keys.min_by_key(|it| copy.get(it).map(|kv| kv.mod_revision)).unwrap_or_default();
+        let state = JobState { done_ms: state.done_ms.max(slot_ms), ..state };
+        let writes = vec![
+            Op::put(&keys.state, Codec::Json.encode(&state)?),
+            Op::put(&record_key, Codec::Json.encode(&record)?),
+        ];
+        let mut conditions = vec![Compare::absent(KeyRange::prefix(&keys.running))];
+        conditions.extend((!bug(Bug::JobOnlyLocks)).then(|| copy.unchanged(&keys.state)));
+        let running = (&keys.running[..], self.process.clone().into());
+        let Some(key) = SessionKey::create(&self.session, running, &conditions, writes).await?
+        else {
+            return Ok(None);
+        };
+        Ok(Some(StartedRun(Arc::new(JobRun { key: key.watched()?, record_key, record }))))
+    }
+
+    /// Records the end of a run, and lets the next one start.
+    async fn finish(&mut self, run: &JobRun, took: Duration, error: Option<String>) -> Result<()> {
+        run.key.set_lost();
+        let error: Option<String> = error.map(|text| text.chars().take(ERROR_CHARS_MAX).collect());
+        error.iter().for_each(|error| self.warn(&format!("a run has failed: {error}")));
+        let record =
+            StoredRun { took_ms: Some(took.as_millis() as u64), error, ..run.record.clone() };
+        let put = Op::put(&run.record_key, Codec::Json.encode(&record)?);
+        // If the group does not get this record, the run counts as interrupted.
+        drop(until_answered(&self.session, || run.key.remove_with(vec![put.clone()])).await);
+        Ok(())
+    }
+
+    fn now(&self) -> u64 {
+        to_millis(self.session.client().system_time())
+    }
+
+    fn warn(&mut self, what: &str) {
+        if self.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+            self.warned = Some(Instant::now());
+            tracing::warn!(job = self.job.name, "{what}");
+        }
+    }
+}
+
+impl JobRun {
+    /// The time for which this run was scheduled. It is the same in all processes, and can serve as an idempotency key.
+    #[must_use]
+    pub fn slot(&self) -> SystemTime {
+        from_millis(self.record.slot_ms)
+    }
+
+    /// The number of this run among those of its slot. It is 1 unless [`Job::retry_interrupted`] is set.
+    #[must_use]
+    pub fn attempt(&self) -> u32 {
+        self.record.attempt
+    }
+
+    /// The fencing token. It is larger than that of every earlier run of this job.
+    #[must_use]
+    pub fn token(&self) -> FencingToken {
+        self.key.token()
+    }
+
+    guard_methods!("the job");
+}
+
+impl Drop for StartedRun {
+    fn drop(&mut self) {
+        self.0.key.give_up();
+    }
+}

@@ -1,0 +1,148 @@
+//! The stored form of a job, and the record of its runs.
+//!
+//! | key below `quorate/job/<name>/` | value |
+//! |---|---|
+//! | `state` | a [`JobState`] in JSON. Each start of a run compares and writes it |
+//! | `running/<suffix>` | the name of the process that runs the job now, under the lease of its session |
+//! | `run/<0 to 19>` | a [`StoredRun`] in JSON. A new run replaces the oldest |
+
+use super::schedule::{ScheduleText, from_millis};
+use crate::client::Client;
+use crate::error::Result;
+use crate::recipes::range_copy::from_json;
+use crate::types::{KeyRange, KeyValue, LeaseId, recipe_prefix};
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::time::{Duration, SystemTime};
+
+pub(super) const RUNS_KEPT: usize = 20;
+
+#[derive(Clone, Debug)]
+pub(super) struct JobKeys {
+    pub(super) all: KeyRange,
+    pub(super) state: String,
+    pub(super) running: String,
+    pub(super) runs: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct JobState {
+    pub(super) schedule: ScheduleText,
+    /// No slot up to this time may start any more. It never falls.
+    pub(super) done_ms: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct StoredRun {
+    pub(super) slot_ms: u64,
+    pub(super) attempt: u32,
+    pub(super) process: String,
+    pub(super) started_ms: u64,
+    /// `None` while the run lasts, and for ever if it was interrupted.
+    pub(super) took_ms: Option<u64>,
+    pub(super) error: Option<String>,
+}
+
+/// A job at one revision. Returned by [`Client::job_status`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobStatus {
+    /// The schedule that all processes follow, as text.
+    pub schedule: String,
+    /// The first slot after the last one that has started. It is in the past if slots were missed since. `None` for a cron
+    /// expression if this program lacks the feature `cron`.
+    pub next: Option<SystemTime>,
+    /// The lease of the session that runs the job now, for [`Client::force_out`].
+    pub lease: Option<LeaseId>,
+    /// The last 20 runs, the newest first.
+    pub runs: Vec<RunRecord>,
+}
+
+/// One run in a [`JobStatus`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RunRecord {
+    /// The slot.
+    pub slot: SystemTime,
+    /// The number of this run among those of its slot, from 1.
+    pub attempt: u32,
+    /// The name of the process.
+    pub process: String,
+    /// When the run started, by the clock of that process.
+    pub started: SystemTime,
+    /// How long it took, if it has succeeded or failed.
+    pub took: Option<Duration>,
+    /// How it has ended.
+    pub outcome: RunOutcome,
+}
+
+/// How a run of a job has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RunOutcome {
+    /// It has not ended yet.
+    Running,
+    /// The work has returned `Ok`.
+    Succeeded,
+    /// The work has returned an error, whose text begins with this.
+    Failed(String),
+    /// The process has stopped or lost its session before it could record the end. The work may be done, in part or whole.
+    Interrupted,
+}
+
+impl JobKeys {
+    pub(super) fn new(name: &str) -> Self {
+        let all = recipe_prefix("job", name);
+        let [state, running, runs] = ["state", "running/", "run/"].map(|it| format!("{all}{it}"));
+        Self { all: KeyRange::prefix(all), state, running, runs }
+    }
+}
+
+impl Client {
+    /// Reads the schedule and the last runs of the [job](crate::recipes::job) with this name. Returns `None` if no process
+    /// has ever used the name.
+    ///
+    /// # Errors
+    ///
+    /// The error of the group, or [`WrongType`](crate::Reason::WrongType) if another program has overwritten a key.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub async fn job_status(&self, name: impl AsRef<str>) -> Result<Option<JobStatus>> {
+        let keys = JobKeys::new(name.as_ref());
+        let (mut entries, _) = self.range(keys.all).read_all().await?;
+        entries.sort_by_key(|kv| Reverse(kv.mod_revision));
+        let Some(state) = entries.iter().find(|kv| kv.key == keys.state) else { return Ok(None) };
+        let JobState { schedule, done_ms } = from_json(state)?;
+        let running = entries.iter().find(|kv| kv.key.starts_with(keys.running.as_bytes()));
+        let runs = entries.iter().filter(|kv| kv.key.starts_with(keys.runs.as_bytes()));
+        Ok(Some(JobStatus {
+            schedule: schedule.to_string(),
+            next: schedule.parse().ok().and_then(|it| it.after(done_ms)).map(from_millis),
+            lease: running.and_then(|kv| kv.lease),
+            runs: runs.map(|kv| record(kv, running)).collect::<Result<_>>()?,
+        }))
+    }
+}
+
+fn record(kv: &KeyValue, running: Option<&KeyValue>) -> Result<RunRecord> {
+    let StoredRun { slot_ms, attempt, process, started_ms, took_ms, error } = from_json(kv)?;
+    let outcome = match took_ms {
+        Some(_) => error.map_or(RunOutcome::Succeeded, RunOutcome::Failed),
+        // One transaction writes the record of a run and creates its key below `running/`.
+        None if running.is_some_and(|it| it.create_revision == kv.mod_revision) => {
+            RunOutcome::Running
+        }
+        None => RunOutcome::Interrupted,
+    };
+    let (slot, started) = (from_millis(slot_ms), from_millis(started_ms));
+    Ok(RunRecord {
+        slot,
+        attempt,
+        process,
+        started,
+        took: took_ms.map(Duration::from_millis),
+        outcome,
+    })
+}

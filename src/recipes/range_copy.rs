@@ -1,0 +1,104 @@
+//! A copy of a key range, for a recipe that waits under a session until the range is in a certain state.
+//!
+//! Unlike a mirror it has no task, and opens its watch only when the recipe first has to wait. Each call fails when the
+//! session is lost.
+//!
+//! Invariant: the entries are those of one revision. They may be stale, so a write that depends on them compares them.
+
+use super::backoff::{RetryPauses, until_answered};
+use super::session_key::SessionKey;
+use crate::client::{Codec, Session, Watch};
+use crate::error::{ErrorKind, Reason, Result};
+use crate::types::{Compare, Event, KeyRange, KeyValue, Revision};
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+pub(super) struct RangeCopy {
+    session: Session,
+    range: KeyRange,
+    entries: BTreeMap<Bytes, KeyValue>,
+    revision: Revision,
+    watch: Option<Watch>,
+}
+
+impl RangeCopy {
+    pub(super) async fn read(session: &Session, range: KeyRange) -> Result<Self> {
+        let read = || session.client().range(range.clone()).read_all();
+        let (entries, revision) = until_answered(session, read).await?;
+        let entries = entries.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
+        Ok(Self { session: session.clone(), range, entries, revision, watch: None })
+    }
+
+    /// Waits for the next change, and applies it. If the watch fails, reads the range again, which may find no change.
+    ///
+    /// Cancel safe: no change is lost if the future is dropped.
+    pub(super) async fn changed(&mut self) -> Result<()> {
+        let session = self.session.clone();
+        match session.run(self.apply_next()).await? {
+            Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
+                RetryPauses::new().wait(session.client()).await;
+                *self = Self::read(&session, self.range.clone()).await?;
+                Ok(())
+            }
+            applied => applied,
+        }
+    }
+
+    async fn apply_next(&mut self) -> Result<()> {
+        let watch = match &mut self.watch {
+            Some(watch) => watch,
+            unopened => {
+                let watch = self.session.client().watch(self.range.clone());
+                unopened.insert(watch.from(self.revision.next()).await?)
+            }
+        };
+        let changes = watch.recv().await?;
+        self.revision = changes.revision;
+        for event in changes.events {
+            match event {
+                Event::Put { kv, .. } => self.entries.insert(kv.key.clone(), kv),
+                Event::Delete { key, .. } => self.entries.remove(&key),
+            };
+        }
+        Ok(())
+    }
+
+    pub(super) fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    pub(super) fn get(&self, key: impl AsRef<[u8]>) -> Option<&KeyValue> {
+        self.entries.get(key.as_ref())
+    }
+
+    /// The entries whose keys begin with `prefix`, in the order of their keys.
+    pub(super) fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a KeyValue> {
+        let from =
+            self.entries.range::<[u8], _>((Bound::Included(prefix.as_bytes()), Bound::Unbounded));
+        from.map(|(_, kv)| kv).take_while(|kv| kv.key.starts_with(prefix.as_bytes()))
+    }
+
+    /// The condition that `key` is still as in this copy.
+    pub(super) fn unchanged(&self, key: &str) -> Compare {
+        Compare::mod_revision(key).equals(self.get(key).map_or(0, |kv| kv.mod_revision.get()))
+    }
+
+    /// Fails with `SessionLost` unless the copy has `own`, under the lease of its session.
+    pub(super) fn require(&self, own: &SessionKey) -> Result<()> {
+        let stored = self.get(own.key()).map(|kv| (kv.create_revision, kv.lease));
+        let is_there = stored == Some((own.created(), Some(self.session.lease_id())));
+        if is_there { Ok(()) } else { Err(Reason::SessionLost.into()) }
+    }
+}
+
+/// Decodes the JSON value of an entry.
+pub(super) fn from_json<T: DeserializeOwned>(kv: &KeyValue) -> Result<T> {
+    Codec::Json.decode(&kv.key, &kv.value)
+}
+
+/// The decimal number that follows `prefix` in `key`, up to a slash or the end of the key.
+pub(super) fn number_after<T: std::str::FromStr>(prefix: &str, key: &[u8]) -> Option<T> {
+    str::from_utf8(key).ok()?.strip_prefix(prefix)?.split('/').next()?.parse().ok()
+}

@@ -1,0 +1,157 @@
+//! Many processes may read a resource together, but a process that changes it has to be alone.
+//!
+//! ```
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let folder = tempfile::tempdir()?;
+//! # let node = quorate::Node::builder(folder.path()).solo().await?;
+//! # let client = node.client();
+//! # let session = client.session(std::time::Duration::from_secs(10)).await?;
+//! let index = session.rw_lock("index");
+//! let writer = index.write().await?;
+//! println!("rebuilding with token {}", writer.token());
+//!
+//! let first = writer.downgrade().await?; // no other writer comes in between
+//! let second = index.read().await?;
+//! first.release().await?;
+//! second.release().await?;
+//! # Ok(()) }
+//! ```
+//!
+//! # Guarantees
+//!
+//! - There is one writer, or any number of readers. A reader waits for all earlier writers, and a writer for all earlier
+//!   contenders, so neither starves. The lock is not reentrant: a second `read` waits if a writer has asked in between.
+//! - Without fencing, a holder that was paused can go on for a moment after the lock has passed on.
+//! - `held()` fences transactions in this group. A resource outside of the group keeps the largest token of a writer, and
+//!   refuses readers and writers with a smaller one. It also has to refuse a writer whose token is below that of a reader.
+//!
+//! Each contender has a key `quorate/rw-lock/<name>/<suffix>`, whose value begins with `read` or `write`.
+
+use super::backoff::until_answered;
+use super::guard::guard_methods;
+use super::process_name::process_name;
+use super::range_copy::RangeCopy;
+use super::session_key::SessionKey;
+use crate::client::Session;
+use crate::error::{Reason, Result};
+use crate::types::{Compare, FencingToken, KeyRange, KeyValue, recipe_prefix};
+use bytes::Bytes;
+
+const READ: &[u8] = b"read ";
+const WRITE: &[u8] = b"write ";
+
+/// A lock for one writer or many readers. Made by [`Session::rw_lock`]. The [module](self) has a program.
+#[derive(Clone, Debug)]
+pub struct RwLock {
+    session: Session,
+    prefix: String,
+}
+
+/// Proof that no writer holds an [`RwLock`]. Dropping the guard releases the lock in the background.
+#[derive(Debug)]
+#[must_use = "the lock is released when the guard is dropped"]
+pub struct ReadGuard {
+    key: SessionKey,
+}
+
+/// Proof that no other contender holds an [`RwLock`]. Dropping the guard releases the lock in the background.
+#[derive(Debug)]
+#[must_use = "the lock is released when the guard is dropped"]
+pub struct WriteGuard {
+    key: SessionKey,
+}
+
+impl Session {
+    /// The [read-write lock](crate::recipes::rw_lock) with this name. It is independent of the plain lock of that name.
+    #[must_use]
+    pub fn rw_lock(&self, name: impl AsRef<str>) -> RwLock {
+        RwLock { session: self.clone(), prefix: recipe_prefix("rw-lock", name.as_ref()) }
+    }
+}
+
+impl RwLock {
+    /// Waits until all writers that have asked earlier are done.
+    ///
+    /// # Errors
+    ///
+    /// [`SessionLost`](Reason::SessionLost) if the session was lost during the wait.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future withdraws the request, and gives up its place in the queue.
+    pub async fn read(&self) -> Result<ReadGuard> {
+        Ok(ReadGuard { key: self.wait(READ).await? })
+    }
+
+    /// Waits until all readers and writers that have asked earlier are done.
+    ///
+    /// # Errors
+    ///
+    /// As for [`read`](Self::read).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `read`.
+    pub async fn write(&self) -> Result<WriteGuard> {
+        Ok(WriteGuard { key: self.wait(WRITE).await? })
+    }
+
+    async fn wait(&self, mode: &[u8]) -> Result<SessionKey> {
+        let created =
+            SessionKey::create(&self.session, (&self.prefix, value(mode)), &[], Vec::new());
+        let key = created.await?.ok_or(Reason::SessionLost)?;
+        let mut queue = RangeCopy::read(&self.session, KeyRange::prefix(&self.prefix)).await?;
+        // A stale copy is safe: an older entry can only leave, or turn from a writer into a reader.
+        let blocks = |kv: &KeyValue| {
+            kv.create_revision < key.created() && !(mode == READ && kv.value.starts_with(READ))
+        };
+        loop {
+            queue.require(&key)?;
+            if !queue.below(&self.prefix).any(blocks) {
+                return key.watched();
+            }
+            queue.changed().await?;
+        }
+    }
+}
+
+fn value(mode: &[u8]) -> Bytes {
+    [mode, &process_name()].concat().into()
+}
+
+impl ReadGuard {
+    /// The fencing token. It is at least that of every earlier writer, and smaller than that of every later writer.
+    #[must_use]
+    pub fn token(&self) -> FencingToken {
+        self.key.token()
+    }
+
+    guard_methods!("the lock", release);
+}
+
+impl WriteGuard {
+    /// The fencing token. It is larger than that of every earlier reader and writer.
+    #[must_use]
+    pub fn token(&self) -> FencingToken {
+        self.key.token()
+    }
+
+    /// Turns the writer into a reader that keeps its place: readers right behind it enter, and writers go on waiting.
+    ///
+    /// The reader has the same token and the same condition `held()`. So wait for the outcome of all writes first.
+    ///
+    /// # Errors
+    ///
+    /// [`SessionLost`](Reason::SessionLost) if the lock was lost. After any error the lock is released.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future releases the lock.
+    pub async fn downgrade(self) -> Result<ReadGuard> {
+        until_answered(self.key.session(), || self.key.set_value(value(READ))).await?;
+        Ok(ReadGuard { key: self.key })
+    }
+
+    guard_methods!("the lock", release);
+}

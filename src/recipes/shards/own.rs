@@ -1,0 +1,282 @@
+//! Takes part in a set of shards, and runs the application's work for each shard that this process gets.
+//!
+//! Invariant: the work for a shard is dropped before the deletion of its owner key is requested.
+
+use super::claims::{ShardClaims, WorkChannels};
+use super::keys::{ProcessValue, ShardKeys};
+use super::planner::Planner;
+use super::shard::{ClaimedShard, Shard};
+use crate::client::{Codec, Session};
+use crate::error::{DefaultsTo, Error, Reason, Result, Work};
+use crate::recipes::backoff::{RetryPauses, until_answered};
+use crate::recipes::lost_session::{recover, unless_closed};
+use crate::recipes::range_copy::from_json;
+use crate::recipes::session_key::{SessionKey, existing};
+use crate::recipes::{AnyError, bad_option};
+use crate::types::{Compare, KeyRange, Op, limits};
+use futures::channel::mpsc;
+use futures::future::{select, try_join};
+use futures::{FutureExt, StreamExt, select_biased};
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const SETTLE_AFTER: Duration = Duration::from_secs(3);
+const SETTLE_AFTER_MAX: Duration = Duration::from_secs(3600);
+const STOP_WITHIN: Duration = Duration::from_secs(10);
+/// Work that has returned without a request to stop starts again after this pause, so that it cannot flood the group.
+const RESTART_AFTER: Duration = Duration::from_secs(1);
+
+/// A set of shards, and the options with which this process takes part. Made by [`Session::shards`]. The
+/// [module](super) has a program.
+#[derive(Clone, Debug)]
+#[must_use = "the process takes part only during `own` or `own_until`"]
+pub struct Shards {
+    session: Session,
+    name: String,
+    keys: ShardKeys,
+    count: u32,
+    weight: u32,
+    settle_after: Duration,
+    stop_within: Duration,
+}
+
+/// Once the process drains: the result of [`Shards::own_until`].
+struct Draining(watch::Sender<Option<Result<()>>>);
+
+impl Session {
+    /// The set of `count` [shards](crate::recipes::shards) with this name. The first process fixes the count for good, so
+    /// choose several times as many shards as there will ever be processes.
+    pub fn shards(&self, name: impl AsRef<str>, count: u32) -> Shards {
+        let (session, name) = (self.clone(), name.as_ref().to_owned());
+        let (keys, settle_after, stop_within) = (ShardKeys::new(&name), SETTLE_AFTER, STOP_WITHIN);
+        Shards { session, name, keys, count, weight: 1, settle_after, stop_within }
+    }
+}
+
+impl Shards {
+    /// Gives this process shards in proportion to `weight`. The default is 1.
+    pub fn weight(self, weight: u32) -> Self {
+        Self { weight, ..self }
+    }
+
+    /// How long no process must have joined or left before the shards are first given out, or balanced. The default is
+    /// 3 s, and the most is an hour. The shards of a process that has left never wait for this.
+    pub fn settle_after(self, time: Duration) -> Self {
+        Self { settle_after: time, ..self }
+    }
+
+    /// How long work may go on after it was [asked to stop](Shard::stop_requested). It is then dropped. The default is 10 s.
+    pub fn stop_within(self, time: Duration) -> Self {
+        Self { stop_within: time, ..self }
+    }
+
+    /// Like [`own_until`](Self::own_until), for a process that never drains. It returns only with an error.
+    ///
+    /// # Errors
+    ///
+    /// As for `own_until`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `own_until`.
+    pub fn own<E: Into<AnyError>>(
+        &self,
+        name: impl Into<String>,
+        work: impl AsyncFn(Arc<Shard>) -> Result<(), E>,
+    ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<AnyError>, E> {
+        self.own_until(name, pending::<()>(), work)
+    }
+
+    /// Runs `work` for each shard that this process gets, until `drain` completes. [Lookups](super::ShardOwners) return
+    /// `name`, so use the process's address if clients route by it.
+    ///
+    /// | event | this method |
+    /// |---|---|
+    /// | a shard is to move | [asks its work to stop](Shard::stop_requested), waits for it, and releases the shard |
+    /// | `drain` completes | does so for all shards, and returns `Ok` |
+    /// | the work for a shard fails | does so for all shards, and returns that error |
+    /// | the work returns `Ok` unasked | starts it again after a second, with a new token |
+    /// | the session is lost | drops all work at once, and takes part again with a new session |
+    ///
+    /// The work for all shards runs concurrently inside this future, so it must not block its thread. To use more cores,
+    /// let it spawn a task that calls [`Shard::run`], and await that task. Inside `tokio::spawn`, write `async move` for
+    /// `work` and capture no references.
+    ///
+    /// # Errors
+    ///
+    /// - The error of `work`.
+    /// - [`BadOption`](Reason::BadOption) if the set has another count, or an option is out of range. Nothing is changed.
+    /// - [`SessionLost`](Reason::SessionLost) if the application has closed the session.
+    /// - The error of the group if it refuses the process permanently.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops all work, and releases the shards in the background.
+    pub fn own_until<E: Into<AnyError>>(
+        &self,
+        name: impl Into<String>,
+        drain: impl Future,
+        work: impl AsyncFn(Arc<Shard>) -> Result<(), E>,
+    ) -> Work<impl Future<Output = Result<()>> + DefaultsTo<AnyError>, E> {
+        let name = name.into();
+        Work::new(unless_closed(&self.session, async move {
+            self.check_options(&name)?;
+            let (draining, work) = (Draining(watch::Sender::new(None)), &work);
+            let work = |shard| async move { work(shard).await.map_err(Error::of_work) };
+            let mut owning = pin!(self.in_each_session(&name, &draining, work).fuse());
+            select_biased! {
+                _ = drain.fuse() => draining.begin(Ok(())),
+                result = owning => return result,
+            }
+            owning.await
+        }))
+    }
+
+    fn check_options(&self, process: &str) -> Result<()> {
+        let (shards_max, name_max) = (limits::SHARDS_MAX, limits::NAME_BYTES_MAX);
+        let wrong = if !(1..=shards_max).contains(&self.count) {
+            format!("the count is {}: give 1 to {shards_max}", self.count)
+        } else if self.weight == 0 {
+            "the weight is 0: give at least 1, or drain the process".to_owned()
+        } else if self.settle_after > SETTLE_AFTER_MAX {
+            format!("settle_after is {:?}: give at most an hour", self.settle_after)
+        } else if process.len() > name_max {
+            format!("the name of the process has {} bytes: give at most {name_max}", process.len())
+        } else {
+            return Ok(());
+        };
+        Err(bad_option(format!("for the shards {:?}, {wrong}", self.name)))
+    }
+
+    async fn in_each_session<F: Future<Output = Result<()>>>(
+        &self,
+        name: &str,
+        draining: &Draining,
+        work: impl Fn(Arc<Shard>) -> F,
+    ) -> Result<()> {
+        let (mut session, mut pauses) = (self.session.clone(), RetryPauses::new());
+        loop {
+            let ((claimed, to_start), (has_ended, ended)) = (mpsc::unbounded(), mpsc::unbounded());
+            let (work, has_ended) = (&work, &has_ended);
+            let working = to_start.for_each_concurrent(None, |shard: ClaimedShard| async move {
+                self.supervise(&shard.0, draining, work(Arc::clone(&shard.0))).await;
+                drop(has_ended.unbounded_send(shard));
+            });
+            let taking_part =
+                self.take_part(&session, name, draining, WorkChannels { claimed, ended });
+            let both = session.run(try_join(taking_part.boxed(), working.map(Ok))).await;
+            let Err(error) = both.flatten() else { return draining.begun().await };
+            select_biased! {
+                result = draining.begun().fuse() => return result,
+                recovered = recover(&mut session, error, &mut pauses).fuse() => recovered?,
+            }
+        }
+    }
+
+    /// Runs the work for one shard until it returns, the shard is lost, or the work has not stopped in time.
+    async fn supervise(
+        &self,
+        shard: &Shard,
+        draining: &Draining,
+        work: impl Future<Output = Result<()>>,
+    ) {
+        let client = self.session.client();
+        let overdue = async {
+            select(pin!(shard.stop_requested()), pin!(draining.begun())).await;
+            shard.request_stop();
+            client.sleep(self.stop_within).await;
+        };
+        let returned = select_biased! {
+            ran = shard.run(work).fuse() => ran.ok(),
+            () = overdue.fuse() => None,
+        };
+        let was_asked = shard.is_stop_requested();
+        shard.key.set_lost();
+        match returned {
+            Some(Err(error)) => draining.begin(Err(error)),
+            Some(Ok(())) if !was_asked => client.sleep(RESTART_AFTER).await,
+            _ => {}
+        }
+    }
+
+    /// Lists this process under `session`, and follows the plan. Returns `Ok` when the process has drained.
+    async fn take_part(
+        &self,
+        session: &Session,
+        name: &str,
+        draining: &Draining,
+        work: WorkChannels,
+    ) -> Result<()> {
+        let own = &select_biased! {
+            _ = draining.begun().fuse() => return Ok(()),
+            own = self.join(session, name).fuse() => own?,
+        };
+        let (assign, assigned) = watch::channel(BTreeSet::new());
+        let planning = async move {
+            let follow = async {
+                Planner::new(&self.keys, self.count, self.settle_after, own)
+                    .await?
+                    .follow(&assign)
+                    .await
+            };
+            select_biased! {
+                _ = draining.begun().fuse() => {}
+                ended = own.run(follow).fuse() => match ended?? {},
+            }
+            drop(assign);
+            // The others now plan without this process, and take each shard as soon as its work has stopped. After an
+            // error the destructor deletes the key.
+            drop(own.remove().await);
+            Ok(())
+        };
+        let claims = ShardClaims::new(&self.keys, self.count, own, Codec::Json.encode(&name)?);
+        try_join(planning, claims.follow(assigned, work)).await.map(drop)
+    }
+
+    /// Stores or checks the count, and creates the key that lists this process.
+    async fn join(&self, session: &Session, name: &str) -> Result<SessionKey> {
+        let Self { keys, count, .. } = self;
+        let store = || {
+            let txn = session.client().txn().when(Compare::absent(KeyRange::prefix(&keys.all)));
+            txn.then(Op::put(&keys.count, count.to_string()))
+                .otherwise(Op::get(&keys.count))
+                .into_future()
+        };
+        let outcome = until_answered(session, store).await?;
+        let stored = existing(outcome.results.first()).and_then(from_json::<u32>).ok();
+        if !outcome.succeeded && stored != Some(*count) {
+            let has = stored.map_or("no valid count".to_owned(), |it| format!("the count {it}"));
+            return Err(bad_option(format!(
+                "the shards {:?} have {has}, and this process asks for {count}: use the same count or another name, or \
+                 stop all their processes and delete the prefix {}",
+                self.name, keys.all
+            )));
+        }
+        let is_unchanged = [
+            Compare::exists(&keys.count),
+            Compare::mod_revision(&keys.count).below(outcome.revision.next()),
+        ];
+        let value =
+            Codec::Json.encode(&ProcessValue { name: name.to_owned(), weight: self.weight })?;
+        let own = SessionKey::create(session, (&keys.processes, value), &is_unchanged, Vec::new())
+            .await?;
+        // If an operator has deleted the count meanwhile, this error makes the caller join again.
+        own.ok_or(Reason::SessionLost)?.watched()
+    }
+}
+
+impl Draining {
+    /// The first error stays the result.
+    fn begin(&self, result: Result<()>) {
+        self.0.send_modify(|it| *it = Some(it.take().unwrap_or(Ok(())).and(result)));
+    }
+
+    async fn begun(&self) -> Result<()> {
+        let mut state = self.0.subscribe();
+        state.wait_for(Option::is_some).await.ok().and_then(|it| it.clone()).unwrap_or(Ok(()))
+    }
+}

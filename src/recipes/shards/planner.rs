@@ -1,0 +1,158 @@
+//! Follows the processes and the plan, reports this process's share, and writes the next plan when it is due.
+//!
+//! Every process runs a planner, and none is elected. The oldest process writes at once. Each younger one waits a little
+//! longer, and then usually finds nothing to do. So a process that has died delays the plan by [`TURN`], and not until its
+//! session ends.
+//!
+//! Invariant: a plan is written only if the plan that it follows is still the stored one.
+
+use super::keys::{ProcessValue, ShardKeys};
+use super::plan::{ShardPlan, Weights};
+use crate::client::Codec;
+use crate::error::Result;
+use crate::recipes::backoff::RetryPauses;
+use crate::recipes::lost_session::may_pass;
+use crate::recipes::range_copy::{RangeCopy, from_json};
+use crate::recipes::session_key::SessionKey;
+use crate::types::{KeyRange, KeyValue, Op, Revision};
+use futures::{FutureExt, select_biased};
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// How long a process waits for each older process before it writes a plan itself.
+const TURN: Duration = Duration::from_millis(100);
+/// If processes keep joining and leaving, the planner balances after this many times `settle_after`. Otherwise one
+/// process in a crash loop would prevent the first plan.
+const SETTLE_TIMES_MAX: u32 = 5;
+
+pub(super) struct Planner<'a> {
+    keys: &'a ShardKeys,
+    count: u32,
+    settle_after: Duration,
+    /// The key that lists this process.
+    own: &'a SessionKey,
+    copy: RangeCopy,
+    live: Weights,
+    /// `None` if no valid plan is stored.
+    plan: Option<ShardPlan>,
+    plan_revision: Option<Revision>,
+    /// Whether this process has ever seen a live process that has a share. If not, all processes are starting.
+    has_seen_owner: bool,
+    /// When the present series of joins and leaves began, and when it counts as over.
+    unsettled: (Instant, Instant),
+    /// When the oldest process should next check the plan.
+    due: Option<Instant>,
+}
+
+impl<'a> Planner<'a> {
+    pub(super) async fn new(
+        keys: &'a ShardKeys,
+        count: u32,
+        settle_after: Duration,
+        own: &'a SessionKey,
+    ) -> Result<Self> {
+        Ok(Self {
+            keys,
+            count,
+            settle_after,
+            own,
+            copy: RangeCopy::read(own.session(), KeyRange::prefix(&keys.planning)).await?,
+            live: Weights::new(),
+            plan: None,
+            plan_revision: None,
+            has_seen_owner: false,
+            unsettled: (Instant::now(), Instant::now()),
+            due: None,
+        })
+    }
+
+    /// Keeps `assigned` equal to this process's share of the plan, until an error.
+    pub(super) async fn follow(
+        mut self,
+        assigned: &watch::Sender<BTreeSet<u32>>,
+    ) -> Result<Infallible> {
+        let (client, id) = (self.own.session().client(), self.own.created().get());
+        let mut pauses = RetryPauses::new();
+        loop {
+            self.note_processes();
+            if self.note_plan() {
+                let share = self.plan.iter().flat_map(|plan| plan.shards_of(id));
+                assigned.send_replace(share.copied().collect());
+            }
+            let has_owner = |plan: &ShardPlan| self.live.keys().any(|it| plan.has_process(*it));
+            self.has_seen_owner |= self.plan.as_ref().is_some_and(has_owner);
+            // If this process is not listed any more, the watch of its key ends this future.
+            let Some(due) = self.due.filter(|_| self.live.contains_key(&id)) else {
+                self.copy.changed().await?;
+                continue;
+            };
+            let delay = TURN * self.live.range(..id).count() as u32;
+            select_biased! {
+                changed = self.copy.changed().fuse() => { changed?; continue }
+                () = client.sleep((due + delay).saturating_duration_since(Instant::now())).fuse() => {}
+            }
+            let is_settled = Instant::now() >= self.unsettled.1 + delay;
+            match self.write_next(is_settled).await {
+                Ok(()) => {
+                    (self.due, pauses) =
+                        ((!is_settled).then_some(self.unsettled.1), RetryPauses::new())
+                }
+                Err(error) if may_pass(&error) => pauses.wait(client).await,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn note_processes(&mut self) {
+        let with_weight = |kv: &KeyValue| {
+            let id = kv.create_revision.get();
+            let stored = || from_json(kv).map_or(1, |it: ProcessValue| it.weight.max(1));
+            (id, self.live.get(&id).copied().unwrap_or_else(stored))
+        };
+        // A key without a lease belongs to no process, and would keep its shards without an owner for ever.
+        let leased = self.copy.below(&self.keys.processes).filter(|kv| kv.lease.is_some());
+        let live: Weights = leased.map(with_weight).collect();
+        if live != self.live {
+            let now = Instant::now();
+            let began = if now < self.unsettled.1 { self.unsettled.0 } else { now };
+            let latest = began + self.settle_after * SETTLE_TIMES_MAX;
+            self.unsettled = (began, latest.min(now + self.settle_after));
+            (self.live, self.due) = (live, Some(self.due.map_or(now, |due| due.min(now))));
+        }
+    }
+
+    /// Returns whether the stored plan has changed.
+    fn note_plan(&mut self) -> bool {
+        let stored = self.copy.get(&self.keys.plan);
+        let revision = stored.map(|kv| kv.mod_revision);
+        if revision == self.plan_revision {
+            return false;
+        }
+        let plan = stored.and_then(|kv| from_json::<ShardPlan>(kv).ok());
+        self.plan = plan.filter(|plan| plan.is_whole(self.count));
+        // Check the new plan too: its writer may not have seen the latest joins and leaves.
+        (self.plan_revision, self.due) = (revision, Some(Instant::now()));
+        true
+    }
+
+    /// Writes the next plan if it differs. If another process was faster, its plan arrives through the watch.
+    async fn write_next(&self, is_settled: bool) -> Result<()> {
+        let next = match &self.plan {
+            Some(plan) if self.has_seen_owner => {
+                plan.clone().next(self.count, &self.live, is_settled)
+            }
+            _ if is_settled => ShardPlan::first(self.count, &self.live),
+            // Wait for the other processes that are starting, or the first one would get all shards.
+            _ => return Ok(()),
+        };
+        if self.plan.as_ref() != Some(&next) {
+            let txn = self.own.session().client().txn().when(self.own.held());
+            let put = Op::put(&self.keys.plan, Codec::Json.encode(&next)?);
+            txn.when(self.copy.unchanged(&self.keys.plan)).then(put).await?;
+        }
+        Ok(())
+    }
+}

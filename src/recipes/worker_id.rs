@@ -1,0 +1,106 @@
+//! Identical replicas sometimes need a small number each: for a port, a device, or the machine bits of an id format.
+//!
+//! ```
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let folder = tempfile::tempdir()?;
+//! # let node = quorate::Node::builder(folder.path()).solo().await?;
+//! # let client = node.client();
+//! # let session = client.session(std::time::Duration::from_secs(10)).await?;
+//! let first = session.worker_id("api", 1024).await?;
+//! let second = session.worker_id("api", 1024).await?;
+//! assert_eq!((first.get(), second.get()), (0, 1));
+//!
+//! first.run(async { println!("serving as worker {}", first.get()) }).await?;
+//! first.release().await?; // the next process gets 0 again, with a larger token
+//! # Ok(()) }
+//! ```
+//!
+//! # Guarantees
+//!
+//! - A number passes on only after its holder has released it or lost its session.
+//! - Without fencing, a holder that was paused can use its number for a moment after that. With
+//!   [`token`](WorkerId::token) or [`held`](WorkerId::held), a resource can refuse it.
+//! - **Ids made of a worker id and a clock can repeat**, if a clock goes back, or the next holder's clock is behind.
+//!   [Ids](super::ids) cannot.
+//!
+//! The holder has the key `quorate/worker-id/<name>/<number>/<suffix>`.
+
+use super::backoff::RetryPauses;
+use super::bad_option;
+use super::guard::guard_methods;
+use super::process_name::process_name;
+use super::range_copy::{RangeCopy, number_after};
+use super::session_key::SessionKey;
+use crate::client::Session;
+use crate::error::Result;
+use crate::types::{Compare, FencingToken, KeyRange, recipe_prefix};
+use std::collections::BTreeSet;
+
+/// A number that no other live session has. Made by [`Session::worker_id`]. Dropping it releases the number.
+#[derive(Debug)]
+#[must_use = "the number is released when this is dropped"]
+pub struct WorkerId {
+    key: SessionKey,
+    number: u32,
+}
+
+impl Session {
+    /// Takes the lowest free [worker id](crate::recipes::worker_id) below `limit`. If all are taken, waits for one: a
+    /// process that has crashed keeps its number until its session ends.
+    ///
+    /// # Errors
+    ///
+    /// - [`BadOption`](crate::Reason::BadOption) if `limit` is 0.
+    /// - [`SessionLost`](crate::Reason::SessionLost) if the session was lost during the wait.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped and has taken a number, the client releases the number in the background.
+    pub async fn worker_id(&self, name: impl AsRef<str>, limit: u32) -> Result<WorkerId> {
+        if limit == 0 {
+            return Err(bad_option(
+                "no worker id is below the limit 0: give at least 1".to_owned(),
+            ));
+        }
+        WorkerId::take(self, &recipe_prefix("worker-id", name.as_ref()), limit).await
+    }
+}
+
+impl WorkerId {
+    async fn take(session: &Session, prefix: &str, limit: u32) -> Result<Self> {
+        let mut pauses = RetryPauses::new();
+        loop {
+            let mut copy = RangeCopy::read(session, KeyRange::prefix(prefix)).await?;
+            let number = loop {
+                let taken: BTreeSet<u32> =
+                    copy.below(prefix).filter_map(|kv| number_after(prefix, &kv.key)).collect();
+                match (0..limit).find(|it| !taken.contains(it)) {
+                    Some(free) => break free,
+                    None => copy.changed().await?,
+                }
+            };
+            let own = format!("{prefix}{number}/");
+            let is_free = [Compare::absent(KeyRange::prefix(&own))];
+            match SessionKey::create(session, (&own, process_name()), &is_free, Vec::new()).await? {
+                Some(key) => return Ok(Self { key: key.watched()?, number }),
+                // Without a random pause, all processes that start together would race for each further number.
+                None => pauses.wait(session.client()).await,
+            }
+        }
+    }
+
+    /// The number.
+    #[must_use]
+    pub fn get(&self) -> u32 {
+        self.number
+    }
+
+    /// The fencing token. It is larger than that of every earlier holder of this number.
+    #[must_use]
+    pub fn token(&self) -> FencingToken {
+        self.key.token()
+    }
+
+    guard_methods!("the number", release);
+}

@@ -1,6 +1,6 @@
-//! Tests of calls that wait at a member in a minority, while the majority changes the policy.
+//! Tests of permissions under faults, and of changes of the policy under running calls and leases.
 
-use quorate::auth::{Credentials, Policy, User};
+use quorate::auth::{AccessRole, Credentials, Permission, Policy, User};
 use quorate::testing::Group;
 use quorate::{Client, ClientBuilder, ErrorKind};
 use std::time::Duration;
@@ -118,4 +118,40 @@ async fn a_write_whose_login_ends_on_its_way_is_repeated_after_a_new_login_and_a
             );
         }
     }
+}
+
+#[tokio::test]
+async fn a_forwarded_write_is_refused_at_once_if_the_anonymous_role_ends_on_its_way() {
+    let (group, remote) = prepared(3).await;
+    let leader = group.leader().await;
+    let follower = (leader + 1) % 3;
+    let policy = || {
+        Policy::new()
+            .user(User::root())
+            .role(AccessRole::new("guest").allow(Permission::write("k")))
+    };
+    group
+        .on(leader, async |it| it.auth().apply(policy().anonymous_role("guest")).await)
+        .await
+        .unwrap();
+    group.on(leader, async |it| it.auth().enable().await).await.unwrap();
+    let builder = only(&group, follower);
+    let anonymous = group.on(remote, async |_| builder.connect().await).await.unwrap();
+    group.on(remote, async |_| anonymous.put("k", "first").await).await.unwrap();
+
+    group.partition(&[follower, remote]).await;
+    group.run_for(Duration::from_secs(5)).await;
+    let mut task = None;
+    let put = async move { anonymous.put("k", "second").await };
+    group.on(remote, async |_| task = Some(tokio::spawn(put))).await;
+    group.run_for(Duration::from_millis(200)).await;
+    group.on(leader, async |it| it.auth().apply(policy()).await).await.unwrap();
+    let log_index =
+        async || group.on(leader, async |it| it.status().await.unwrap().last_index.unwrap()).await;
+    let before = log_index().await;
+    group.heal().await;
+
+    let error = group.on(remote, async |_| task.unwrap().await).await.unwrap().unwrap_err();
+    assert_eq!((error.kind(), error.may_have_applied()), (ErrorKind::Unauthenticated, false));
+    assert_eq!(log_index().await, before + 1, "the follower forwards the write once");
 }

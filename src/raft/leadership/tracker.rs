@@ -415,8 +415,10 @@ fn convert_leader_error(own: u64, error: Error) -> Error {
     let is_its_end = match error.reason() {
         Reason::MemberRemoved { node } => node.get() != own,
         Reason::GroupMismatch => true,
-        // The login of the client has ended. The client has to learn that, in order to log in again.
-        Reason::Unauthenticated { cause: LoginRefusal::Ended } => false,
+        // Apply gives these refusals about the client of a write, so each later leader would give them too.
+        Reason::Unauthenticated { cause: LoginRefusal::Ended | LoginRefusal::NoCredentials } => {
+            false
+        }
         _ => matches!(
             error.kind(),
             ErrorKind::Storage | ErrorKind::Closed | ErrorKind::Unauthenticated

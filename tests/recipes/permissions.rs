@@ -2,7 +2,7 @@
 
 use quorate::auth::{AccessRole, Credentials, Permission, Policy, User};
 use quorate::testing::Group;
-use quorate::{Client, ClientBuilder, ErrorKind};
+use quorate::{Client, ClientBuilder, Consistency, ErrorKind};
 use std::time::Duration;
 
 const PASSWORD: &str = "correct horse battery";
@@ -154,4 +154,15 @@ async fn a_forwarded_write_is_refused_at_once_if_the_anonymous_role_ends_on_its_
     let error = group.on(remote, async |_| task.unwrap().await).await.unwrap().unwrap_err();
     assert_eq!((error.kind(), error.may_have_applied()), (ErrorKind::Unauthenticated, false));
     assert_eq!(log_index().await, before + 1, "the follower forwards the write once");
+}
+
+#[tokio::test]
+async fn a_denied_serializable_read_counts_as_one_request() {
+    let (group, remote) = prepared(1).await;
+    group.on(0, async |it| it.auth().enable().await).await.unwrap();
+    let requests = async || group.on(0, async |it| it.status().await.unwrap().requests).await;
+    let before = requests().await;
+    let read = async |it: Client| it.get("k").consistency(Consistency::Serializable).await;
+    assert_eq!(group.on(remote, read).await.unwrap_err().kind(), ErrorKind::Unauthenticated);
+    assert_eq!(requests().await, before + 1);
 }

@@ -85,21 +85,27 @@ fn log_if_slow(
 }
 
 /// Runs and records a read that this member answers at once from its own state.
+///
+/// Returns `None` for a denial, and does not record it. This member may lack the entry that gives the right, so the
+/// gateway catches up, reads again, and records that read.
 pub(crate) fn record_immediate<T>(
     context: &MemberContext,
     txn: &TxnOp,
     read: impl FnOnce() -> Result<T, Error>,
-) -> Result<T, Error> {
-    context.observation.vitals.count_requests(1);
+) -> Option<Result<T, Error>> {
     // Read the clock only if metrics are on. A read of one key takes half a microsecond, and reading the clock would
     // add about 10 % to that.
     let arrived = Meters::ARE_ON.then(Instant::now);
     let result = read();
+    if result.as_ref().is_err_and(|error| error.reason().is_denial()) {
+        return None;
+    }
+    context.observation.vitals.count_requests(1);
     if let Some(arrived) = arrived {
         let outcome = RequestOutcome::of(&result);
         context.state.meters.requests(kind_of_txn(txn), outcome, arrived.elapsed(), 1);
     }
-    result
+    Some(result)
 }
 
 /// Counts a request that was refused as invalid.

@@ -189,7 +189,7 @@ impl Gateway {
     }
 
     /// Answers a serializable read at once, if this member has reached the query's `revision_min` and the read needs no
-    /// thread of its own. Returns `None` for all other requests.
+    /// thread of its own. Returns `None` for all other requests, and for a read that the policy denies.
     fn try_immediately(&self, request: &Request) -> Option<Result<Response, Error>> {
         let Request::Query(query) = request else { return None };
         let has_revision = || {
@@ -200,13 +200,10 @@ impl Gateway {
         if query.consistency != Consistency::Serializable || is_long || !has_revision() {
             return None;
         }
-        let read = record_immediate(&self.context, &query.txn, || {
+        record_immediate(&self.context, &query.txn, || {
             api::check(request)?;
-            self.read(query)
-        });
-        // This member may lack the entry that gives the right. The slow path catches up first.
-        Some(read.map(Response::Query))
-            .filter(|it| !it.as_ref().is_err_and(|it| it.reason().is_denial()))
+            self.read(query).map(Response::Query)
+        })
     }
 
     /// Handles a request. Each kind of request gets its own boxed future. A single future for all kinds would have the

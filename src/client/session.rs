@@ -397,13 +397,13 @@ impl Session {
             return Err(sender.closed());
         }
         self.inner.closed.send_replace(true);
-        self.lose();
+        self.inner.state.begin_revocation();
         let _closing = Closing(&self.inner);
         let successors = std::mem::take(&mut *self.inner.successors.lock().ignore_poison());
         let successors: Vec<_> =
             successors.iter().filter_map(|it| Some(Self { inner: it.upgrade()? })).collect();
         let successors = successors.iter().map(async |successor| {
-            successor.lose();
+            successor.inner.state.begin_revocation();
             let _closing = Closing(&successor.inner);
             successor.revoke().await
         });
@@ -413,7 +413,9 @@ impl Session {
 
     /// Asks the group to revoke the lease, and waits for the answer.
     async fn revoke(&self) -> Result<()> {
-        match self.client().lease_revoke(self.lease_id()).await {
+        let outcome = self.client().lease_revoke(self.lease_id()).await;
+        self.inner.state.note_revocation(&outcome);
+        match outcome {
             Err(error) if !matches!(error.reason(), Reason::LeaseNotFound { .. }) => Err(error),
             Ok(()) | Err(_) => {
                 self.inner.revoked.store(true, Ordering::Relaxed);
@@ -517,11 +519,6 @@ impl Session {
     /// The error to return once the session is lost. It includes the cause of the loss, if known.
     fn loss(&self) -> Error {
         self.inner.state.loss(self.client().sender())
-    }
-
-    /// Marks the session as lost for all its clones, without revoking the lease.
-    fn lose(&self) {
-        self.inner.state.lose();
     }
 }
 

@@ -503,3 +503,39 @@ async fn a_remote_client_reports_elections_locks_and_lost_sessions_without_their
         assert!(row.is_some_and(|it| it.ends_with(&format!("| {meaning} |"))), "{name}");
     }
 }
+
+#[tokio::test]
+async fn a_revocation_that_a_lock_notices_first_counts_as_one_lost_session() {
+    let (group, _) = with_clients(1).await;
+    let values = Values::default();
+    let _local = metrics::set_default_local_recorder(&values);
+    let lost = || values.get("quorate_sessions_lost_total");
+    for (holds, closes) in [(false, false), (false, true), (true, false), (true, true)] {
+        let work = async |client: Client| {
+            let session = client.session(SECOND * 60).await.unwrap();
+            let (lock, before) = (session.lock("held").await.unwrap(), lost());
+            client.lease_revoke(session.lease_id()).await.unwrap();
+            match holds {
+                true => lock.lost().await,
+                false => drop(session.lock("next").await.unwrap_err()),
+            }
+            if closes {
+                session.close().await.unwrap();
+            }
+            before
+        };
+        let before = group.on(1, work).await;
+        group.run_for(SECOND).await;
+        assert_eq!(lost(), before + 1, "holds {holds}, closes {closes}");
+    }
+    let give_up = async |client: Client| {
+        drop(client.session(TTL).await.unwrap());
+        client.session(TTL).await.unwrap().revoke_after(TTL);
+        let revoked_twice = client.session(TTL).await.unwrap();
+        revoked_twice.revoke_after(Duration::ZERO);
+        revoked_twice.close().await.unwrap();
+    };
+    group.on(1, give_up).await;
+    group.run_for(TTL * 2).await;
+    assert_eq!(lost(), 4, "the client has ended these sessions itself");
+}

@@ -91,7 +91,7 @@ impl Cleanup {
         from: Instant,
         counters: &CleanupCounters,
     ) -> Self {
-        session.lose();
+        session.begin_revocation();
         // Retry until the lease would have expired anyway, but for at least `SEARCH_TIME`. A short lease can outlive
         // its time to live, because leases do not expire while the group is unavailable.
         let until = from + session.ttl().min(limits::TTL_MAX).max(SEARCH_TIME);

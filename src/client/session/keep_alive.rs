@@ -645,6 +645,9 @@ impl KeepAliveLoop {
             Err(error) => cleanups.iter().map(|_| Err(error.clone())).collect(),
         };
         for (mut cleanup, outcome) in cleanups.into_iter().zip(&outcomes) {
+            if matches!(cleanup.action, Action::Revoke { .. }) {
+                cleanup.session.note_revocation(outcome);
+            }
             if !cleanup.is_done(outcome, now) {
                 self.schedule(now + cleanup.backoff.next(), cleanup);
             }

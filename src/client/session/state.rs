@@ -54,6 +54,9 @@ pub(crate) struct SessionState {
     last_error: Mutex<Option<Error>>,
     /// Whether `Client::force_out` may have moved the session's keys to another lease, so that they outlive it.
     may_be_forced_out: AtomicBool,
+    /// The number of this client's revocations of the lease that have no answer yet. `None` if their answers do not
+    /// matter to [`Self::note_revocation`].
+    open_revocations: Mutex<Option<u32>>,
     losses: LossCounter,
 }
 
@@ -84,6 +87,7 @@ impl SessionState {
             liveness,
             last_error,
             may_be_forced_out,
+            open_revocations: Mutex::default(),
             losses: LossCounter::new(),
         }
     }
@@ -141,6 +145,29 @@ impl SessionState {
     /// Marks the session as lost.
     pub(super) fn lose(&self) {
         self.end();
+    }
+
+    /// Marks the session as lost, because this client is about to revoke its lease.
+    pub(super) fn begin_revocation(&self) {
+        let was_alive = self.end();
+        let mut open = self.open_revocations.lock().ignore_poison();
+        *open = if was_alive { Some(1) } else { open.map(|count| count + 1) };
+    }
+
+    /// Counts a loss if none of this client's revocations has found the lease: the group had then ended it before.
+    ///
+    /// A lock or a registration can notice that end before a renewal does. The session is then given up, and sends no
+    /// renewal that would count the loss.
+    pub(super) fn note_revocation<T>(&self, outcome: &Result<T>) {
+        let is_missing =
+            outcome.as_ref().is_err_and(|it| matches!(it.reason(), Reason::LeaseNotFound { .. }));
+        // After the deadline, the lease may have expired only because this client has stopped renewing it.
+        let was_ended = is_missing && !self.is_past_deadline();
+        let mut open = self.open_revocations.lock().ignore_poison();
+        *open = open.filter(|_| was_ended).map(|count| count - 1);
+        if open.take_if(|count| *count == 0).is_some() {
+            self.losses.increment();
+        }
     }
 
     /// Marks the session as lost. Records the cause if it was alive until now.

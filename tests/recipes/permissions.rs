@@ -166,3 +166,51 @@ async fn a_denied_serializable_read_counts_as_one_request() {
     assert_eq!(group.on(remote, read).await.unwrap_err().kind(), ErrorKind::Unauthenticated);
     assert_eq!(requests().await, before + 1);
 }
+
+/// Switches authentication on. Returns a client of a user that has a password, and may take the lock `nightly`.
+async fn log_in_as_ann(group: &Group, remote: usize) -> Client {
+    let protect = async |client: Client| {
+        let policy = Policy::new().user(User::root()).user(User::new("ann").role("ann"));
+        let role = AccessRole::new("ann").allow(Permission::lock("nightly"));
+        client.auth().apply(policy.role(role)).await?;
+        client.auth().set_password("ann", PASSWORD).await?;
+        client.auth().enable().await
+    };
+    group.on(0, protect).await.unwrap();
+    let builder = Client::builder().endpoints(group.addresses()).plaintext();
+    let builder = builder.credentials(Credentials::password("ann", PASSWORD));
+    group.on(remote, async |_| builder.connect().await).await.unwrap()
+}
+
+/// The expiry of leases needed a valid token: etcd-io/etcd#13975.
+#[tokio::test]
+async fn a_long_lease_expires_on_time_after_its_owner_and_its_leader_are_gone() {
+    let (group, remote) = prepared(3).await;
+    let ann = log_in_as_ann(&group, remote).await;
+    let grant = async |_| ann.lease_grant(Duration::from_secs(30)).await.unwrap().id;
+    let lease = group.on(remote, grant).await;
+    let leader = group.leader().await;
+    group.on(leader, async |it| it.put("k", "").lease(lease).await).await.unwrap();
+    group.on(leader, async |it| it.auth().remove_user("ann").await).await.unwrap();
+    group.run_for(Duration::from_secs(15)).await;
+    group.kill(leader).await;
+    for (seconds, exists) in [(14, true), (4, false)] {
+        group.run_for(Duration::from_secs(seconds)).await;
+        let read = group.on((leader + 1) % 3, async |it| it.get("k").await).await;
+        assert_eq!(read.unwrap().is_some(), exists);
+    }
+}
+
+#[tokio::test]
+async fn a_session_logs_in_on_each_new_connection_and_keeps_its_lock() {
+    let (group, remote) = prepared(3).await;
+    let (ann, ttl) = (log_in_as_ann(&group, remote).await, Duration::from_secs(5));
+    let lock = group.on(remote, async |_| ann.session(ttl).await?.lock("nightly").await).await;
+    for member in 0..3 {
+        group.kill(member).await;
+        group.run_for(ttl).await;
+        group.restart(member).await.unwrap();
+        group.run_for(Duration::from_secs(2)).await;
+    }
+    group.on(remote, async |_| lock?.release().await).await.unwrap();
+}

@@ -228,6 +228,9 @@ impl<'a> Put<'a> {
     /// `time` later. A time below the [shortest lease](crate::Reason::TtlTooSmall), 3 s by default, is raised to that.
     /// A later put of the key replaces its time, or removes it if that put has no `ttl`.
     ///
+    /// The client's clock may stop while its machine is suspended. For a tenth of `time` after a suspension, a new key
+    /// can therefore get a life that is shorter by the length of the suspension.
+    ///
     /// From 30 s on, changes of the leader and restarts do not start the time again, if the group is at format
     /// [level](crate::Status::format_level) 3. Time in which the group has no majority prolongs the life of the key.
     ///

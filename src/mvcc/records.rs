@@ -49,7 +49,7 @@ pub(super) const HEAD_KEY: &[u8] = b"head";
 pub(super) const HEAD_WITH_LEVEL: u8 = 2;
 /// The version byte of the row of a lease or a client that has an owner. The owner is an additional last field.
 const WITH_OWNER: u8 = 2;
-/// The version byte of the row of a lease that has all fields of [`LeaseRow`].
+/// The version byte of the row of a lease that also stores [`LeaseRow::grant`] and [`LeaseRow::deadline`].
 const WITH_DEADLINE: u8 = 3;
 
 /// The version byte of the row of a lease or a client.
@@ -463,7 +463,8 @@ pub(super) struct LeaseRow {
     /// The id of the user that has granted the lease. 1 stands for a member, 2 for an anonymous caller, and 0 for
     /// no owner, because authentication was off.
     pub(super) owner: u64,
-    /// The group's count of grants after this one; 0 if the group was below [`Level::LEASE_TICKS`].
+    /// The group's count of grants after this one; 0 if the group was below [`Level::LEASE_TICKS`]. With this number,
+    /// apply ignores a deadline that the leader has proposed for an earlier lease with the same id.
     pub(super) grant: u64,
     /// A time on the clock of the leases. No acknowledged renewal lasts beyond it. Only long leases have one.
     pub(super) deadline: Option<Duration>,

@@ -61,8 +61,9 @@ impl ReadSet {
         }
     }
 
-    /// The comparisons that hold if all reads, which were made at `revision`, would still return the same. They are more
-    /// than `room` only if no form fits.
+    /// The comparisons that hold if all reads, which were made at `revision`, would still return the same. `room` is the
+    /// number of comparisons that the commit has left. If comparing each found key would exceed it, this compares the
+    /// counts of the ranges instead. The caller has to check that the result fits.
     pub(super) fn comparisons(&self, revision: Revision, room: usize) -> Vec<Compare> {
         let keys = self.keys.iter().map(|(key, read)| Compare::mod_revision(key).equals(*read));
         let nothing_newer = self.ranges.values().map(|read| match read.seen {

@@ -147,7 +147,8 @@ impl Lessor {
         // If the last tick came in a snapshot, this member does not know how old the tick is.
         let last_tick = self.last_tick.lock().ignore_poison().filter(|it| it.0 == logged.ticks);
         let since_tick = last_tick.map_or(Duration::ZERO, |(_, at)| at.elapsed());
-        // The earlier leader has missed its next tick only if it had no majority any more.
+        // A leader with a majority logs a tick in each interval. So the group had no majority for any time beyond one
+        // interval and one election, and that time must not count against the leases.
         let shortest = leases.iter().filter(|it| it.deadline.is_some()).map(|it| it.ttl).min();
         let most = shortest.map_or(Duration::ZERO, |ttl| tick_interval(ttl) + before.election);
         let now = logged.time + since_tick.saturating_sub(before.outage).min(most);

@@ -248,7 +248,8 @@ impl<T> Config<T> {
         Ok(revision)
     }
 
-    /// The writer does not leave the copy to the readers: it may be a tool that ends now, while no reader runs.
+    /// Copies a value that this process has written into the history, at once. If this process is a tool that ends now,
+    /// and no other process has the configuration open, the value would otherwise never get there.
     async fn add_to_history(&self, revision: Revision, stored: &[u8]) {
         self.history.remember(revision, stored);
         self.history.copy_now().await;

@@ -110,7 +110,7 @@ impl<T> ValueUpdater<T> {
 
     /// Keeps the metric of staleness current.
     pub(super) async fn sample_staleness(&self, client: &Client) -> Infallible {
-        // The question makes the client's watches poll more often, so a program without metrics does not ask it.
+        // `has_stale_watches` makes the client's watches poll more often, so a program without metrics does not call it.
         while cfg!(feature = "metrics") && client.ended().is_none() {
             self.meter_staleness(client.has_stale_watches());
             client.sleep(STALE_SAMPLE).await;

@@ -31,7 +31,8 @@ pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
 ) -> Result<T> {
     let mut pauses = RetryPauses::new();
     loop {
-        match session.run(call()).await? {
+        // Each enclosing future would hold copies of an unboxed request, which overflows the stack of a debug build.
+        match session.run(Box::pin(call())).await? {
             // A compaction can remove the revision of a read between two of its pages.
             Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
                 session.run(pauses.wait(session.client())).await?

@@ -10,7 +10,7 @@
 //! let loaded = session.barrier("loaded", 2);
 //! let party = async |name: &str| {
 //!     println!("{name} has loaded its data");
-//!     loaded.wait().await
+//!     loaded.wait(name).await
 //! };
 //! tokio::try_join!(party("first"), party("second"))?; // usually in two processes
 //! # Ok(()) }
@@ -34,6 +34,7 @@ use super::sized_queue::SizedQueue;
 use crate::client::Session;
 use crate::error::Result;
 use crate::types::{Compare, KeyRange, Op, recipe_prefix};
+use std::collections::BTreeSet;
 
 /// A point at which a number of parties wait for each other. Made by [`Session::barrier`]. The [module](self) has a program.
 #[derive(Clone, Debug)]
@@ -60,7 +61,8 @@ impl Session {
 }
 
 impl Barrier {
-    /// Waits until enough parties wait. Each call is one party.
+    /// Waits until enough parties wait. Calls with the same `name` count as one party, so a process that calls again after
+    /// a timeout or a restart is not counted twice.
     ///
     /// # Errors
     ///
@@ -70,8 +72,8 @@ impl Barrier {
     /// # Cancel safety
     ///
     /// Dropping the future withdraws the party, unless it was counted already.
-    pub async fn wait(&self) -> Result<()> {
-        let own = self.parties.join().await?;
+    pub async fn wait(&self, name: impl Into<String>) -> Result<()> {
+        let own = self.parties.join(name.into().into()).await?;
         self.until_released(&own).await?;
         // The last party deletes `released`. Errors do not matter here: the client deletes the party's key in the
         // background, and a `released` that stays is below the revisions of all later parties.
@@ -92,14 +94,16 @@ impl Barrier {
             if own.created().get() <= released {
                 return Ok(());
             }
-            let all = copy.below(prefix).map(|kv| kv.create_revision.get());
-            let mut waiting: Vec<_> = all.filter(|it| *it > released).collect();
-            if waiting.len() < *size as usize {
+            let mut waiting: Vec<_> =
+                copy.below(prefix).filter(|kv| kv.create_revision.get() > released).collect();
+            waiting.sort_unstable_by_key(|kv| kv.create_revision);
+            let mut names = BTreeSet::new();
+            waiting.retain(|kv| names.insert(kv.value.clone()));
+            let Some(last) = waiting.get(*size as usize - 1).map(|kv| kv.create_revision) else {
                 copy.changed().await?;
                 continue;
-            }
+            };
             // Each waiter tries this write, because any other waiter may have died.
-            let last = *waiting.select_nth_unstable(*size as usize - 1).1;
             let release = || {
                 let txn =
                     session.client().txn().when(own.held()).when(copy.unchanged(&self.released));

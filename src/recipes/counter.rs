@@ -28,12 +28,15 @@ use crate::client::{Client, Map};
 use crate::error::{Error, Reason, Result};
 use crate::poison::IgnorePoison;
 use crate::types::recipe_prefix;
-use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
+use futures::{FutureExt, select_biased};
 use std::fmt;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 const KEY: &str = "value";
+/// A batch waits at most this long for the previous one, whose callers may have stopped polling it.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Applies a batch of additions. Gives the value before each of them, in the order of the batch.
 type BatchWrite = BoxFuture<'static, Result<Arc<[i64]>>>;
@@ -81,7 +84,7 @@ impl Counter {
         Ok(self.0.map.get(KEY).await?.unwrap_or(0))
     }
 
-    /// Adds `amount`, which may be negative, and returns the new value. It can take twice the client's timeout.
+    /// Adds `amount`, which may be negative, and returns the new value.
     ///
     /// # Errors
     ///
@@ -118,7 +121,10 @@ impl Counter {
     }
 
     async fn write_next(self) -> Result<Arc<[i64]>> {
-        let _turn = self.0.turn.acquire().await;
+        let _turn = select_biased! {
+            turn = self.0.turn.acquire().fuse() => turn.ok(),
+            () = self.0.map.parts().0.sleep(TURN_WAIT_MAX).fuse() => None,
+        };
         let amounts = std::mem::take(&mut *self.0.next.lock().ignore_poison()).amounts;
         let mut values = Vec::new();
         let update = self.0.map.try_update(KEY, |stored| {

@@ -32,7 +32,7 @@ pub(super) async fn recover(
     }
     pauses.wait(session.client()).await;
     if !session.is_alive() {
-        *session = replacement(session).await?;
+        *session = replacement(session).boxed().await?;
         // Reset the backoff, or the pause would grow with each lost session.
         *pauses = RetryPauses::new();
     }

@@ -22,6 +22,7 @@
 //! - A task stays in the group until a worker acknowledges it, so it is delivered **at least once**. It returns to the
 //!   queue when its worker drops it or loses its session. No timeout takes it from a worker that is only slow.
 //! - After [five deliveries](WorkQueue::deliveries_max) without an acknowledgement, a task is kept as [dead](WorkQueue::dead).
+//!   A dropped task is delivered again at once, so keep the task while you wait to retry its work.
 //! - A single worker gets the tasks in the order of the pushes. Several workers get them in roughly that order.
 //! - Without fencing, a worker that was paused can go on for a moment beside the next worker. Its `ack` fails. Use
 //!   [`QueueTask::id`] as an idempotency key, or [`QueueTask::token`] as a fencing token. Writes to this group happen
@@ -129,7 +130,8 @@ impl<T: Serialize + DeserializeOwned> WorkQueue<T> {
     ///
     /// - [`SessionLost`](Reason::SessionLost) if the session was lost during the wait.
     /// - [`WrongType`](Reason::WrongType) if the next task is not a `T`. That task is then dead, so call again.
-    /// - [`NoSpace`](Reason::NoSpace) if the group is full, because taking a task is a write.
+    /// - [`NoSpace`](Reason::NoSpace) if the group is full, because taking a task is a write. Raise the quota then, or
+    ///   delete other keys. Producers can check [`count`](Self::count) to keep the queue from filling the group.
     /// - [`BadOption`](Reason::BadOption) if `deliveries_max` is 0.
     ///
     /// # Cancel safety

@@ -36,7 +36,7 @@ impl RangeCopy {
     /// Cancel safe: no change is lost if the future is dropped.
     pub(super) async fn changed(&mut self) -> Result<()> {
         let session = self.session.clone();
-        match session.run(self.apply_next()).await? {
+        match session.run(Box::pin(self.apply_next())).await? {
             Err(error) if error.is_retryable() || error.kind() == ErrorKind::Compacted => {
                 RetryPauses::new().wait(session.client()).await;
                 *self = Self::read(&session, self.range.clone()).await?;

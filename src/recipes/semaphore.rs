@@ -28,6 +28,7 @@
 //! Each contender has a key `quorate/semaphore/<name>/<permits>/<suffix>`. The oldest keys hold the permits.
 
 use super::guard::guard_methods;
+use super::process_name::process_name;
 use super::range_copy::RangeCopy;
 use super::session_key::SessionKey;
 use super::sized_queue::SizedQueue;
@@ -97,7 +98,7 @@ impl Semaphore {
     }
 
     async fn join(&self) -> Result<(SessionKey, RangeCopy)> {
-        let key = self.queue.join().await?;
+        let key = self.queue.join(process_name()).await?;
         Ok((key, RangeCopy::read(&self.queue.session, KeyRange::prefix(&self.queue.prefix)).await?))
     }
 

@@ -190,13 +190,16 @@ impl SessionKey {
 
     /// Deletes the key. Fails if the key no longer exists, or another client has taken it away.
     pub(super) async fn remove(&self) -> Result<()> {
-        self.remove_with(Vec::new()).await
-    }
-
-    /// Like [`Self::remove`]. If the key still exists, the same transaction runs `also`.
-    pub(super) async fn remove_with(&self, also: Vec<Op>) -> Result<()> {
         // Read `taken` before deleting the key, because the key's watch also sets `taken` for our own deletion.
         let taken = self.taken();
+        match self.remove_with(Vec::new()).await {
+            Err(error) if *error.reason() != Reason::SessionLost => Err(error),
+            removed => taken.map_or(removed, Err),
+        }
+    }
+
+    /// Deletes the key, and runs `also` in the same transaction. If the key is gone, fails with `SessionLost` instead.
+    pub(super) async fn remove_with(&self, also: Vec<Op>) -> Result<()> {
         let mut txn = self.session.client().txn().when(self.held()).then(Op::delete(&self.key));
         if let Some(note) = &self.note {
             // Delete the note also if another client has deleted the key.
@@ -204,10 +207,7 @@ impl SessionKey {
         }
         let done = also.into_iter().fold(txn, |txn, op| txn.then(op)).await?;
         self.set_removed();
-        match taken {
-            None if done.succeeded => Ok(()),
-            taken => Err(taken.unwrap_or_else(|| Reason::SessionLost.into())),
-        }
+        if done.succeeded { Ok(()) } else { Err(Reason::SessionLost.into()) }
     }
 
     /// Like [`Self::remove`], but also lets the session reuse the key. If each contender had a new key, a busy lock would

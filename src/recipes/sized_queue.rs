@@ -5,7 +5,6 @@
 
 use super::backoff::until_answered;
 use super::bad_option;
-use super::process_name::process_name;
 use super::session_key::SessionKey;
 use crate::client::Session;
 use crate::error::Result;
@@ -23,7 +22,7 @@ pub(super) struct SizedQueue {
 
 impl SizedQueue {
     /// Creates an entry at the end of the queue. Fails with `BadOption` if the queue has entries of another size.
-    pub(super) async fn join(&self) -> Result<SessionKey> {
+    pub(super) async fn join(&self, value: bytes::Bytes) -> Result<SessionKey> {
         let Self { session, prefix, size, words: (recipe, unit) } = self;
         if *size == 0 {
             return Err(bad_option(format!("{recipe} cannot have 0 {unit}: give it at least 1")));
@@ -34,7 +33,7 @@ impl SizedQueue {
         let others: [KeyRange; 2] = [(prefix..&own).into(), (end(&own)..end(prefix)).into()];
         let agrees = others.clone().map(Compare::absent);
         loop {
-            let created = SessionKey::create(session, (&own, process_name()), &agrees, Vec::new());
+            let created = SessionKey::create(session, (&own, value.clone()), &agrees, Vec::new());
             if let Some(key) = created.await? {
                 return Ok(key);
             }

@@ -85,7 +85,7 @@ impl WaitQueue {
     }
 
     /// Like `wait_for_head`, for an entry that may have a note. Also returns the notes that the queue had when the entry
-    /// reached the head, which costs no further request. Returns none if the queue was empty, or the user may not read them.
+    /// reached the head, which costs no further request. There are no notes if the queue was empty, or the user may not read them.
     pub(super) async fn wait_with_note(
         &self,
         session: &Session,

@@ -454,7 +454,7 @@ impl Group {
     }
 }
 
-/// Fails the test. `resume_unwind` prints nothing, so a message gets a new panic.
+/// Fails the test. Panics again with a task's message, because `resume_unwind` would not print it.
 fn fail(failure: TestFailure) -> ! {
     match failure.downcast::<String>() {
         Ok(message) => panic!("{message}"),

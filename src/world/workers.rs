@@ -262,6 +262,10 @@ mod tests {
     struct NoNetwork;
 
     impl World for NoNetwork {
+        fn system_time(&self) -> std::time::SystemTime {
+            std::time::UNIX_EPOCH
+        }
+
         fn connect(&self, _: SocketAddr) -> BoxFuture<'static, std::io::Result<Box<dyn Io>>> {
             pending().boxed()
         }

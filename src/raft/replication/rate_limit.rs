@@ -72,9 +72,9 @@ impl RateLimiter {
 
 /// Counts operations in progress, such as snapshots that are being sent.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Counter(Arc<AtomicUsize>);
+pub(crate) struct TransferCounter(Arc<AtomicUsize>);
 
-impl Counter {
+impl TransferCounter {
     /// Counts one more operation, until the guard is dropped.
     pub(crate) fn begin(&self) -> CountGuard {
         self.0.fetch_add(1, Ordering::SeqCst);

@@ -6,7 +6,7 @@ use crate::error::{Error, Fault};
 use crate::fault::{Bug, bug};
 use crate::mvcc::{Flush, LoadError, Store};
 use crate::poison::IgnorePoison;
-use crate::raft::replication::rate_limit::{CountGuard, Counter};
+use crate::raft::replication::rate_limit::{CountGuard, TransferCounter};
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Mutex;
@@ -66,7 +66,7 @@ pub(super) struct FlushRecorder {
     /// The flushes since the copy began. `None` if no copy is being made.
     tail: Mutex<Option<RecordedFlushes>>,
     /// Counts snapshots that are being received or installed.
-    pub(super) receiving: Counter,
+    pub(super) receiving: TransferCounter,
 }
 
 #[derive(Debug)]

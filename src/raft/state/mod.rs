@@ -47,7 +47,7 @@ use super::leases::lessor::Lessor;
 use super::log::LogStore;
 use super::observation::meters::Meters;
 use super::observation::trace::Timeline;
-use super::replication::rate_limit::{CountGuard, Counter, TransferLimit};
+use super::replication::rate_limit::{CountGuard, TransferCounter, TransferLimit};
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::{self, FolderLock, ScanMarker, Worker};
@@ -157,7 +157,7 @@ pub(crate) struct State {
     pub(super) backups: Backups,
     /// The hashes of the state at earlier log indexes, which members compare to detect a diverged state.
     hash_checkpoints: Mutex<HashCheckpoints>,
-    pub(crate) sending: Counter,
+    pub(crate) sending: TransferCounter,
     pub(crate) meters: Meters,
     /// The times at which recent log entries were committed, for the log of slow requests.
     committed: Mutex<Timeline>,
@@ -229,7 +229,7 @@ impl State {
             repair_sources: RepairSources::default(),
             backups: Backups::default(),
             hash_checkpoints: Mutex::default(),
-            sending: Counter::default(),
+            sending: TransferCounter::default(),
             meters: Meters::default(),
             committed: Mutex::default(),
             flushing_since: Mutex::default(),

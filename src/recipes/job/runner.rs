@@ -6,7 +6,7 @@
 use super::schedule::{Missed, Schedule, from_millis, to_millis};
 use super::state::{JobKeys, JobState, RUNS_KEPT, StoredRun};
 use crate::client::{Codec, Session};
-use crate::error::{DefaultsTo, Result, Work};
+use crate::error::{DefaultsTo, Reason, Result, Work};
 use crate::fault::{Bug, bug};
 use crate::recipes::AnyError;
 use crate::recipes::backoff::{RetryPauses, until_answered};
@@ -15,7 +15,7 @@ use crate::recipes::lost_session::{recover, unless_closed};
 use crate::recipes::range_copy::{RangeCopy, from_json};
 use crate::recipes::session_key::SessionKey;
 use crate::types::{Compare, FencingToken, KeyRange, Op};
-use futures::future::{BoxFuture, FusedFuture};
+use futures::future::{BoxFuture, FusedFuture, select};
 use futures::{FutureExt, select_biased};
 use std::future::pending;
 use std::pin::{Pin, pin};
@@ -124,9 +124,9 @@ impl Job {
     ///
     /// # Errors
     ///
-    /// - [`BadOption`](crate::Reason::BadOption) if the policy for missed slots is out of range. Nothing is changed.
-    /// - [`SessionLost`](crate::Reason::SessionLost) if the application has closed the session.
-    /// - [`WrongType`](crate::Reason::WrongType) if another program has overwritten the job's state.
+    /// - [`BadOption`](Reason::BadOption) if the policy for missed slots is out of range. Nothing is changed.
+    /// - [`SessionLost`](Reason::SessionLost) if the application has closed the session.
+    /// - [`WrongType`](Reason::WrongType) if another program has overwritten the job's state.
     /// - The error of the group if it refuses the process permanently.
     ///
     /// # Cancel safety
@@ -142,14 +142,16 @@ impl Job {
         let mut runner =
             Runner { job: self, process, session, has_set_schedule: false, warned: None };
         Work::new(unless_closed(&self.session, async move {
-            self.missed.check()?;
+            self.missed.check_bounds()?;
             let mut shutdown = pin!(async { drop(shutdown.await) }.fuse());
             while let Some(run) = runner.next_run(shutdown.as_mut()).await? {
                 let began = Instant::now();
                 let working =
                     async { work(Arc::clone(&run.0)).await.err().map(|it| it.into().to_string()) };
-                match run.0.run(working).await {
-                    Ok(error) => runner.finish(&run.0, began.elapsed(), error).await?,
+                match run.0.run(Box::pin(working)).await {
+                    Ok(error) => {
+                        runner.finish(&run.0, began.elapsed(), error, shutdown.as_mut()).await?
+                    }
                     Err(loss) => runner.warn(&format!("a run is interrupted: {loss}")),
                 }
             }
@@ -202,7 +204,7 @@ impl Runner<'_> {
             let state = match stored {
                 Some(state) if self.has_set_schedule => state,
                 stored => {
-                    self.set_schedule(&copy, stored.map_or(0, |it| it.done_ms)).await?;
+                    self.set_schedule(&copy, stored).await?;
                     copy = RangeCopy::read(&session, keys.all.clone()).await?;
                     continue;
                 }
@@ -249,9 +251,12 @@ impl Runner<'_> {
     }
 
     /// Stores this process's schedule. Its slots begin now, or a new job would at once run for a time before it existed.
-    async fn set_schedule(&self, copy: &RangeCopy, done_ms: u64) -> Result<()> {
-        let state =
-            JobState { schedule: self.job.schedule.text.clone(), done_ms: done_ms.max(self.now()) };
+    /// If a slot of the `old` schedule was missed, they begin at that slot, so that the change does not drop it.
+    async fn set_schedule(&self, copy: &RangeCopy, old: Option<JobState>) -> Result<()> {
+        let old_next = old.as_ref().and_then(|it| it.schedule.parse().ok()?.after(it.done_ms));
+        let begin = self.now().min(old_next.unwrap_or(u64::MAX).saturating_sub(1));
+        let done_ms = old.map_or(begin, |it| it.done_ms.max(begin));
+        let state = JobState { schedule: self.job.schedule.text.clone(), done_ms };
         let key = &self.job.keys.state;
         let put = Op::put(key, Codec::Json.encode(&state)?);
         let write = || {
@@ -279,12 +284,11 @@ impl Runner<'_> {
     fn interrupted_run(&self, copy: &RangeCopy) -> Option<StoredRun> {
         let newest = copy.below(&self.job.keys.runs).max_by_key(|kv| kv.mod_revision)?;
         let run: StoredRun = from_json(newest).ok()?;
-        let late = Duration::from_millis(self.now().saturating_sub(run.slot_ms));
-        let is_too_late = matches!(self.job.missed, Missed::SkipAfter(late_max) if late > late_max);
+        let is_too_late = self.is_too_late(run.slot_ms);
         (run.took_ms.is_none() && run.attempt <= self.job.retries && !is_too_late).then_some(run)
     }
 
-    /// Returns `None` if another process was faster.
+    /// Returns `None` if another process was faster, or the slot has to be skipped by now.
     async fn start(
         &self,
         DueRun { copy, state, slot_ms, attempt }: DueRun,
@@ -314,20 +318,43 @@ impl Runner<'_> {
         else {
             return Ok(None);
         };
+        // An outage can have delayed the answer.
+        if self.is_too_late(slot_ms) {
+            return Ok(None);
+        }
         Ok(Some(StartedRun(Arc::new(JobRun { key: key.watched()?, record_key, record }))))
     }
 
     /// Records the end of a run, and lets the next one start.
-    async fn finish(&mut self, run: &JobRun, took: Duration, error: Option<String>) -> Result<()> {
+    async fn finish(
+        &mut self,
+        run: &JobRun,
+        took: Duration,
+        error: Option<String>,
+        mut shutdown: Pin<&mut impl FusedFuture<Output = ()>>,
+    ) -> Result<()> {
         run.key.set_lost();
         let error: Option<String> = error.map(|text| text.chars().take(ERROR_CHARS_MAX).collect());
         error.iter().for_each(|error| self.warn(&format!("a run has failed: {error}")));
         let record =
             StoredRun { took_ms: Some(took.as_millis() as u64), error, ..run.record.clone() };
         let put = Op::put(&run.record_key, Codec::Json.encode(&record)?);
-        // If the group does not get this record, the run counts as interrupted.
-        drop(until_answered(&self.session, || run.key.remove_with(vec![put.clone()])).await);
+        // Without this record the run counts as interrupted, and may start again. So wait for space if the group is full.
+        while let Err(error) =
+            until_answered(&self.session, || run.key.remove_with(vec![put.clone()])).await
+        {
+            self.warn(&format!("the end of a run may not be recorded: {error}"));
+            if *error.reason() != Reason::NoSpace || shutdown.is_terminated() {
+                break;
+            }
+            select(shutdown.as_mut(), pin!(self.session.client().sleep(SLEEP_MAX))).await;
+        }
         Ok(())
+    }
+
+    fn is_too_late(&self, slot_ms: u64) -> bool {
+        let late = Duration::from_millis(self.now().saturating_sub(slot_ms));
+        matches!(self.job.missed, Missed::SkipAfter(late_max) if late > late_max)
     }
 
     fn now(&self) -> u64 {

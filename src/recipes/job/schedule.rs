@@ -190,7 +190,7 @@ impl ScheduleText {
 }
 
 impl Missed {
-    pub(super) fn check(self) -> Result<()> {
+    pub(super) fn check_bounds(self) -> Result<()> {
         let advice = match self {
             Self::SkipAfter(time) if time < Duration::from_secs(1) => {
                 "at least 1 s, or slots would be skipped by chance"
@@ -226,7 +226,7 @@ impl fmt::Display for Schedule {
     }
 }
 
-#[cfg(all(test, feature = "cron"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -16,9 +16,11 @@ use crate::recipes::{AnyError, bad_option};
 use crate::types::{Compare, KeyRange, Op, limits};
 use futures::channel::mpsc;
 use futures::future::{select, try_join};
+use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, select_biased};
 use std::collections::BTreeSet;
 use std::future::pending;
+use std::iter;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +66,7 @@ impl Shards {
     }
 
     /// How long no process must have joined or left before the shards are first given out, or balanced. The default is
-    /// 3 s, and the most is an hour. The shards of a process that has left never wait for this.
+    /// 3 s, and the most is an hour. The shards of a process that leaves go to the others without this wait.
     pub fn settle_after(self, time: Duration) -> Self {
         Self { settle_after: time, ..self }
     }
@@ -125,9 +127,8 @@ impl Shards {
         let name = name.into();
         Work::new(unless_closed(&self.session, async move {
             self.check_options(&name)?;
-            let (draining, work) = (Draining(watch::Sender::new(None)), &work);
-            let work = |shard| async move { work(shard).await.map_err(Error::of_work) };
-            let mut owning = pin!(self.in_each_session(&name, &draining, work).fuse());
+            let draining = Draining(watch::Sender::new(None));
+            let mut owning = pin!(self.in_each_session(&name, &draining, &work).fuse());
             select_biased! {
                 _ = drain.fuse() => draining.begin(Ok(())),
                 result = owning => return result,
@@ -152,24 +153,38 @@ impl Shards {
         Err(bad_option(format!("for the shards {:?}, {wrong}", self.name)))
     }
 
-    async fn in_each_session<F: Future<Output = Result<()>>>(
+    // No closure that returns a future may live across an `await` here. The compiler could then not prove that the
+    // application's future is `Send`.
+    async fn in_each_session<E: Into<AnyError>>(
         &self,
         name: &str,
         draining: &Draining,
-        work: impl Fn(Arc<Shard>) -> F,
+        work: &impl AsyncFn(Arc<Shard>) -> Result<(), E>,
     ) -> Result<()> {
         let (mut session, mut pauses) = (self.session.clone(), RetryPauses::new());
         loop {
-            let ((claimed, to_start), (has_ended, ended)) = (mpsc::unbounded(), mpsc::unbounded());
-            let (work, has_ended) = (&work, &has_ended);
-            let working = to_start.for_each_concurrent(None, |shard: ClaimedShard| async move {
-                self.supervise(&shard.0, draining, work(Arc::clone(&shard.0))).await;
-                drop(has_ended.unbounded_send(shard));
-            });
-            let taking_part =
-                self.take_part(&session, name, draining, WorkChannels { claimed, ended });
-            let both = session.run(try_join(taking_part.boxed(), working.map(Ok))).await;
-            let Err(error) = both.flatten() else { return draining.begun().await };
+            let result = {
+                let ((claimed, mut to_start), (has_ended, ended)) =
+                    (mpsc::unbounded(), mpsc::unbounded());
+                let taking_part =
+                    self.take_part(&session, name, draining, WorkChannels { claimed, ended });
+                let mut taking_part = session.run(taking_part.boxed()).boxed().fuse();
+                let mut working = FuturesUnordered::new();
+                loop {
+                    // The work comes last. If it is always ready, it uses up tokio's budget for this task, and the
+                    // futures after it would make no progress.
+                    select_biased! {
+                        shard = to_start.select_next_some() => working.push(self.supervise(shard, draining, work)),
+                        result = taking_part => break result.flatten(),
+                        first = working.select_next_some() => {
+                            // Pass on all shards whose work has ended, so that one transaction releases them.
+                            let others = iter::from_fn(|| working.next().now_or_never().flatten());
+                            iter::once(first).chain(others).for_each(|it| drop(has_ended.unbounded_send(it)));
+                        }
+                    }
+                }
+            };
+            let Err(error) = result else { return draining.begun().await };
             select_biased! {
                 result = draining.begun().fuse() => return result,
                 recovered = recover(&mut session, error, &mut pauses).fuse() => recovered?,
@@ -178,21 +193,22 @@ impl Shards {
     }
 
     /// Runs the work for one shard until it returns, the shard is lost, or the work has not stopped in time.
-    async fn supervise(
+    async fn supervise<E: Into<AnyError>>(
         &self,
-        shard: &Shard,
+        claimed: ClaimedShard,
         draining: &Draining,
-        work: impl Future<Output = Result<()>>,
-    ) {
-        let client = self.session.client();
+        work: &impl AsyncFn(Arc<Shard>) -> Result<(), E>,
+    ) -> ClaimedShard {
+        let (shard, client) = (&claimed.0, self.session.client());
+        let work = async { work(Arc::clone(shard)).await.map_err(Error::of_work) };
         let overdue = async {
             select(pin!(shard.stop_requested()), pin!(draining.begun())).await;
             shard.request_stop();
             client.sleep(self.stop_within).await;
         };
         let returned = select_biased! {
-            ran = shard.run(work).fuse() => ran.ok(),
             () = overdue.fuse() => None,
+            ran = shard.run(Box::pin(work)).fuse() => ran.ok(),
         };
         let was_asked = shard.is_stop_requested();
         shard.key.set_lost();
@@ -201,6 +217,7 @@ impl Shards {
             Some(Ok(())) if !was_asked => client.sleep(RESTART_AFTER).await,
             _ => {}
         }
+        claimed
     }
 
     /// Lists this process under `session`, and follows the plan. Returns `Ok` when the process has drained.
@@ -225,7 +242,7 @@ impl Shards {
             };
             select_biased! {
                 _ = draining.begun().fuse() => {}
-                ended = own.run(follow).fuse() => match ended?? {},
+                ended = own.run(follow.boxed()).fuse() => match ended?? {},
             }
             drop(assign);
             // The others now plan without this process, and take each shard as soon as its work has stopped. After an
@@ -234,7 +251,7 @@ impl Shards {
             Ok(())
         };
         let claims = ShardClaims::new(&self.keys, self.count, own, Codec::Json.encode(&name)?);
-        try_join(planning, claims.follow(assigned, work)).await.map(drop)
+        try_join(planning.boxed(), claims.follow(assigned, work).boxed()).await.map(drop)
     }
 
     /// Stores or checks the count, and creates the key that lists this process.

@@ -53,7 +53,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As for [`mirror`](Self::mirror).
+    /// The error of the group if it does not answer in time, or refuses the request.
     ///
     /// # Cancel safety
     ///

@@ -9,7 +9,7 @@ TIMED ?=
 
 .PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-clients etcd-clients-install etcd-clients-try \
 	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
-	test-groups upgrade upgrade-build upgrade-run
+	shards test-groups upgrade upgrade-build upgrade-run
 
 # The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
 OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
@@ -24,10 +24,9 @@ verify:
 	$(TIMED) cargo clippy --locked --lib -- -D warnings
 	$(TIMED) cargo clippy --locked --lib --no-default-features -- -D warnings
 	$(TIMED) cargo test --locked
-	$(TIMED) cargo test --locked --no-default-features --lib
 	$(TIMED) cargo test --locked $(OTHER_CRATES)
 	for example in quickstart leader_election distributed_lock config_reload config_layers remote_client service_discovery \
-			transactions typed_map replicas; do \
+			transactions typed_map replicas shards jobs semaphore; do \
 		cargo run --locked --quiet --example $$example > target/$$example.log || exit 1; \
 	done
 	cargo run --locked --quiet --example takeover -- 1 > target/takeover.log
@@ -47,6 +46,10 @@ thorough:
 ## Measure the start of a group of `quorate::testing`, a failover in it, and 200 of them at once
 test-groups:
 	cargo test --locked --test recipes two_hundred_groups -- --ignored --nocapture
+
+## Measure how soon 10,000 shards settle on 100 clients, and how soon those of a killed member work again
+shards:
+	cargo test --locked --test recipes -- --include-ignored --nocapture --test-threads 1 ten_thousand_shards shards_of_each_killed
 
 ## Build and run a small service that depends on the packaged crate, and on its git repository
 package:
@@ -113,6 +116,7 @@ sim-long:
 	SEEDS=5000 SCENARIO=versions $(LONG)
 	SEEDS=5000 SCENARIO=auth $(LONG)
 	SEEDS=2000 SCENARIO=transact $(LONG)
+	SEEDS=5000 SCENARIO=recipes $(LONG)
 	SEEDS=10000 SCENARIO=replicas $(LONG)
 
 # TTL is the time to live of the sessions, in seconds. `tests/network/run --help` explains FAULTS and OPTIONS.

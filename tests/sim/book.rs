@@ -5,6 +5,7 @@
 use crate::access::Records;
 use crate::history::{Mode, Moment, Operation, Outcome, Txn};
 use crate::net::HostId;
+use crate::recipes::RecipeRecords;
 use crate::transact::Closures;
 use quorate::{Changes, KeyValue};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +41,7 @@ pub struct Pages {
     pub acts: Vec<Act>,
     pub access: Records,
     pub closures: Closures,
+    pub recipes: RecipeRecords,
     /// The revisions that clients asked to compact to.
     pub compactions: Vec<u64>,
     /// The addresses of members that never come back.

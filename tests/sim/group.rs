@@ -58,6 +58,8 @@ pub struct Setup {
     pub has_users: bool,
     /// Whether the clients run transactions as closures.
     pub has_closures: bool,
+    /// Whether the clients use shards, jobs and the smaller recipes.
+    pub has_recipes: bool,
     /// Whether members and clients set `detect_exits(true)`. The faults then keep to the networks on which that is safe.
     pub detects_exits: bool,
     /// Whether faults begin early and follow each other closely, and the run ends soon after the group has recovered.
@@ -83,7 +85,7 @@ pub struct Setup {
 impl Setup {
     /// Whether the run takes only a few seconds.
     pub fn is_very_short(&self) -> bool {
-        self.has_users || self.has_closures
+        self.has_users || self.has_closures || self.has_recipes
     }
 
     /// If the clients run closures: the percentage of those that have to compare counts. An old group refuses them.
@@ -331,7 +333,7 @@ impl Group {
         let (workers, locks) = (self.setup.workers, self.setup.is_takeover);
         let (book, has_users) = (self.book.clone(), self.setup.has_users);
         let (host, heartbeat) = (member.host.id, self.setup.heartbeat);
-        let crowded = self.setup.crowded();
+        let (crowded, has_recipes) = (self.setup.crowded(), self.setup.has_recipes);
         let (joins, own) = (member.joins, member.address.clone());
         let has_replaced = Arc::clone(&member.has_replaced);
         self.net.runs(host);
@@ -363,6 +365,9 @@ impl Group {
                 let worker = if locks { worker.locking() } else { worker };
                 match has_users {
                     true => work::act_as_users(worker, Entrance::Local(authenticator.clone())),
+                    false if has_recipes => {
+                        work::use_recipes(worker, Some(client.clone()), Vec::new())
+                    }
                     false => work::embedded(worker.transacting(crowded), client.clone()),
                 }
             }
@@ -386,6 +391,9 @@ impl Group {
             let worker = worker.transacting(self.setup.crowded());
             match self.setup.has_users {
                 true => work::act_as_users(worker, Entrance::Remote(addresses.clone())),
+                false if self.setup.has_recipes => {
+                    work::use_recipes(worker, None, addresses.clone())
+                }
                 false => work::remote(worker, addresses.clone(), self.setup.detects_exits),
             }
         }

@@ -33,6 +33,7 @@ mod nemesis;
 mod net;
 mod points;
 mod power;
+mod recipes;
 mod replicas;
 mod restoring;
 mod run;

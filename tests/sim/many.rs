@@ -189,6 +189,10 @@ fn scenario_for(bug: Bug) -> &'static str {
         }
         Bug::LevelRaisedTooEarly => "versions",
         Bug::RangeMissesDeletes => "transact",
+        Bug::ShardFollowsPlanAlone
+        | Bug::FreedShardIsNotClaimed
+        | Bug::JobOnlyLocks
+        | Bug::OnePermitTooMany => "recipes",
         Bug::PlainPutUnchecked
         | Bug::CallerLostInBatch
         | Bug::ClientIdWithoutOwner

@@ -448,6 +448,12 @@ fn wake(waker: &mut Option<Waker>) {
 }
 
 impl World for Net {
+    /// The wall clocks of the hosts differ by up to 0.3 s, which is more than the period of the simulated job.
+    fn system_time(&self) -> std::time::SystemTime {
+        let ahead = [0, 0, 300, 5][usize::from(self.inner().running) % 4];
+        std::time::SystemTime::now() + Duration::from_millis(ahead)
+    }
+
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Io>>> {
         let net = self.clone();
         let id = {

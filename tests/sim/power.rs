@@ -64,6 +64,7 @@ pub fn setup(seed: u64) -> Setup {
         is_takeover: false,
         has_users: false,
         has_closures: false,
+        has_recipes: false,
         detects_exits: false,
         is_short: false,
         snapshot_every: *dice.pick(&[2, 5, 20, 100]),

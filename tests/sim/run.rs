@@ -227,9 +227,10 @@ impl Run {
         let pages = self.group.book.pages();
         format!(
             "alive: {RECOVERY_BEATS} heartbeats after everything was healed the group is not well: all have written since \
-             {quiet_since:?}; {} keys outlive their leases; watches are behind: {:?}; {peeks:?}",
+             {quiet_since:?}; {} keys outlive their leases; watches are behind: {:?}; unfinished: {:?}; {peeks:?}",
             check::leases::left(&pages, &self.truth),
             check::watches::behind(&pages, &self.truth),
+            self.unfinished(&pages),
         )
     }
 
@@ -243,6 +244,15 @@ impl Run {
             && self.group.healthy().all(|member| !member.is_wiped)
             && check::leases::left(&pages, &self.truth) == 0
             && check::watches::behind(&pages, &self.truth).is_empty()
+            && self.unfinished(&pages).is_empty()
+    }
+
+    /// The shards and tasks that still wait for a process.
+    fn unfinished(&self, pages: &Pages) -> Vec<String> {
+        match self.group.setup.has_recipes {
+            true => pages.recipes.unfinished(self.group.now, &self.truth),
+            false => Vec::new(),
+        }
     }
 
     /// Whether there is one leader, and all members have the same state, which was compared with the history. The entry
@@ -272,6 +282,9 @@ impl Run {
             violations.extend(check::all(&pages, &self.truth));
             of_checks = check::permissions::check(&pages, &self.truth, &mut violations);
             of_checks.extend(crate::transact::check(&pages, &self.truth, &mut violations));
+            if self.group.setup.has_recipes {
+                of_checks.extend(pages.recipes.check(&self.truth, &mut violations));
+            }
         }
         self.group.stop();
         let pages = self.group.book.pages();

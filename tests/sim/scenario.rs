@@ -9,6 +9,7 @@
 //! | `exits` | the same with `detect_exits(true)`, without the combinations for which that option gives no guarantee |
 //! | `auth` | very short runs in which users work on keys while the policy changes, under all faults |
 //! | `transact` | very short runs in which the clients run transactions as closures, under all faults. A third of the groups have an old member |
+//! | `recipes` | the same groups and faults, with clients that use shards, a job and the smaller recipes |
 //! | `replicas` | has its own parameters: see [`crate::replicas`] |
 
 use crate::check;
@@ -26,8 +27,9 @@ pub fn setup(seed: u64) -> Setup {
         "exits" => Setup { detects_exits: true, ..takeover(seed) },
         "auth" => auth(seed),
         "transact" => transact(seed),
+        "recipes" => Setup { has_closures: false, has_recipes: true, workers: 1, ..transact(seed) },
         other => panic!(
-            "there is no scenario {other:?}: choose versions, takeover, exits, auth, transact, defragmentation, replicas, or none"
+            "there is no scenario {other:?}: choose versions, takeover, exits, auth, transact, recipes, defragmentation, replicas, or none"
         ),
     }
 }
@@ -121,6 +123,7 @@ fn general(seed: u64, sizes: &[usize]) -> Setup {
         is_takeover: false,
         has_users: false,
         has_closures: false,
+        has_recipes: false,
         detects_exits: Dice::new(seed).fork("exits").percent(25),
         is_short: false,
         snapshot_every: *dice.pick(&[1, 2, 5, 20, 100, 500, 2000]),

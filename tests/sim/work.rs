@@ -5,6 +5,7 @@
 mod administration;
 mod leasing;
 mod locking;
+mod recipes;
 mod transacting;
 mod users;
 mod watching;
@@ -12,6 +13,7 @@ mod watching;
 pub use administration::{BOUNDARIES, administer};
 pub use leasing::LEASED;
 pub use locking::FENCED;
+pub use recipes::use_recipes;
 pub use users::{Entrance, act_as_users};
 
 use crate::access::{Action, Caller, Needs, Right};

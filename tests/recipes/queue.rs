@@ -1,0 +1,120 @@
+//! Tests of the work queue.
+
+use crate::kit::*;
+use futures::future::try_join_all;
+use quorate::recipes::QueueTask;
+use quorate::testing::Group;
+use quorate::{Client, ErrorKind, Op, Reason, Result};
+use std::collections::BTreeSet;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+async fn push(group: &Group, value: u32) -> u64 {
+    group.on(0, async |it| it.queue("mail").push(&value).await).await.unwrap()
+}
+
+async fn take(group: &Group, process: usize) -> JoinHandle<Result<QueueTask<u32>>> {
+    let session = session(group, process, TTL).await;
+    begin(group, process, async move { session.client().queue("mail").take(&session).await }).await
+}
+
+#[tokio::test]
+async fn one_worker_gets_the_tasks_in_order_and_many_workers_get_each_once() {
+    let group = with_clients(1).await;
+    let work = async |client: Client| {
+        let (queue, session) = (client.queue::<u32>("mail"), client.session(TTL).await?);
+        for value in 0..50 {
+            queue.push(&value).await?;
+        }
+        for value in 0..10 {
+            let task = queue.take(&session).await?;
+            assert_eq!((*task.value(), task.delivery()), (value, 1));
+            task.ack().await?;
+        }
+        let tasks = try_join_all((0..40).map(|_| queue.take(&session))).await?;
+        assert_eq!(BTreeSet::from_iter(tasks.iter().map(|it| *it.value())), (10..50).collect());
+        try_join_all(tasks.into_iter().map(QueueTask::ack)).await
+    };
+    group.on(1, work).await.unwrap();
+    assert_eq!(count(&group, "quorate/").await, 1, "only the sequence stays");
+}
+
+#[tokio::test]
+async fn a_task_stays_with_a_slow_worker_and_returns_when_its_session_ends() {
+    let group = with_clients(1).await;
+    let slow = take(&group, 1).await;
+    let id = push(&group, 7).await;
+    let slow = finish(&group, slow).await.unwrap();
+    let next = take(&group, 0).await;
+    group.run_for(5 * TTL).await;
+    assert!(!next.is_finished());
+
+    group.pause(1).await;
+    let next = finish(&group, next).await.unwrap();
+    assert!((next.id(), next.delivery()) == (id, 2) && next.token() > slow.token());
+    group.resume(1).await;
+    let late = group.on(1, async |_| slow.ack_with([Op::put("sent/slow", "")]).await).await;
+    assert_eq!(*late.unwrap_err().reason(), Reason::SessionLost);
+    group.on(0, async |_| next.ack_with([Op::put("sent/next", "")]).await).await.unwrap();
+    assert_eq!((count(&group, "sent/slow").await, count(&group, "sent/next").await), (0, 1));
+}
+
+#[tokio::test]
+async fn a_busy_worker_holds_no_task_that_it_has_not_begun() {
+    let group = with_clients(1).await;
+    let (_, second) = (push(&group, 1).await, push(&group, 2).await);
+    let (_busy, other) = (take(&group, 1).await, take(&group, 0).await);
+    assert!(other.is_finished());
+    let task = other.await.unwrap().unwrap();
+    assert_eq!((task.id(), task.delivery()), (second, 1));
+}
+
+#[tokio::test]
+async fn a_task_that_keeps_failing_or_has_another_type_is_kept_as_dead() {
+    let group = with_clients(0).await;
+    let work = async |client: Client| {
+        let (queue, session) =
+            (client.queue::<u32>("mail").deliveries_max(2), client.session(TTL).await?);
+        let texts = client.queue::<String>("mail");
+        assert_eq!(
+            texts.push(&"x".repeat(1 << 20)).await.unwrap_err().kind(),
+            ErrorKind::InvalidInput
+        );
+        let (foreign, failing) = (texts.push(&"text".to_owned()).await?, queue.push(&7).await?);
+        assert_refused(
+            &queue.clone().deliveries_max(0).take(&session).await.unwrap_err(),
+            "at least 1",
+        );
+        assert_eq!(queue.take(&session).await.unwrap_err().kind(), ErrorKind::Codec);
+        drop(queue.take(&session).await?);
+        queue.take(&session).await?.release().await?;
+        assert!(timeout(SECOND, queue.take(&session)).await.is_err());
+
+        let dead =
+            Vec::from_iter(queue.dead().await?.into_iter().map(|(id, value)| (id, value.ok())));
+        assert_eq!((dead, queue.count().await?), (vec![(foreign, None), (failing, Some(7))], 0));
+        assert!(queue.delete_dead(foreign).await? && !queue.retry_dead(foreign).await?);
+        assert!(queue.retry_dead(failing).await? && queue.dead().await?.is_empty());
+        let task = queue.take(&session).await?;
+        assert_eq!((task.id(), task.delivery()), (failing, 1));
+        task.ack().await
+    };
+    group.on(0, work).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_acknowledgement_that_is_applied_during_a_force_out_succeeds() {
+    let group = with_clients(1).await;
+    push(&group, 7).await;
+    let session = session(&group, 1, TTL).await;
+    let task = group.on(1, async |it| it.queue::<u32>("mail").take(&session).await).await.unwrap();
+    let finish_late = async {
+        task.lost().await;
+        task.ack_with([Op::put("sent", "")]).await
+    };
+    group
+        .on(1, async |it| tokio::try_join!(it.force_out(session.lease_id()), finish_late))
+        .await
+        .unwrap();
+    assert_eq!(count(&group, "sent").await, 1);
+}

@@ -17,6 +17,7 @@ mod holders;
 mod ids;
 mod input;
 mod interrupt;
+mod jobs;
 mod keys;
 mod leases;
 mod login;
@@ -28,6 +29,8 @@ mod progress;
 mod queues;
 mod replicas;
 mod resilience;
+mod scan;
+mod shards;
 mod status;
 mod survey;
 mod typed;
@@ -89,6 +92,10 @@ enum Command {
     Locks(queues::Args),
     /// List the leaders and candidates of elections
     Elections(queues::Args),
+    /// List the sets of shards, or the owners of one set
+    Shards(shards::Args),
+    /// List the jobs with their last and next runs, or the last runs of one job
+    Jobs(queues::Args),
     /// List leases, force their holders out, or revoke them
     Leases(leases::Args),
     /// Run a command while holding a lock
@@ -144,6 +151,8 @@ impl Command {
             Self::Config(args) => config::run(args, connection, out).await.map_err(hint_status),
             Self::Locks(args) => queues::list(Kind::Lock, args, connection, out).await,
             Self::Elections(args) => queues::list(Kind::Election, args, connection, out).await,
+            Self::Shards(args) => shards::run(args, connection, out).await,
+            Self::Jobs(args) => jobs::run(args, connection, out).await,
             Self::Leases(args) => leases::run(args, connection, out).await,
             Self::Lock(args) => exclusive::lock(args, connection, out).await,
             Self::Elect(args) => exclusive::elect(args, connection, out).await,

@@ -25,10 +25,18 @@ const ROWS_AT_ONCE: usize = 1000;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Only the one with this name [default: all]
-    name: Option<String>,
+    pub(crate) name: Option<String>,
     /// The prefix that the application gives to `Client::namespace`
     #[arg(long, value_name = "PREFIX")]
     namespace: Option<OsString>,
+}
+
+impl Args {
+    /// Returns a client for the namespace.
+    pub(crate) async fn connect(&self, connection: &Connection) -> Result<Client, Failure> {
+        let namespace = self.namespace.as_deref().unwrap_or_default();
+        Ok(connection.connect().await?.namespace(namespace.as_encoded_bytes()))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,8 +64,7 @@ pub(crate) async fn list(
     connection: &Connection,
     out: Output,
 ) -> Result<(), Failure> {
-    let namespace = args.namespace.unwrap_or_default();
-    let client = connection.connect().await?.namespace(namespace.as_encoded_bytes());
+    let client = args.connect(connection).await?;
     let (word, name) = (kind.words().0, args.name.as_deref());
     let revision = client.range(keys(word, name)).count_only().await?.revision;
     let priorities = match kind {

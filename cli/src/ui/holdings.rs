@@ -8,6 +8,7 @@
 
 use super::text::printable;
 use crate::holders::unescape;
+use crate::scan::after_prefix;
 use quorate::{
     Client, Consistency, KeyRange, KeyValue, LeaseId, LeaseStatus, NodeId, Page, Reason,
 };
@@ -16,8 +17,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How many locks, how many elections and how many leases the page lists.
-const ROWS_MAX: usize = 100;
+/// How many rows of each kind the page lists.
+pub(super) const ROWS_MAX: usize = 100;
 /// How many contenders of one queue the page lists, with the holder.
 const CONTENDERS_MAX: usize = 4;
 /// The keys in one page, and the pages in one read of the locks or of the elections.
@@ -178,11 +179,6 @@ impl Queue {
 fn cost_of(page: &Page) -> u64 {
     let bytes: usize = page.entries.iter().map(|entry| entry.value.len()).sum();
     page.count + bytes as u64 / BYTES_PER_COST
-}
-
-/// The first key after all keys with a prefix that ends with a slash.
-fn after_prefix(prefix: &[u8]) -> Vec<u8> {
-    [&prefix[..prefix.len() - 1], &[b'/' + 1]].concat()
 }
 
 /// The name in the key of a contender; `None` for a key that belongs to no queue.

@@ -3,7 +3,7 @@
 //! ```text
 //! page.js ──GET /state.json──▶ http ◀──latest view── monitor ──requests──▶ members
 //!                                                       │
-//!                    survey (members), history (events), holdings (locks, sessions) ──▶ verdict, view
+//!                    survey (members), history (events), holdings (locks, sessions), work (shards, jobs) ──▶ verdict, view
 //! ```
 //!
 //! After one check at the start, only the monitor talks to the group, and only while a page asks for the state. All pages
@@ -17,6 +17,7 @@ mod survey;
 pub(crate) mod text;
 mod verdict;
 mod view;
+mod work;
 
 use crate::connection::Connection;
 use crate::failure::{Failure, is_denial};

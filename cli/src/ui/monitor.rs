@@ -14,12 +14,14 @@ use super::history::History;
 use super::holdings::{self, Costed, Leases, Queues, Reading};
 use super::survey::Survey;
 use super::view;
+use super::work::{self, Work};
 use crate::failure::{Failure, is_denial};
 use crate::names;
 use axum::body::Bytes;
 use quorate::{
     AutopilotStatus, Client, ClientBuilder, Error, Member, Reason, RecentEvent, Result, Status,
 };
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -82,6 +84,8 @@ pub(super) struct Monitor {
     history: History,
     queues: Reading<Queues>,
     leases: Reading<Leases>,
+    /// One for each kind of [`Work`].
+    work: [Reading<Value>; 2],
     /// The group and the term whose leader is not a replica, and so is not asked again.
     unmanaged: Option<(u128, u64)>,
 }
@@ -103,6 +107,7 @@ enum Answer {
     Auth(u128, Result<bool>),
     Queues(u128, Costed<Queues>),
     Leases(u128, Costed<Leases>),
+    Work(u128, Work, Costed<Value>),
 }
 
 /// What a member says about itself, with the time of each answer.
@@ -131,6 +136,7 @@ impl Monitor {
             history: History::new(),
             queues: Reading::new(),
             leases: Reading::new(),
+            work: [Reading::new(), Reading::new()],
             unmanaged: None,
         };
         (monitor, Feed { asked: asked.0, view: view.1 })
@@ -161,7 +167,8 @@ impl Monitor {
         }
         let now = Instant::now();
         self.survey.sample_rate(now);
-        let view = view::view(&self.survey, &self.history, &self.queues, &self.leases, now);
+        let view =
+            view::view(&self.survey, &self.history, &self.queues, &self.leases, &self.work, now);
         let is_protected = if self.group().is_some() { self.survey.has_auth } else { Some(false) };
         self.view.send_replace(Some(View { json: view.to_string().into(), is_protected, at: now }));
         sleep_until(began + ROUND).await;
@@ -175,6 +182,7 @@ impl Monitor {
         self.survey.forget_answers();
         self.queues.abort(Instant::now());
         self.leases.abort(Instant::now());
+        self.work.iter_mut().for_each(|it| it.abort(Instant::now()));
     }
 
     /// Returns `true` if the question is due, and notes that it is asked.
@@ -226,6 +234,14 @@ impl Monitor {
             self.requests.spawn(async move {
                 Answer::Members(group, client.members().await, Instant::now())
             });
+        }
+        for kind in [Work::Shards, Work::Jobs] {
+            if self.work[kind as usize].start(now) {
+                let client = client.clone();
+                self.requests.spawn(async move {
+                    Answer::Work(group, kind, work::read(&client, kind).await)
+                });
+            }
         }
         let leader = (group, source.term);
         if names::tells_group_name(&source)
@@ -295,7 +311,10 @@ impl Monitor {
             Answer::Leases(group, read) if shown == Some(group) => {
                 self.leases.finish(read, Instant::now())
             }
-            Answer::Queues(..) | Answer::Leases(..) => {}
+            Answer::Work(group, kind, read) if shown == Some(group) => {
+                self.work[kind as usize].finish(read, Instant::now())
+            }
+            Answer::Queues(..) | Answer::Leases(..) | Answer::Work(..) => {}
         }
     }
 
@@ -311,6 +330,7 @@ impl Monitor {
                 // Ids, terms and leases of another group mean something else.
                 (self.history, self.survey.has_auth) = (History::new(), None);
                 (self.queues, self.leases) = (Reading::new(), Reading::new());
+                self.work = [Reading::new(), Reading::new()];
             }
             self.history.add(member, &events.0, events.1);
         }

@@ -76,6 +76,7 @@ function duration(ms) {
   return `${count(Math.max(0, Math.round(ms / 1000 / seconds)))} ${unit}`;
 }
 
+const localTime = (time) => new Date(time).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
 const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 // ---------------------------------------------------------------------------------------------------- sections
@@ -126,7 +127,7 @@ function requests({ requests: { points, span_ms } }) {
   const chart = { class: "chart", viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true };
   const last = points.at(-1);
   return [
-    element("div", "", figure(last && last[0] < CURRENT_MS ? count(last[1]) : NONE), small("with about 3 from this page")),
+    element("div", "", figure(last && last[0] < CURRENT_MS ? count(last[1]) : NONE), small("with about 4 from this page")),
     element("div", "", shape("svg", chart, ...shapes), element("div", "axis",
       small(`${duration(span)} ago`), last && small(`peak ${count(peak)}`), small("now"))),
   ];
@@ -190,6 +191,52 @@ function queues({ queues }) {
   ];
 }
 
+// A group that has no shards, or no jobs, gets no card for them.
+function workList(reading, command, columns, rowsOf) {
+  if (!reading.last) return reading.error && freshness(reading);
+  const { listed, is_complete } = reading.last;
+  const broken = listed.filter((it) => it.error);
+  return listed.length > 0 && [
+    freshness(reading),
+    !is_complete && note("neutral", `Only the first ${count(listed.length)} are listed. quorate ${command} lists all.`),
+    ...broken.map((it) => note("warning", [isolated(it.name), ": ", isolated(it.error)])),
+    table(columns, listed.filter((it) => !it.error).flatMap(rowsOf)),
+  ];
+}
+
+function shards({ shards }) {
+  return workList(shards, "shards", [["Name"], ["Owner"], ["Shards"], ["Count", "number"]], (set) => {
+    const row = (owner, part) => [owner, part.shards || NONE, count(part.count)];
+    const weight = (it) => it.weight !== 1 && quiet(it.weight === 0 ? " · drains" : ` · weight ${it.weight}`);
+    const rows = set.owners.map((it) => row([isolated(it.name), weight(it)], it));
+    if (set.processes > rows.length) rows.push([small(`and ${count(set.processes - rows.length)} more`), "", ""]);
+    if (set.unowned.count > 0) rows.unshift(row(element("span", "dot warning", "no owner"), set.unowned));
+    return rows.map((cells, at) => [at === 0 && [isolated(set.name), quiet(` · ${count(set.count)}`)], ...cells]);
+  });
+}
+
+function jobs({ jobs }) {
+  const levels = { succeeded: "good", failed: "bad", interrupted: "warning" };
+  const now = Date.now();
+  const lastRun = ({ outcome, error, process, started_ms, took_ms }) => [
+    element("span", `dot ${levels[outcome] ?? "neutral"}`, outcome),
+    took_ms !== null && quiet(` · took ${took_ms < 2000 ? `${took_ms} ms` : duration(took_ms)}`),
+    error && small(isolated(error)),
+    small(`started ${duration(now - started_ms)} ago by `, isolated(process)),
+  ];
+  const nextRun = (at) => {
+    // A slot that has passed after the read may have started since.
+    const isLate = now - jobs.age_ms - at > CURRENT_MS;
+    const when = at > now ? `in ${duration(at - now)}` : "due";
+    return [isLate ? element("span", "dot warning", `due for ${duration(now - at)}`) : when, small(localTime(at))];
+  };
+  return workList(jobs, "jobs", [["Name"], ["Last run"], ["Next run", "number"]], (job) => [[
+    [isolated(job.name), small(job.schedule)],
+    job.last ? lastRun(job.last) : quiet("none yet"),
+    job.next_ms === null ? NONE : nextRun(job.next_ms),
+  ]]);
+}
+
 function leases({ leases }) {
   if (!leases.last) return freshness(leases);
   const { listed, count: all } = leases.last;
@@ -219,7 +266,7 @@ function events({ events }) {
 
 // ---------------------------------------------------------------------------------------------------- polling
 
-const SECTIONS = { alarms, leader, room, requests, members, queues, leases, events };
+const SECTIONS = { alarms, leader, room, requests, members, queues, shards, jobs, leases, events };
 const main = document.querySelector("main");
 let shownAt = null;
 let isFetching = false;
@@ -234,7 +281,7 @@ function show(state) {
 }
 
 function showOld(cause) {
-  const since = shownAt && shownAt.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
+  const since = shownAt && localTime(shownAt);
   showVerdict("neutral", since ? `${cause} The data below is old: it is from ${since}.` : cause);
   main.classList.add("old");
 }

@@ -21,6 +21,7 @@ pub(super) fn view(
     history: &History,
     queues: &Reading<Queues>,
     leases: &Reading<Leases>,
+    [shards, jobs]: &[Reading<Value>; 2],
     now: Instant,
 ) -> Value {
     let (members, leader, roster) = (survey.members(now), survey.leader(), survey.roster.as_ref());
@@ -56,6 +57,8 @@ pub(super) fn view(
         "alarms": list(alarms),
         "queues": reading(queues, no_source, now, |it| queue_list(it, roster, &names)),
         "leases": reading(leases, no_leader, now, |it| lease_list(it, last_queues, roster, &names)),
+        "shards": reading(shards, no_leader, now, Value::clone),
+        "jobs": reading(jobs, no_leader, now, Value::clone),
         "events": list(history.entries(now).map(|(age_ms, entry)| event(age_ms, entry))),
     })
 }

@@ -8,7 +8,7 @@ use std::fs;
 use std::process::Command;
 
 /// The command with the words of `line`. A word that begins with `@` is a file in the group's folder.
-fn command(group: &Group, line: &str) -> Command {
+pub fn command(group: &Group, line: &str) -> Command {
     let word = |it: &str| it.strip_prefix('@').map_or(it.to_owned(), |name| group.path(name));
     let mut command = group.command(&[]);
     command.args(line.split(' ').map(word));
@@ -16,24 +16,24 @@ fn command(group: &Group, line: &str) -> Command {
 }
 
 /// The same as `user`, whose password is in the file of its name.
-fn command_as(group: &Group, user: &str, line: &str) -> Command {
+pub fn command_as(group: &Group, user: &str, line: &str) -> Command {
     let mut command = command(group, line);
     command.env("QUORATE_USER", user).env("QUORATE_PASSWORD_FILE", group.path(user));
     command
 }
 
 #[track_caller]
-fn ask(group: &Group, line: &str) -> Ran {
+pub fn ask(group: &Group, line: &str) -> Ran {
     run(&mut command(group, line))
 }
 
 #[track_caller]
-fn ask_as(group: &Group, user: &str, line: &str) -> Ran {
+pub fn ask_as(group: &Group, user: &str, line: &str) -> Ran {
     run(&mut command_as(group, user, line))
 }
 
 /// Switches authentication on, with the users `root` and `app`. `app` has the role `app`, which allows nothing.
-fn protect(group: &Group) {
+pub fn protect(group: &Group) {
     ask(group, "role add app").ok();
     for user in ["root", "app"] {
         fs::write(group.path(user), format!("secret of {user}\n")).unwrap();

@@ -22,3 +22,4 @@ mod signals;
 mod terminal;
 mod ui;
 mod waiting;
+mod work;

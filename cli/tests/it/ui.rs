@@ -1,9 +1,10 @@
 //! Tests of `quorate ui`: its HTTP answers, its load on a group, and its page in Chromium.
 
-mod browser;
+pub mod browser;
 
 use crate::kit::{self, Group, PATIENCE, Running, wait_for};
 use browser::Browser;
+use quorate::recipes::Schedule;
 use quorate::{Client, Node, Op};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -42,7 +43,7 @@ impl Ui {
         Self { process, address: address.to_owned(), prefix: prefix.to_owned() }
     }
 
-    fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("http://{}/{}", self.address, self.prefix)
     }
 
@@ -247,7 +248,7 @@ fn the_load_does_not_grow_with_pages_and_ends_with_the_last_one() {
     }
     ui.state_with("three rates", |state| items(&state["requests"]["points"]).len() >= 3);
     let (caused, seconds) = (requests() - before, began.elapsed().as_secs() + 1);
-    assert!((3..=5 * seconds).contains(&caused), "{caused} requests in {seconds} s");
+    assert!((3..=6 * seconds).contains(&caused), "{caused} requests in {seconds} s");
 
     let mut last = (requests(), Instant::now());
     wait_for("three seconds without a request", || {
@@ -418,9 +419,12 @@ fn picture() {
     let (runtime, mut group) = (Runtime::new().unwrap(), Group::start(3));
     let ui = Ui::start(&group);
     browser.open(&ui.url());
-    let mut tasks = JoinSet::new();
+    let (mut tasks, mut owners) = (JoinSet::new(), Vec::new());
     for worker in 1..=3 {
         let client = runtime.block_on(group.client());
+        let shards =
+            crate::work::own_shards(client.clone(), "orders", 64, format!("worker-{worker}"));
+        owners.push(shards);
         tasks.spawn_on(work(client, worker), runtime.handle());
     }
     let after_seconds = |seconds| {
@@ -439,7 +443,7 @@ fn picture() {
     write(format!("{}/ui-narrow.png", env!("CARGO_TARGET_TMPDIR")), 400, "light");
 }
 
-/// A process of an application: it is a candidate, wants a lock, and reads and writes.
+/// A process of an application: it is a candidate, wants a lock, runs a job, and reads and writes.
 async fn work(client: Client, worker: u64) {
     let session = client.session(Duration::from_secs(30)).await.unwrap();
     let election = session.election("scheduler");
@@ -454,5 +458,14 @@ async fn work(client: Client, worker: u64) {
             let _ = tokio::join!(client.put(&key, vec![0; 1000]), client.get(&key));
         }
     };
-    let _held = tokio::join!(election.campaign(format!("worker-{worker}")), lock, load);
+    let job = match worker {
+        1 => session.job("invoices", Schedule::cron("30 2 * * *", "Europe/Berlin").unwrap()),
+        _ => session.job("clean-up", Schedule::every(Duration::from_secs(15)).unwrap()),
+    };
+    let name = format!("worker-{worker}");
+    let runs = job.run(name.clone(), async |_| {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        std::io::Result::Ok(())
+    });
+    let _held = tokio::join!(election.campaign(name), lock, runs, load);
 }

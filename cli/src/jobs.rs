@@ -1,0 +1,119 @@
+//! `jobs`: lists the jobs with their last and next runs, and shows the last runs of one job.
+
+use crate::connection::Connection;
+use crate::failure::{Exit, Failure};
+use crate::output::{Output, Table, millis, or_dash, rounded};
+use crate::{queues, scan};
+use quorate::recipes::job::{JobStatus, RunOutcome, RunRecord};
+use quorate::{Client, Reason};
+use serde_json::{Value, json};
+use std::fmt::Write;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+pub(crate) async fn run(
+    args: queues::Args,
+    connection: &Connection,
+    out: Output,
+) -> Result<(), Failure> {
+    let client = args.connect(connection).await?;
+    let Some(name) = &args.name else { return list(&client, out).await };
+    let job = client.job_status(name).await?.ok_or_else(|| {
+        Failure::new(Exit::NotFound, format!("there is no job {name:?}"))
+            .hint("`quorate jobs` lists the names")
+    })?;
+    if out.is_json() {
+        let mut object = job_json(name, &job);
+        object["runs"] = job.runs.iter().map(run_json).collect();
+        return out.json(&object);
+    }
+    out.line(format!("schedule: {}", job.schedule))?;
+    out.line(format!("next run: {}", or_dash(job.next.and_then(utc))))?;
+    if let Some(lease) = job.lease {
+        out.line(format!("runs now under lease {lease}"))?;
+    }
+    out.line("")?;
+    let mut table = Table::new(&["SLOT", "ATTEMPT", "STARTED", "TOOK", "PROCESS", "OUTCOME"]);
+    for run in &job.runs {
+        let (word, error) = outcome(run);
+        table.row([
+            or_dash(utc(run.slot)),
+            run.attempt.to_string(),
+            or_dash(utc(run.started)),
+            or_dash(run.took.map(rounded)),
+            run.process.clone(),
+            error.map_or(word.to_owned(), |error| format!("{word}: {error}")),
+        ]);
+    }
+    table.print(out)
+}
+
+async fn list(client: &Client, out: Output) -> Result<(), Failure> {
+    let mut table = Table::new(&["NAME", "SCHEDULE", "NEXT", "LAST", "OUTCOME", "PROCESS"]);
+    let mut jobs = Vec::new();
+    for name in scan::recipe_names(client, "job", usize::MAX).await? {
+        let job = match client.job_status(&name).await {
+            Err(error) if matches!(error.reason(), Reason::WrongType { .. }) => {
+                out.note(format!("the job {name:?} is left out: {error}"));
+                None
+            }
+            read => read?,
+        };
+        let Some(job) = job else { continue };
+        jobs.push(job_json(&name, &job));
+        let last = job.runs.first();
+        table.row([
+            name,
+            job.schedule,
+            or_dash(job.next.and_then(utc)),
+            or_dash(last.and_then(|run| utc(run.started))),
+            or_dash(last.map(|run| outcome(run).0)),
+            or_dash(last.map(|run| &run.process)),
+        ]);
+    }
+    if out.is_json() { out.json(&json!({ "jobs": jobs })) } else { table.print(out) }
+}
+
+fn job_json(name: &str, job: &JobStatus) -> Value {
+    json!({
+        "name": name,
+        "schedule": job.schedule,
+        "next_ms": job.next.map(unix_ms),
+        "lease": job.lease.map(|lease| lease.to_string()),
+        "last": job.runs.first().map(run_json),
+    })
+}
+
+fn run_json(run: &RunRecord) -> Value {
+    let (outcome, error) = outcome(run);
+    json!({
+        "slot_ms": unix_ms(run.slot),
+        "attempt": run.attempt,
+        "process": run.process,
+        "started_ms": unix_ms(run.started),
+        "took_ms": run.took.map(millis),
+        "outcome": outcome,
+        "error": error,
+    })
+}
+
+/// The outcome as one word, and the error of a failed run.
+pub(crate) fn outcome(run: &RunRecord) -> (&'static str, Option<&str>) {
+    match &run.outcome {
+        RunOutcome::Running => ("running", None),
+        RunOutcome::Succeeded => ("succeeded", None),
+        RunOutcome::Failed(error) => ("failed", Some(error)),
+        RunOutcome::Interrupted => ("interrupted", None),
+        _ => ("unknown", None),
+    }
+}
+
+pub(crate) fn unix_ms(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).map_or(0, millis)
+}
+
+/// `None` after the year 9999, which RFC 3339 cannot write.
+fn utc(time: SystemTime) -> Option<String> {
+    let mut text = String::new();
+    write!(text, "{}", humantime::format_rfc3339_seconds(time)).ok()?;
+    Some(text)
+}

@@ -1,0 +1,103 @@
+//! Reads the shards and the jobs of a group, and makes their rows for the page.
+//!
+//! Each read reports its cost, as those of `holdings.rs` do. The times of jobs count from 1970, because schedules follow
+//! the wall clock.
+
+use super::holdings::{Costed, ROWS_MAX};
+use super::text::printable;
+use crate::output::millis;
+use crate::{jobs, scan, shards};
+use quorate::recipes::job::JobStatus;
+use quorate::recipes::shards::ShardStatus;
+use quorate::{Client, Reason};
+use serde_json::{Value, json};
+
+/// The cost of the request for one name, without its keys.
+const COST_PER_NAME: u64 = 250;
+/// A read takes no further name after this cost.
+const COST_MAX: u64 = 200_000;
+/// How many spans of shards a row shows.
+const SPANS_MAX: usize = 8;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Work {
+    Shards,
+    Jobs,
+}
+
+/// Reads the first sets of shards, or the first jobs. That needs a majority.
+pub(super) async fn read(client: &Client, work: Work) -> Costed<Value> {
+    let kind = match work {
+        Work::Shards => "shards",
+        Work::Jobs => "job",
+    };
+    let mut names = scan::recipe_names(client, kind, ROWS_MAX + 1).await?.into_iter();
+    let (mut listed, mut cost) = (Vec::new(), 0);
+    for name in names.by_ref().take(ROWS_MAX) {
+        let row = match work {
+            Work::Shards => client.shard_status(&name).await.map(|it| it.as_ref().map(set_row)),
+            Work::Jobs => client.job_status(&name).await.map(|it| it.as_ref().map(job_row)),
+        };
+        let row = match row {
+            // One overwritten key must not hide the other names.
+            Err(error) if matches!(error.reason(), Reason::WrongType { .. }) => {
+                Some((json!({ "error": printable(error.to_string().as_bytes()) }), 0))
+            }
+            row => row?,
+        };
+        cost += COST_PER_NAME;
+        if let Some((mut row, keys)) = row {
+            row["name"] = printable(name.as_bytes()).into();
+            listed.push(row);
+            cost += keys as u64;
+        }
+        if cost > COST_MAX {
+            break;
+        }
+    }
+    Ok((json!({ "listed": listed, "is_complete": names.len() == 0 }), cost))
+}
+
+/// Also returns the number of keys that were read.
+fn set_row(status: &ShardStatus) -> (Value, usize) {
+    let owners = status.processes.iter().take(ROWS_MAX).map(|it| {
+        json!({
+            "name": printable(it.name.as_bytes()),
+            "weight": it.weight,
+            "count": it.shards.len(),
+            "shards": first_spans(it.shards.keys()),
+        })
+    });
+    let unowned = shards::unowned(status);
+    let row = json!({
+        "count": status.count,
+        "processes": status.processes.len(),
+        "owners": owners.collect::<Value>(),
+        "unowned": { "count": unowned.len(), "shards": first_spans(&unowned) },
+    });
+    (row, status.processes.iter().map(|it| 1 + it.shards.len()).sum())
+}
+
+fn first_spans<'a>(numbers: impl IntoIterator<Item = &'a u32>) -> String {
+    let mut spans = shards::spans(numbers);
+    if spans.len() > SPANS_MAX {
+        spans.splice(SPANS_MAX.., ["…".to_owned()]);
+    }
+    spans.join(", ")
+}
+
+/// Also returns the number of keys that were read.
+fn job_row(job: &JobStatus) -> (Value, usize) {
+    let last = job.runs.first().map(|run| {
+        let (outcome, error) = jobs::outcome(run);
+        json!({
+            "process": printable(run.process.as_bytes()),
+            "started_ms": jobs::unix_ms(run.started),
+            "took_ms": run.took.map(millis),
+            "outcome": outcome,
+            "error": error.map(|error| printable(error.as_bytes())),
+        })
+    });
+    let (schedule, next) = (printable(job.schedule.as_bytes()), job.next.map(jobs::unix_ms));
+    (json!({ "schedule": schedule, "next_ms": next, "last": last }), job.runs.len())
+}

@@ -137,7 +137,7 @@ impl Finding {
 
 pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
     let Args { dir, heartbeat, duration } = args;
-    let endpoints = match connection.endpoints() {
+    let endpoints = match connection.given_endpoints() {
         Err(failure) if dir.is_none() => return Err(failure.hint("or check a disk with --dir")),
         endpoints => endpoints.unwrap_or_default(),
     };

@@ -1,6 +1,6 @@
 //! The global flags that say how to reach a group, and the clients that are made from them.
 
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::login::Login;
 use crate::paths::{file, given};
 use crate::typed;
@@ -9,13 +9,14 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub(crate) const ENDPOINT_DEFAULT: &str = "127.0.0.1:7401";
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
-/// An empty variable of the environment counts as not set, as it does for most programs.
+/// An empty variable of the environment counts as not set, as it does for most programs. The endpoints are the exception.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection", about = None, long_about = None)]
 pub(crate) struct Connection {
-    /// Addresses of members, as host:port, separated by commas
+    /// Addresses of members, as host:port, separated by commas [default: 127.0.0.1:7401]
     #[arg(long, global = true, env = "QUORATE_ENDPOINTS", value_name = "ADDRESSES")]
     #[arg(hide_env_values = true)] // a mistyped address can contain a password
     endpoints: Vec<String>,
@@ -44,8 +45,29 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// The endpoints as single addresses, without duplicates. The library checks each one when it connects.
+    /// The given endpoints, or the default. An empty value is refused: a script that has lost its addresses must not
+    /// write to another group.
     pub(crate) fn endpoints(&self) -> Result<Vec<String>, Failure> {
+        if self.endpoints.is_empty() {
+            Ok(vec![ENDPOINT_DEFAULT.to_owned()])
+        } else {
+            self.given_endpoints()
+        }
+    }
+
+    /// Adds the next step if the default endpoint was unavailable.
+    pub(crate) fn hint_default(&self, failure: Failure) -> Failure {
+        if !self.endpoints.is_empty()
+            || !failure.is(Exit::Unavailable)
+            || failure.to_string().is_empty()
+        {
+            return failure;
+        }
+        failure.hint(format!("{ENDPOINT_DEFAULT} is the default endpoint: --endpoints or QUORATE_ENDPOINTS names others"))
+    }
+
+    /// The endpoints as single addresses, without duplicates. The library checks each one when it connects.
+    pub(crate) fn given_endpoints(&self) -> Result<Vec<String>, Failure> {
         let mut seen = BTreeSet::new();
         let all = self.endpoints.iter().flat_map(|text| typed::list(text));
         let all: Vec<_> = all.filter(|it| seen.insert(typed::canonical_address(it))).collect();

@@ -30,6 +30,7 @@ mod queues;
 mod replicas;
 mod resilience;
 mod scan;
+mod serve;
 mod shards;
 mod status;
 mod survey;
@@ -62,6 +63,11 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Run a member of a group
+    ///
+    /// Each option is also a variable, such as QUORATE_DATA_DIR, and a field in the file of --config, such as data_dir.
+    /// Here --cacert, --cert, --key, --member-names and --plaintext are those of the member.
+    Serve(serve::Args),
     /// Ask each member how it is; works without a majority
     Status,
     /// Tell by the exit code whether the group is healthy (0), degraded (7) or unavailable (4)
@@ -129,13 +135,15 @@ enum Command {
 
 impl Command {
     async fn run(self, connection: &Connection, out: Output) -> Result<(), Failure> {
-        let is_offline = matches!(self, Self::Inspect(_) | Self::Restore(_) | Self::Recover(_));
+        let has_no_client =
+            matches!(self, Self::Serve(_) | Self::Inspect(_) | Self::Restore(_) | Self::Recover(_));
         let has_keeper = matches!(self, Self::Lock(_) | Self::Elect(_));
         // Ask for a password before a progress bar can draw over the prompt. A keeper asks by itself.
-        if !is_offline && !has_keeper && connection.endpoints().is_ok() {
+        if !has_no_client && !has_keeper && connection.endpoints().is_ok() {
             connection.login().credentials()?;
         }
-        match self {
+        let result = match self {
+            Self::Serve(args) => serve::run(args).await,
             Self::Status => status::status(connection, out).await,
             Self::Health => status::health(connection, out).await,
             Self::Events => status::events(connection, out).await,
@@ -166,7 +174,8 @@ impl Command {
             Self::Refound(args) => replicas::refound(args, connection, out).await,
             Self::Check(args) => check::run(args, connection, out).await,
             Self::Ui(args) => ui::run(args, connection).await,
-        }
+        };
+        result.map_err(|it| if has_no_client { it } else { connection.hint_default(it) })
     }
 }
 

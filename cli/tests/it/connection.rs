@@ -6,14 +6,14 @@ use serde_json::Value;
 #[test]
 fn wrong_flags_are_named_with_the_next_step() {
     let fails = |args: &[&str], words| drop(run(&mut quorate(args)).exits(2, words));
-    fails(&["status"], "QUORATE_ENDPOINTS");
-    run(quorate(&["get", "a"]).env("QUORATE_ENDPOINTS", " \r\n")).exits(2, "--endpoints");
+    fails(&["status", "--endpoints", ""], "QUORATE_ENDPOINTS");
     fails(&["status", "--endpoints", "localhost"], "has no port");
     fails(&["status", "--timeout", "5"], "5s or 5ms");
     fails(&["status", "--timeout", "2m"], "at most 60s");
     run(quorate(&["status"]).env("QUORATE_PLAINTEXT", "perhaps")).exits(2, "true or false");
 
-    let error = run(&mut quorate(&["get", "a", "--json"])).exits(2, "").stderr;
+    let error =
+        run(&mut quorate(&["get", "a", "--json", "--endpoints", "localhost"])).exits(2, "").stderr;
     assert_eq!(serde_json::from_str::<Value>(&error).unwrap()["exit_code"], 2);
 }
 

@@ -3,6 +3,7 @@
 use crate::kit::{quorate, run};
 
 const PAGE: &str = include_str!("../../../docs/cli.md");
+const OPTIONS: &str = include_str!("../../../docs/options.md");
 
 fn help(command: &[&str]) -> String {
     run(quorate(command).arg("--help")).ok().stdout
@@ -43,7 +44,12 @@ fn page_names_every_command_flag_and_variable() {
         rest.is_some_and(|rest| rest.starts_with(char::is_alphabetic))
     };
     for name in words(&all).filter(is_name) {
-        assert!(words(PAGE).any(|it| it == name), "the page lacks {name}");
+        // The page leaves the options of a member to docs/options.md.
+        let row = format!("\n| `{}` |", name.trim_start_matches('-').replace('-', "_"));
+        assert!(
+            words(PAGE).any(|it| it == name) || OPTIONS.contains(&row),
+            "the page lacks {name}"
+        );
     }
     for name in words(PAGE).filter(is_name).filter(|it| !["--locked", "--path"].contains(it)) {
         assert!(words(&all).any(|it| it == name), "the command lacks {name}");

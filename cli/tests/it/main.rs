@@ -18,6 +18,7 @@ mod names;
 mod ports;
 mod queues;
 mod replicas;
+mod serve;
 mod signals;
 mod terminal;
 mod ui;

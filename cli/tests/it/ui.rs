@@ -8,8 +8,6 @@ use quorate::recipes::Schedule;
 use quorate::{Client, Node, Op};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -51,16 +49,8 @@ impl Ui {
         self.send(&format!("GET {path}"), &self.address)
     }
 
-    /// Sends one request, and returns the whole response.
     fn send(&self, method_and_path: &str, host: &str) -> String {
-        let mut stream = TcpStream::connect(&self.address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        let request =
-            format!("{method_and_path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        response
+        kit::http(&self.address, method_and_path, host)
     }
 
     /// Asks for the state as a page does, until it is as expected.

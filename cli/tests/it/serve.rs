@@ -1,0 +1,150 @@
+//! Tests of `serve`, and of the default endpoint.
+
+use crate::kit::{self, Ran, Running, quorate, run, tls_file, wait_for};
+use crate::ports::free_address;
+use rustix::process::Signal;
+use std::fs;
+use std::io::Write;
+use std::process::Command;
+use tempfile::{TempDir, tempdir};
+
+fn serve(folder: &TempDir, flags: &str) -> Command {
+    let mut command = quorate(&["serve"]);
+    command.args(flags.split_whitespace()).current_dir(folder);
+    command
+}
+
+fn start(command: &mut Command) -> Running {
+    Running::start(command.args(["--http-listen", "127.0.0.1:0"]))
+}
+
+/// Waits until the answer for `path` has this status and these words.
+#[track_caller]
+fn probe(member: &Running, path: &str, status: u16, words: &str) {
+    let line = member.stderr_line("probes and metrics");
+    let address = line.split_once("http://").unwrap().1;
+    wait_for(&format!("{status} {words} at {path}"), || {
+        let answer = kit::http(address, &format!("GET {path}"), address);
+        (answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(words)).then_some(())
+    });
+}
+
+fn ask(endpoints: &str, line: &str) -> Ran {
+    run(quorate(&["--timeout", "30s", "--endpoints", endpoints]).args(line.split(' ')))
+}
+
+fn stop(member: Running) {
+    member.signal(Signal::TERM);
+    member.finish().ok();
+}
+
+#[test]
+fn flags_win_over_variables_and_those_over_the_file_and_the_data_outlasts_a_restart() {
+    let (folder, address) = (tempdir().unwrap(), free_address());
+    let file = "\u{feff}data-dir = 'data'\r\nsolo = true\r\nquota = '64MiB'\r\ngroup_name = 'file'\r\ndisplay_name = 'file'";
+    fs::write(folder.path().join("a.toml"), file).unwrap();
+    let mut command =
+        serve(&folder, &format!("--config a.toml --listen {address} --display-name flag"));
+    command.envs([("QUORATE_GROUP_NAME", "variable"), ("QUORATE_DISPLAY_NAME", "variable")]);
+    // A member does not log in, so it must not ask for this user's password.
+    command.envs([("QUORATE_DATA_DIR", ""), ("QUORATE_USER", "ann")]);
+    let member = start(&mut command);
+    probe(&member, "/readyz", 200, "ready");
+    ask(&address, "put a 1").ok();
+    let status = ask(&address, "status --json").ok().json();
+    assert!(
+        status["group_name"] == "variable" && status["members"][0]["name"] == "flag",
+        "{status}"
+    );
+    probe(&member, "/metrics", 200, "quorate_is_leader");
+    probe(&member, "/metrics", 200, "_seconds_bucket");
+    stop(member);
+
+    let [ca, cert, key] = ["ca.pem", "member.pem", "member.key"].map(tls_file);
+    command.args(["--cacert", &ca, "--cert", &cert, "--key", &key, "--anonymous-clients"]);
+    let member = Running::start(&mut command);
+    member.stderr_line("serves requests");
+    let get =
+        ["get", "a", "--value-only", "--timeout", "30s", "--endpoints", &address, "--cacert", &ca];
+    assert_eq!(run(&mut quorate(&get)).ok().stdout, "1");
+}
+
+#[test]
+fn a_wrong_option_is_named_as_it_was_written_and_makes_no_folder() {
+    let folder = tempdir().unwrap();
+    let fails = |flags, words| drop(run(&mut serve(&folder, flags)).exits(2, words));
+    fails("", "--data-dir is not set");
+    fails("--data-dir d --solo=false", "set --form to");
+    fails("--data-dir d --heartbeat 200", "--heartbeat is \"200\"");
+    fails("--plaintext --cacert a", "--plaintext is");
+    fails("--data-dir d --http-listen 80", "--http-listen");
+    fails("--config a", "cannot read the options from a");
+    run(serve(&folder, "").env("QUORATE_QUOTA", "8G")).exits(2, "QUORATE_QUOTA is");
+    for (text, words) in [
+        ("sole = true", "unknown field `sole`"),
+        ("\nsolo: true", "line 2 is not TOML"),
+        (r#"{"keep_revisions": 5}"#, "`keep_revisions` in a is"),
+    ] {
+        fs::write(folder.path().join("a"), text).unwrap();
+        fails("--data-dir d --config a --keep-all-history", words);
+    }
+    assert!(!folder.path().join("d").exists());
+}
+
+#[test]
+fn founders_wait_for_each_other_and_a_learner_is_ready_after_its_promotion() {
+    let (folder, addresses) = (tempdir().unwrap(), [(); 3].map(|()| free_address()));
+    let founders = addresses[..2].join(",");
+    let member = |at: usize, how| {
+        start(&mut serve(
+            &folder,
+            &format!("--data-dir {at} --listen {} {how} {founders}", addresses[at]),
+        ))
+    };
+    let first = member(0, "--form");
+    probe(&first, "/livez", 200, "alive");
+    probe(&first, "/readyz", 503, "waits for the others");
+    stop(first);
+    let (first, _second) = (member(0, "--form"), member(1, "--form"));
+    probe(&first, "/readyz", 200, "ready");
+    let third = member(2, "--join");
+    probe(&third, "/readyz", 503, "`quorate promote ");
+    ask(&founders, &format!("promote {}", addresses[2])).ok();
+    probe(&third, "/readyz", 200, "ready");
+    ask(&founders, &format!("remove {}", addresses[2])).ok();
+    third.finish().exits(1, "the member has stopped");
+}
+
+#[test]
+fn replicas_found_a_group_and_one_leaves_it_at_sigterm() {
+    let (folder, addresses) = (tempdir().unwrap(), [(); 3].map(|()| free_address()));
+    let peers = addresses.join(",");
+    let replicas = [0, 1, 2].map(|at| {
+        let flags = format!("--data-dir {at} --listen {} --expect 3 --group-name a", addresses[at]);
+        start(serve(&folder, &flags).env("QUORATE_PEERS", &peers))
+    });
+    replicas.iter().for_each(|it| probe(it, "/readyz", 200, "ready"));
+    ask(&peers, "put a 1").ok();
+    let [first, _second, _third] = replicas;
+    stop(first);
+    ask(&addresses[1..].join(","), "get a").ok();
+}
+
+/// Commands run without an endpoint only while this test's member has the port, so they reach no other group.
+#[test]
+fn a_command_without_an_endpoint_reaches_a_solo_member_without_an_address() {
+    if let Err(error) = std::net::TcpListener::bind("127.0.0.1:7401") {
+        // The test harness would hide the output of `eprintln`.
+        let _ = writeln!(std::io::stderr(), "skipped: the default port is not free: {error}");
+        return;
+    }
+    let folder = tempdir().unwrap();
+    let member = Running::start(&mut serve(&folder, "--solo --data-dir data"));
+    member.stderr_line("at 127.0.0.1:7401 serves requests");
+    run(&mut quorate(&["put", "a", "1", "--timeout", "30s"])).ok();
+    assert_eq!(ask("127.0.0.1:7401", "get a --value-only").ok().stdout, "1");
+    run(quorate(&["get", "a"]).env("QUORATE_ENDPOINTS", " \r\n")).exits(2, "--endpoints");
+    // This member has no certificate.
+    let encrypted = ["get", "a", "--timeout", "300ms", "--cacert", &tls_file("ca.pem")];
+    run(&mut quorate(&encrypted)).exits(4, "is the default endpoint");
+}

@@ -189,7 +189,7 @@ fn revision_of(key: &str, copy: &KeyValue) -> Option<Revision> {
 
 /// Removes the line breaks and the indentation of JSON. No text in JSON contains a line break, so none is changed.
 fn one_line(value: &[u8]) -> String {
-    match to_text(value) {
+    match input::to_text(value) {
         Some(text) => text.lines().map(str::trim).collect::<Vec<_>>().join(" "),
         None => escape::bytes(value),
     }
@@ -207,7 +207,8 @@ fn read_value(path: &Path, out: Output) -> Result<Vec<u8>, Failure> {
 /// The rest stays as it was typed: to parse and print it would reorder the fields, and round long numbers.
 fn clean_json(value: &[u8]) -> Result<String, Failure> {
     let refuse = |why: &str| Failure::usage(format!("the value is not stored, because {why}"));
-    let text = to_text(value).ok_or_else(|| refuse("it is not UTF-8: save it in that encoding"))?;
+    let text =
+        input::to_text(value).ok_or_else(|| refuse("it is not UTF-8: save it in that encoding"))?;
     // The library's decoder gives the position, and does not repeat a part of the value, which may be secret.
     if let Err(error) = Codec::Json.decode::<Value>(b"", text.as_bytes()) {
         let error = error.to_string();
@@ -216,20 +217,4 @@ fn clean_json(value: &[u8]) -> Result<String, Failure> {
         ));
     }
     Ok(text.trim_start_matches('\u{feff}').trim().replace("\r\n", "\n"))
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark, which `>` writes in PowerShell.
-fn to_text(bytes: &[u8]) -> Option<String> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, []) = rest.as_chunks() else { return None };
-        String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok()
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
-            // UTF-16 without a mark can be valid UTF-8, but has zero bytes.
-            String::from_utf8(rest.to_vec()).ok().filter(|text| !text.contains('\0'))
-        }
-    }
 }

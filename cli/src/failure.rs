@@ -17,6 +17,7 @@ pub(crate) enum Exit {
     Compacted = 8,
     NoSpace = 9,
     Denied = 10,
+    ConditionFailed = 11,
     // `lock` and `elect` pass on the code of their command, so their own codes are ones that commands seldom use.
     SessionLost = 123,
     NotAcquired = 124,

@@ -7,6 +7,8 @@ use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
 const SIGINT: i32 = 2;
+/// The largest write fits into this much text, even if JSON escapes each byte with six.
+pub(crate) const JSON_BYTES_MAX: usize = 7 * limits::REQUEST_BYTES_MAX;
 
 /// How messages name a file. `-` is the standard input.
 pub(crate) fn name_of(path: &Path) -> String {
@@ -37,6 +39,22 @@ pub(crate) fn text(path: &Path, what: &str, bytes_max: usize) -> Result<String, 
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or_else(|| unreadable(path, what, "it is not UTF-8: save it as UTF-8"))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark, which `>` writes in PowerShell.
+pub(crate) fn to_text(bytes: &[u8]) -> Option<String> {
+    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let (pairs, []) = rest.as_chunks() else { return None };
+        String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok()
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
+            // UTF-16 without a mark can be valid UTF-8, but has zero bytes.
+            String::from_utf8(rest.to_vec()).ok().filter(|text| !text.contains('\0'))
+        }
+    }
 }
 
 pub(crate) fn unreadable(path: &Path, what: &str, cause: impl std::fmt::Display) -> Failure {

@@ -1,4 +1,4 @@
-//! `get`, `put`, `delete` and `watch`: the commands for keys.
+//! `get`, `put`, `delete`, `watch` and `compact`: the commands for keys.
 //!
 //! Keys and values are bytes, and are used exactly as they are given. Nothing is trimmed from them.
 
@@ -6,18 +6,21 @@ use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::ids::TypedLease;
 use crate::output::{Output, Table, counted, or_dash, rounded};
-use crate::{escape, progress, typed};
+use crate::{escape, hook, progress, typed};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::stream::{self, BoxStream, StreamExt};
-use quorate::{Changes, Consistency, Event, KeyRange, KeyValue, Reason, Revision, limits};
+use quorate::{
+    Changes, Client, Compare, Consistency, Event, KeyRange, KeyValue, Op, OpResult, Reason,
+    Revision, SortBy, limits,
+};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};
 use std::time::Duration;
 
 /// How many entries are printed together. A range of any size needs the memory of only a few pages.
-const ENTRIES_AT_ONCE: usize = 1000;
+pub(crate) const ENTRIES_AT_ONCE: usize = 1000;
 /// How often `watch` looks whether it is stale.
 const STALE_CHECK: Duration = Duration::from_millis(200);
 
@@ -32,23 +35,124 @@ struct Key {
 
 impl Key {
     fn bytes(&self) -> Result<Vec<u8>, Failure> {
+        self.decode(&self.key)
+    }
+
+    fn decode(&self, key: &OsString) -> Result<Vec<u8>, Failure> {
         if !self.base64 {
-            return Ok(self.key.as_encoded_bytes().to_vec());
+            return Ok(key.as_encoded_bytes().to_vec());
         }
-        let decoded = STANDARD.decode(typed::trim(&self.key.to_string_lossy()));
+        let decoded = STANDARD.decode(typed::trim(&key.to_string_lossy()));
         decoded.map_err(|error| Failure::usage(format!("the key is not in base64: {error}")))
     }
 
-    fn range(&self, is_prefix: bool) -> Result<KeyRange, Failure> {
-        match self.bytes()? {
-            key if is_prefix => Ok(KeyRange::prefix(key)),
-            key if key.is_empty() => Err(quorate::Error::from(Reason::EmptyKey).into()),
-            key => Ok(KeyRange::key(key)),
+    fn range(&self, extent: &Extent) -> Result<KeyRange, Failure> {
+        let end = extent.end.as_ref().map(|end| self.decode(end)).transpose()?;
+        match (self.bytes()?, end) {
+            (key, Some(end)) if key < end => Ok((key..end).into()),
+            (_, Some(_)) => {
+                Err(Failure::usage("a second key ends a range, so END has to come after KEY"))
+            }
+            (key, None) if extent.prefix => Ok(KeyRange::prefix(key)),
+            (key, None) if extent.from_key => Ok((key..).into()),
+            (key, None) if key.is_empty() => Err(quorate::Error::from(Reason::EmptyKey).into()),
+            (key, None) => Ok(KeyRange::key(key)),
         }
     }
 }
 
-fn revision(text: &str) -> Result<Revision, String> {
+#[derive(Debug, clap::Args)]
+#[group(id = "extent", multiple = false)]
+struct Extent {
+    /// All keys from KEY up to this one, which is left out
+    end: Option<OsString>,
+    /// All keys that begin with KEY; '' is the prefix of all keys
+    #[arg(long)]
+    prefix: bool,
+    /// All keys from KEY on
+    #[arg(long)]
+    from_key: bool,
+}
+
+impl Extent {
+    fn is_one_key(&self) -> bool {
+        self.end.is_none() && !self.prefix && !self.from_key
+    }
+}
+
+#[derive(Debug, clap::Args)]
+#[group(id = "condition")]
+struct Condition {
+    /// Only if the key has this value
+    #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
+    if_value: Option<OsString>,
+    /// Only if the key was last written at this revision, as `get` shows it
+    #[arg(long, value_name = "REVISION", value_parser = typed::number)]
+    if_revision: Option<u64>,
+}
+
+impl Condition {
+    fn compares(self, key: &[u8]) -> Vec<Compare> {
+        let value = self.if_value.map(|it| Compare::value(key).equals(it.into_encoded_bytes()));
+        let revision = self.if_revision.map(|it| Compare::mod_revision(key).equals(it));
+        value.into_iter().chain(revision).collect()
+    }
+}
+
+/// Makes one write if all comparisons of `key` hold.
+async fn write_if(
+    client: &Client,
+    key: &[u8],
+    compares: Vec<Compare>,
+    write: Op,
+) -> Result<(Revision, Option<OpResult>), Failure> {
+    let mut txn = client.txn().then(write);
+    // A write without a condition must not need the permission to read.
+    if !compares.is_empty() {
+        txn = txn.otherwise(Op::range(key).keys_only());
+    }
+    let mut outcome = compares.into_iter().fold(txn, |txn, it| txn.when(it)).await?;
+    let found = match outcome.results.pop() {
+        result if outcome.succeeded => return Ok((outcome.revision, result)),
+        Some(OpResult::Range(page)) if !page.entries.is_empty() => {
+            format!("was last written at revision {}", page.entries[0].mod_revision)
+        }
+        _ => "does not exist".to_owned(),
+    };
+    let text = format!("the condition does not hold, so nothing was changed: the key {found}");
+    Err(Failure::new(Exit::ConditionFailed, text))
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum SortField {
+    Key,
+    Value,
+    Create,
+    Modify,
+    Version,
+}
+
+impl From<SortField> for SortBy {
+    fn from(field: SortField) -> Self {
+        match field {
+            SortField::Key => Self::Key,
+            SortField::Value => Self::Value,
+            SortField::Create => Self::CreateRevision,
+            SortField::Modify => Self::ModRevision,
+            SortField::Version => Self::Version,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Direction {
+    #[value(alias = "asc", alias = "ascending")]
+    Ascend,
+    #[value(alias = "desc", alias = "descending")]
+    Descend,
+}
+
+pub(crate) fn revision(text: &str) -> Result<Revision, String> {
     match typed::number(text)? {
         0 => Err("revisions begin at 1; leave the flag out for the current one".to_owned()),
         number => Ok(number.into()),
@@ -59,9 +163,14 @@ fn revision(text: &str) -> Result<Revision, String> {
 pub(crate) struct Get {
     #[command(flatten)]
     key: Key,
-    /// Read all keys that begin with KEY; '' is the prefix of all keys
-    #[arg(long)]
-    prefix: bool,
+    #[command(flatten)]
+    extent: Extent,
+    /// Sort the keys by this, before the limit applies
+    #[arg(long, value_name = "FIELD", default_value = "key", ignore_case = true)]
+    sort_by: SortField,
+    /// The direction of the order
+    #[arg(long, default_value = "ascend", ignore_case = true)]
+    order: Direction,
     /// Read the state of this past revision
     #[arg(long, value_parser = revision)]
     revision: Option<Revision>,
@@ -75,7 +184,7 @@ pub(crate) struct Get {
     #[arg(long, group = "part", conflicts_with = "limit")]
     count: bool,
     /// Print only the value, byte for byte unless the output is a terminal
-    #[arg(long, group = "part", conflicts_with = "prefix")]
+    #[arg(long, group = "part", conflicts_with = "extent")]
     value_only: bool,
     /// Read what one member has applied: needs no majority, and may be stale
     #[arg(long)]
@@ -86,10 +195,10 @@ pub(crate) async fn get(args: Get, connection: &Connection, out: Output) -> Resu
     if args.value_only && out.is_json() {
         return Err(Failure::usage("--value-only and --json exclude each other"));
     }
-    let range = args.key.range(args.prefix)?;
+    let range = args.key.range(&args.extent)?;
     let client = connection.connect().await?;
     let read = |at: Option<Revision>| {
-        let mut read = client.range(range.clone());
+        let mut read = client.range(range.clone()).sort(args.sort_by.into());
         if args.serializable {
             read = read.consistency(Consistency::Serializable);
         }
@@ -101,7 +210,9 @@ pub(crate) async fn get(args: Get, connection: &Connection, out: Output) -> Resu
             None => read,
         }
     };
-    let first = read(args.revision);
+    let is_descending = args.order == Direction::Descend;
+    let ordered = |at| if is_descending { read(at).descending() } else { read(at) };
+    let first = ordered(args.revision);
     let first = match args.count {
         true => first.count_only().await?,
         false => first.limit(args.limit.unwrap_or(u32::MAX).min(ENTRIES_AT_ONCE as u32)).await?,
@@ -110,7 +221,7 @@ pub(crate) async fn get(args: Get, connection: &Connection, out: Output) -> Resu
     if args.count {
         return out.either(count, &json!({ "revision": revision, "count": count }));
     }
-    if !args.prefix && first.entries.is_empty() {
+    if args.extent.is_one_key() && first.entries.is_empty() {
         let key = escape::bytes(&args.key.bytes()?);
         return Err(Failure::new(Exit::NotFound, format!("there is no key \"{key}\"")));
     }
@@ -121,9 +232,14 @@ pub(crate) async fn get(args: Get, connection: &Connection, out: Output) -> Resu
         };
     }
     let entries = match (first.more, args.limit) {
+        // A member would scan the whole rest of the range for each descending page.
+        (true, None) if is_descending => {
+            let (ascending, _) = read(Some(revision)).read_all().await?;
+            stream::iter(ascending.into_iter().rev()).map(Ok).boxed()
+        }
         (true, None) => read(Some(revision)).stream(),
         (true, Some(limit)) if limit as usize > first.entries.len() => {
-            read(Some(revision)).limit(limit).stream()
+            ordered(Some(revision)).limit(limit).stream()
         }
         _ => stream::iter(first.entries).map(Ok).boxed(),
     };
@@ -171,7 +287,7 @@ async fn print_entries(
     if out.is_json() { out.raw("]}\n") } else { table.print(out) }
 }
 
-fn entry_json(entry: &KeyValue, has_value: bool) -> Value {
+pub(crate) fn entry_json(entry: &KeyValue, has_value: bool) -> Value {
     let mut object = json!({
         "create_revision": entry.create_revision,
         "mod_revision": entry.mod_revision,
@@ -198,6 +314,11 @@ pub(crate) struct Put {
     /// Attach the key to a new lease, so that it is deleted after this time
     #[arg(long, value_name = "TIME", value_parser = typed::duration, conflicts_with = "lease")]
     ttl: Option<Duration>,
+    /// Only if the key does not exist
+    #[arg(long, conflicts_with = "condition")]
+    if_absent: bool,
+    #[command(flatten)]
+    condition: Condition,
 }
 
 pub(crate) async fn put(args: Put, connection: &Connection, out: Output) -> Result<(), Failure> {
@@ -217,18 +338,17 @@ pub(crate) async fn put(args: Put, connection: &Connection, out: Output) -> Resu
         Some(typed) => Some(typed.resolve(&client).await?),
         None => granted.map(|it| it.id),
     };
-    let put = client.put(key, value);
-    let written = match lease {
-        Some(lease) => put.lease(lease).await,
-        None => put.await,
-    };
-    if let (Err(error), Some(granted)) = (&written, granted)
-        && !error.may_have_applied()
+    let put = lease.into_iter().fold(Op::put(&key, value), Op::lease);
+    let mut compares = args.condition.compares(&key);
+    compares.extend(args.if_absent.then(|| Compare::absent(&key[..])));
+    let written = write_if(&client, &key, compares, put).await;
+    if let (Err(failure), Some(granted)) = (&written, granted)
+        && !failure.is(Exit::OutcomeUnknown)
     {
         // If this fails too, the empty lease expires by itself.
         let _ = client.lease_revoke(granted.id).await;
     }
-    let revision = written?;
+    let (revision, _) = written?;
     let mut text = format!("written at revision {revision}");
     if let Some(granted) = granted {
         text += &format!(", with lease {} for {}", granted.id, rounded(granted.ttl));
@@ -253,14 +373,19 @@ fn read_value(out: Output) -> Result<Vec<u8>, Failure> {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(mut_group("condition", |it| it.conflicts_with("extent")))]
 pub(crate) struct Delete {
     #[command(flatten)]
     key: Key,
-    /// Delete all keys that begin with KEY, in one revision
-    #[arg(long)]
-    prefix: bool,
-    /// Allow the empty prefix, which deletes every key, also those of locks and elections
-    #[arg(long, requires = "prefix")]
+    #[command(flatten)]
+    extent: Extent,
+    #[command(flatten)]
+    condition: Condition,
+    /// Confirm that KEY and END are the bounds of a range, and not two keys
+    #[arg(long, requires = "end")]
+    range: bool,
+    /// Allow an empty KEY, which can delete every key, also those of locks and elections
+    #[arg(long, requires = "extent")]
     all: bool,
 }
 
@@ -269,14 +394,24 @@ pub(crate) async fn delete(
     connection: &Connection,
     out: Output,
 ) -> Result<(), Failure> {
-    let range = args.key.range(args.prefix)?;
-    // A shell variable that is not set makes an empty prefix.
-    if range == KeyRange::all() && !args.all {
+    let range = args.key.range(&args.extent)?;
+    if args.extent.end.is_some() && !args.range {
         return Err(Failure::usage(
-            "the prefix is empty, so every key would be deleted: add --all if you mean that",
+            "all keys from the first key up to the second would be deleted: add --range if you mean that",
         ));
     }
-    let deleted = connection.connect().await?.delete(range).await?;
+    let key = args.key.bytes()?;
+    // A shell variable that is not set makes an empty key.
+    if key.is_empty() && !args.all {
+        return Err(Failure::usage(
+            "KEY is empty, so every key could be deleted: add --all if you mean that",
+        ));
+    }
+    let (client, compares) = (connection.connect().await?, args.condition.compares(&key));
+    let deleted = match write_if(&client, &key, compares, Op::delete(range)).await? {
+        (_, Some(OpResult::Deleted { count, .. })) => count,
+        _ => 0,
+    };
     out.either(format!("deleted {}", counted(deleted, "key")), &json!({ "deleted": deleted }))
 }
 
@@ -284,12 +419,15 @@ pub(crate) async fn delete(
 pub(crate) struct Watch {
     #[command(flatten)]
     key: Key,
-    /// Watch all keys that begin with KEY; '' is the prefix of all keys
-    #[arg(long)]
-    prefix: bool,
+    #[command(flatten)]
+    extent: Extent,
     /// Begin at this revision [default: the next one]
     #[arg(long, value_name = "REVISION", value_parser = revision)]
     from: Option<Revision>,
+    /// Run this for each change. It gets the value as its input, and QUORATE_WATCH_KEY, QUORATE_WATCH_VALUE,
+    /// QUORATE_WATCH_TYPE and QUORATE_WATCH_REVISION
+    #[arg(last = true)]
+    command: Vec<OsString>,
 }
 
 pub(crate) async fn watch(
@@ -297,7 +435,7 @@ pub(crate) async fn watch(
     connection: &Connection,
     out: Output,
 ) -> Result<(), Failure> {
-    let range = args.key.range(args.prefix)?;
+    let range = args.key.range(&args.extent)?;
     let client = connection.connect().await?;
     let mut watch = match args.from {
         Some(revision) => client.watch(range).from(revision).await?,
@@ -307,7 +445,7 @@ pub(crate) async fn watch(
     let (mut table, mut was_stale) = (Table::default(), false);
     loop {
         if let Ok(changes) = tokio::time::timeout(STALE_CHECK, watch.recv()).await {
-            print_changes(&changes?, &mut table, out)?;
+            report(&changes?, &args.command, &mut table, out).await?;
         }
         match (std::mem::replace(&mut was_stale, watch.is_stale()), was_stale) {
             (false, true) => out.note("the watch may be stale: it reaches no member with a leader"),
@@ -317,14 +455,24 @@ pub(crate) async fn watch(
     }
 }
 
-fn print_changes(changes: &Changes, table: &mut Table, out: Output) -> Result<(), Failure> {
+/// Runs the command for each change, or prints the changes if there is no command.
+async fn report(
+    changes: &Changes,
+    command: &[OsString],
+    table: &mut Table,
+    out: Output,
+) -> Result<(), Failure> {
     for event in &changes.events {
         let (kind, entry) = match event {
             Event::Put { kv, .. } => ("put", Some(kv)),
             Event::Delete { .. } => ("delete", None),
             _ => ("other", None),
         };
-        if out.is_json() {
+        if let [program, arguments @ ..] = command {
+            let value = entry.map_or(&[][..], |entry| &entry.value);
+            let change = hook::Change { revision: changes.revision, kind, key: event.key(), value };
+            hook::run(program, arguments, change).await?;
+        } else if out.is_json() {
             let mut object = entry.map_or(json!({}), |entry| entry_json(entry, true));
             escape::set_bytes(&mut object, "key", event.key());
             (object["type"], object["revision"]) = (kind.into(), json!(changes.revision));
@@ -336,4 +484,23 @@ fn print_changes(changes: &Changes, table: &mut Table, out: Output) -> Result<()
         }
     }
     table.print(out)
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Compact {
+    /// The oldest revision that can still be read afterwards. `status` shows the current one
+    #[arg(value_parser = typed::number)]
+    revision: u64,
+}
+
+pub(crate) async fn compact(
+    Compact { revision }: Compact,
+    connection: &Connection,
+    out: Output,
+) -> Result<(), Failure> {
+    connection.connect().await?.compact(revision.into()).await?;
+    out.either(
+        format!("the history before revision {revision} is removed"),
+        &json!({ "compacted": revision }),
+    )
 }

@@ -1,4 +1,4 @@
-//! `leases`: lists the leases with their owners and keys, and ends one.
+//! `leases`: lists the leases with their owners and keys, and grants, renews or ends one.
 
 use crate::connection::Connection;
 use crate::escape;
@@ -7,11 +7,16 @@ use crate::holders;
 use crate::ids::TypedLease;
 use crate::names::Names;
 use crate::output::{Output, Table, millis, or_dash, rounded};
-use quorate::{Client, ErrorKind, LeaseStatus, Reason, SessionOwner};
+use crate::typed;
+use quorate::{Client, ErrorKind, LeaseId, LeaseStatus, Reason, SessionOwner};
 use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
 
 /// The table shows this many keys of a lease. JSON has all of them.
 const KEYS_SHOWN_MAX: usize = 5;
+/// The least time from the start of a failed renewal to the next attempt.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -23,6 +28,22 @@ pub(crate) struct Args {
 enum Action {
     /// List the leases with their owners and keys (the default)
     List,
+    /// Show one lease with the time that it has left, and its keys
+    Show(One),
+    /// Make a lease, and print its id
+    Grant {
+        /// The time to live, such as 60s. A number alone means seconds
+        #[arg(value_parser = time_to_live)]
+        ttl: Duration,
+    },
+    /// Renew a lease until the command is interrupted
+    KeepAlive {
+        #[command(flatten)]
+        lease: One,
+        /// Renew it once, and end
+        #[arg(long)]
+        once: bool,
+    },
     /// Take its locks and leaderships from a holder, and wait until it has stopped. The next holder starts only then
     ForceOut(One),
     /// End a lease and delete its keys. Its locks pass on at once: `leases force-out` waits until their holder has stopped
@@ -36,10 +57,32 @@ struct One {
     id: TypedLease,
 }
 
+fn time_to_live(text: &str) -> Result<Duration, String> {
+    typed::number(text).map(Duration::from_secs).or_else(|_| typed::duration(text))
+}
+
 pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
     let client = connection.connect().await?;
     match args.action {
         None | Some(Action::List) => list(&client, out).await,
+        Some(Action::Show(One { id })) => show(&client, id.resolve(&client).await?, out).await,
+        Some(Action::Grant { ttl }) => {
+            let lease = client.lease_grant(ttl).await?;
+            if lease.ttl > ttl {
+                out.note(format!(
+                    "the group has raised the time to live to {}",
+                    rounded(lease.ttl)
+                ));
+            }
+            out.either(
+                lease.id,
+                &json!({ "id": lease.id.to_string(), "ttl_ms": millis(lease.ttl) }),
+            )
+        }
+        Some(Action::KeepAlive { lease, once }) => {
+            let id = lease.id.resolve(&client).await?;
+            keep_alive(&client, id, once, connection.timeout(), out).await
+        }
         Some(Action::ForceOut(One { id })) => {
             let id = id.resolve(&client).await?;
             if let Some(lease) = client.lease_time_to_live(id).without_keys().await? {
@@ -55,6 +98,62 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
             client.lease_revoke(id).await?;
             out.either(format!("lease {id} is revoked"), &json!({ "revoked": id.to_string() }))
         }
+    }
+}
+
+async fn show(client: &Client, id: LeaseId, out: Output) -> Result<(), Failure> {
+    let lease = client.lease_time_to_live(id).await?.ok_or_else(|| {
+        Failure::new(Exit::NotFound, format!("there is no lease {id}: it may have expired"))
+    });
+    let leases = [lease?];
+    let [lease] = &leases;
+    if out.is_json() {
+        let holders = holders::by_lease(client, &leases).await?.remove(&id).unwrap_or_default();
+        return out.json(&lease_json(
+            lease,
+            client.status().await?.session_owner(id),
+            &holders,
+            true,
+        ));
+    }
+    let (ttl, remaining) = (rounded(lease.ttl), rounded(lease.remaining));
+    out.line(format!("lease {id} has {remaining} of {ttl} left"))?;
+    lease.keys.iter().try_for_each(|key| out.line(escape::bytes(key)))
+}
+
+/// Renews after each third of the time to live. After the first renewal it outlasts outages, because only the group
+/// knows whether the lease has expired.
+async fn keep_alive(
+    client: &Client,
+    id: LeaseId,
+    is_once: bool,
+    mut timeout: Duration,
+    out: Output,
+) -> Result<(), Failure> {
+    let (mut was_renewed, mut is_failing) = (false, false);
+    loop {
+        let sent = Instant::now();
+        let pause = match client.lease_keep_alive(id).timeout(timeout).await {
+            Ok(ttl) => {
+                let text = format!("lease {id} is renewed for {}", rounded(ttl));
+                out.either(text, &json!({ "id": id.to_string(), "ttl_ms": millis(ttl) }))?;
+                // A member that hangs must not use up the time of the lease.
+                timeout = timeout.min(ttl / 3);
+                (was_renewed, is_failing) = (true, false);
+                ttl / 3
+            }
+            Err(error) if was_renewed && (error.is_retryable() || error.may_have_applied()) => {
+                if !std::mem::replace(&mut is_failing, true) {
+                    out.note(format!("the lease is not renewed, trying again: {error}"));
+                }
+                RETRY_AFTER
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if is_once {
+            return Ok(());
+        }
+        sleep_until(sent + pause).await;
     }
 }
 

@@ -12,9 +12,12 @@ mod config;
 mod connection;
 mod escape;
 mod exclusive;
+mod export;
 mod failure;
 mod holders;
+mod hook;
 mod ids;
+mod import;
 mod input;
 mod interrupt;
 mod jobs;
@@ -34,6 +37,7 @@ mod serve;
 mod shards;
 mod status;
 mod survey;
+mod txn;
 mod typed;
 mod ui;
 
@@ -46,7 +50,8 @@ use queues::Kind;
 use std::process::ExitCode;
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 failed, 2 wrong input, 3 not found, 4 unavailable, \
-    5 outcome of a write unknown,\n6 refused, 7 degraded, 8 revision not in the history, 9 no space, 10 permission denied.";
+    5 outcome of a write unknown,\n6 refused, 7 degraded, 8 revision not in the history, 9 no space, 10 permission denied, \
+    11 condition failed.";
 
 /// See into a quorate group, and operate it.
 #[derive(Debug, Parser)]
@@ -84,14 +89,25 @@ enum Command {
     Remove(members::One),
     /// Hand the leadership of the group to a voter
     MoveLeader(members::One),
-    /// Read a key, or all keys with a prefix
+    /// Read a key, or a range of keys
     Get(keys::Get),
-    /// Write a key
+    /// Write a key, or compare and set it
     Put(keys::Put),
-    /// Delete a key, or all keys with a prefix
+    /// Delete a key, or a range of keys
     Delete(keys::Delete),
-    /// Print the changes of a key, or of all keys with a prefix
+    /// Print the changes of a key or a range, or run a command for each
     Watch(keys::Watch),
+    /// Compare, write and read several keys in one step
+    ///
+    /// Without flags, the standard input has the lines of --if, an empty line, those of --then, an empty line, and
+    /// those of --else.
+    Txn(txn::Args),
+    /// Print the keys with a prefix as JSON Lines
+    Export(export::Args),
+    /// Write the keys of a file of JSON Lines, after checking all lines
+    Import(import::Args),
+    /// Remove the history before a revision
+    Compact(keys::Compact),
     /// Read or change a shared configuration, or go back to an earlier value
     Config(config::Args),
     /// List the holders and waiters of locks
@@ -102,7 +118,8 @@ enum Command {
     Shards(shards::Args),
     /// List the jobs with their last and next runs, or the last runs of one job
     Jobs(queues::Args),
-    /// List leases, force their holders out, or revoke them
+    /// List, grant, renew and revoke leases, or force their holders out
+    #[command(visible_alias = "lease")]
     Leases(leases::Args),
     /// Run a command while holding a lock
     Lock(exclusive::Args),
@@ -156,6 +173,10 @@ impl Command {
             Self::Put(args) => keys::put(args, connection, out).await.map_err(hint_status),
             Self::Delete(args) => keys::delete(args, connection, out).await.map_err(hint_status),
             Self::Watch(args) => keys::watch(args, connection, out).await,
+            Self::Txn(args) => txn::run(args, connection, out).await.map_err(hint_status),
+            Self::Export(args) => export::run(args, connection, out).await,
+            Self::Import(args) => import::run(args, connection, out).await,
+            Self::Compact(args) => keys::compact(args, connection, out).await.map_err(hint_status),
             Self::Config(args) => config::run(args, connection, out).await.map_err(hint_status),
             Self::Locks(args) => queues::list(Kind::Lock, args, connection, out).await,
             Self::Elections(args) => queues::list(Kind::Election, args, connection, out).await,

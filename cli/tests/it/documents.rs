@@ -26,7 +26,7 @@ fn commands_in(help: &str) -> Vec<String> {
 fn page_names_every_command_flag_and_variable() {
     let mut all = help(&[]);
     let mut commands = commands_in(&all);
-    for parent in ["config", "user", "role", "auth"] {
+    for parent in ["config", "leases", "user", "role", "auth"] {
         commands.extend(commands_in(&help(&[parent])).iter().map(|it| format!("{parent} {it}")));
     }
     assert!(commands.len() >= 21, "{commands:?}");

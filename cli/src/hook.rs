@@ -1,0 +1,60 @@
+//! Runs the command of `watch -- COMMAND` for one change.
+
+use crate::failure::{Exit, Failure};
+use quorate::Revision;
+use std::ffi::{OsStr, OsString};
+use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt;
+use std::process::Stdio;
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+
+/// Linux refuses to start a program with a variable of twice this size.
+const VARIABLE_BYTES_MAX: usize = 64 * 1024;
+
+pub(crate) struct Change<'a> {
+    pub(crate) revision: Revision,
+    pub(crate) kind: &'a str,
+    pub(crate) key: &'a [u8],
+    pub(crate) value: &'a [u8],
+}
+
+/// Waits for the end of the command.
+pub(crate) async fn run(
+    program: &OsStr,
+    arguments: &[OsString],
+    change: Change<'_>,
+) -> Result<(), Failure> {
+    let Change { revision, kind, key, value } = change;
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(Stdio::piped());
+    command.env("QUORATE_WATCH_REVISION", revision.to_string()).env("QUORATE_WATCH_TYPE", kind);
+    for (name, bytes) in [("QUORATE_WATCH_KEY", key), ("QUORATE_WATCH_VALUE", value)] {
+        match bytes.len() <= VARIABLE_BYTES_MAX && !bytes.contains(&0) {
+            true => command.env(name, OsStr::from_bytes(bytes)),
+            false => command.env_remove(name),
+        };
+    }
+    let failure = |exit, text: String| {
+        Failure::new(exit, text).hint(format!("--from {revision} continues with this change"))
+    };
+    let mut child = command.spawn().map_err(|error| {
+        let exit = if error.kind() == ErrorKind::NotFound {
+            Exit::NoSuchCommand
+        } else {
+            Exit::NotExecutable
+        };
+        failure(exit, format!("cannot run {program:?}: {error}"))
+    })?;
+    let mut input = child.stdin.take().expect("the input is a pipe");
+    let status = tokio::select! {
+        status = child.wait() => status?,
+        // The command does not have to read the value.
+        _ = async move { input.write_all(value).await } => child.wait().await?,
+    };
+    if status.success() {
+        Ok(())
+    } else {
+        Err(failure(Exit::Failed, format!("{program:?} has ended with {status}")))
+    }
+}

@@ -1,0 +1,236 @@
+//! `import`: writes the keys of a file of JSON Lines.
+//!
+//! ```text
+//! the input ─▶ a temporary copy in UTF-8 ─▶ first pass: checks each line ─▶ second pass: writes batches, in order
+//! ```
+//!
+//! The copy lets both passes see the same lines, also those of a pipe, and keeps the values out of memory.
+
+use crate::connection::Connection;
+use crate::failure::{Exit, Failure};
+use crate::input::{self, JSON_BYTES_MAX};
+use crate::output::{Output, counted};
+use crate::{escape, paths, progress};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate::{Client, Op, Reason, limits};
+use serde::Deserialize;
+use serde_json::json;
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Seek, Write};
+use std::path::{Path, PathBuf};
+
+const FORM: &str = r#"each line has one object like {"key":"a","value":"1"}"#;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// A file as `export` prints it; - is the standard input
+    #[arg(default_value = "-", value_parser = paths::file())]
+    file: PathBuf,
+    /// Only check the file. This needs no group
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Other fields are refused: a `ttl` would be lost, and the JSON of etcdctl has base64 in `key`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Fields {
+    key: Option<String>,
+    key_base64: Option<String>,
+    value: Option<String>,
+    value_base64: Option<String>,
+}
+
+struct Record {
+    line: u64,
+    key: Vec<u8>,
+    value: Vec<u8>,
+}
+
+pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Result<(), Failure> {
+    if input::is_standard_input(&args.file) && io::stdin().is_terminal() {
+        out.note("type the lines, and end them with Ctrl-D");
+    }
+    let copy = copy_of(&args.file)?;
+    let count = check(&copy)
+        .map_err(|it| it.context(input::name_of(&args.file)).hint("nothing was written"))?;
+    let keys = counted(count, "key");
+    if args.dry_run {
+        return out.either(format!("would import {keys}"), &json!({ "would_import": count }));
+    }
+    write(&connection.connect().await?, &copy, count).await?;
+    out.either(format!("imported {keys}"), &json!({ "imported": count }))
+}
+
+fn copy_of(path: &Path) -> Result<File, Failure> {
+    let unreadable = |error: io::Error| input::unreadable(path, "keys", error);
+    let not_copied = |error: io::Error| {
+        Failure::from(error)
+            .context("cannot copy the input into a temporary file")
+            .hint("TMPDIR chooses its folder")
+    };
+    let mut source: Box<dyn Read> = match input::is_standard_input(path) {
+        true => Box::new(io::stdin()),
+        false => Box::new(File::open(path).map_err(unreadable)?),
+    };
+    let (mut copy, mut head) = (tempfile::tempfile().map_err(not_copied)?, Vec::new());
+    source.by_ref().take(2).read_to_end(&mut head).map_err(unreadable)?;
+    if matches!(head[..], [0xff, 0xfe] | [0xfe, 0xff]) {
+        source.read_to_end(&mut head).map_err(unreadable)?;
+        let broken = || input::unreadable(path, "keys", "it is not valid UTF-16: save it as UTF-8");
+        head = input::to_text(&head).ok_or_else(broken)?.into_bytes();
+    }
+    copy.write_all(&head).and_then(|()| io::copy(&mut source, &mut copy)).map_err(not_copied)?;
+    Ok(copy)
+}
+
+/// Returns the number of keys.
+fn check(file: &File) -> Result<u64, Failure> {
+    let bar = progress::bar("checking");
+    bar.set_length(file.metadata()?.len());
+    let (mut records, mut lines) = (Records::of(bar.wrap_read(file))?, HashMap::new());
+    while let Some(Record { line, key, .. }) = records.next()? {
+        if let Some(first) = lines.get(&key) {
+            let key = escape::bytes(&key);
+            return Err(Failure::usage(format!(
+                "line {line}: line {first} has the key \"{key}\" too: remove one of them"
+            )));
+        }
+        lines.insert(key, line);
+    }
+    Ok(lines.len() as u64)
+}
+
+async fn write(client: &Client, file: &File, count: u64) -> Result<(), Failure> {
+    let bar = progress::bar("importing");
+    bar.set_length(count);
+    let mut records = Records::of(file)?;
+    let mut next = records.next()?;
+    while let Some(Record { line, .. }) = next {
+        let (mut txn, mut keys, mut room) = (client.txn(), 0, limits::REQUEST_BYTES_MAX);
+        while let Some(record) =
+            next.take_if(|it| keys < limits::TXN_OPERATIONS_MAX && it.bytes() <= room)
+        {
+            (keys, room) = (keys + 1, room - record.bytes());
+            txn = txn.then(Op::put(record.key, record.value));
+            next = records.next()?;
+        }
+        txn.await.map_err(|error| stopped(error.into(), line, bar.position()))?;
+        bar.inc(keys as u64);
+    }
+    Ok(())
+}
+
+fn stopped(mut failure: Failure, line: u64, written: u64) -> Failure {
+    // The code for an unavailable group promises that nothing was changed.
+    if written > 0 && failure.is(Exit::Unavailable) {
+        failure = failure.with_exit(Exit::OutcomeUnknown);
+    }
+    failure
+        .context(format!(
+            "stopped at the batch from line {line} on, after writing {}",
+            counted(written, "key")
+        ))
+        .hint("the import can be repeated")
+}
+
+struct Records<R> {
+    reader: BufReader<R>,
+    line: u64,
+}
+
+impl<R: Read + Seek> Records<R> {
+    fn of(mut file: R) -> io::Result<Self> {
+        file.rewind()?;
+        Ok(Self { reader: BufReader::new(file), line: 0 })
+    }
+
+    fn next(&mut self) -> Result<Option<Record>, Failure> {
+        loop {
+            let mut bytes = Vec::new();
+            if self.reader.by_ref().take(JSON_BYTES_MAX as u64 + 1).read_until(b'\n', &mut bytes)?
+                == 0
+            {
+                return Ok(None);
+            }
+            self.line += 1;
+            match Record::parse(self.line, &bytes) {
+                Ok(None) => {}
+                parsed => {
+                    return parsed
+                        .map_err(|why| Failure::usage(format!("line {}: {why}", self.line)));
+                }
+            }
+        }
+    }
+}
+
+impl Record {
+    /// `None` for an empty line.
+    fn parse(line: u64, bytes: &[u8]) -> Result<Option<Self>, String> {
+        if bytes.len() > JSON_BYTES_MAX {
+            return Err(format!("it has more than {JSON_BYTES_MAX} bytes; {FORM}"));
+        }
+        let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+        // Files that were joined have a byte order mark in front of each part.
+        let text = text
+            .ok_or("it is not UTF-8: save the file as UTF-8")?
+            .trim_start_matches('\u{feff}')
+            .trim();
+        match text.chars().next() {
+            None => return Ok(None),
+            Some('{') => {}
+            Some(_) => return Err(format!("it is not a JSON object; {FORM}")),
+        }
+        let fields: Fields =
+            serde_json::from_str(text).map_err(|error| match text.contains('\r') {
+                true => {
+                    "it ends with a carriage return alone: save the file with LF or CRLF".to_owned()
+                }
+                false => format!(
+                    "{}; {FORM}",
+                    error.to_string().replace(" at line 1 column", " at column")
+                ),
+            })?;
+        let key = field("key", fields.key, fields.key_base64)?;
+        let record = Self { line, key, value: field("value", fields.value, fields.value_base64)? };
+        match record.refusal() {
+            Some(reason) => Err(quorate::Error::from(reason).to_string()),
+            None => Ok(Some(record)),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.key.len() + self.value.len()
+    }
+
+    /// Why a group would refuse this put.
+    fn refusal(&self) -> Option<Reason> {
+        let above =
+            |actual: usize, limit: usize| (actual > limit).then_some((actual as u64, limit as u64));
+        let escaped = self.key.len() + self.key.iter().filter(|byte| **byte == 0).count();
+        let long_key = above(self.key.len(), limits::KEY_BYTES_MAX)
+            .or(above(escaped, limits::ESCAPED_KEY_BYTES_MAX));
+        match (self.key.first(), long_key) {
+            (None, _) => Some(Reason::EmptyKey),
+            (Some(&limits::RESERVED_FIRST_BYTE), _) => Some(Reason::ReservedKey),
+            (_, Some((actual, limit))) => Some(Reason::KeyTooLong { actual, limit }),
+            _ => above(self.bytes(), limits::REQUEST_BYTES_MAX)
+                .map(|(actual, limit)| Reason::RequestTooLarge { actual, limit }),
+        }
+    }
+}
+
+fn field(name: &str, text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, String> {
+    match (text, base64) {
+        (Some(text), None) => Ok(text.into_bytes()),
+        (None, Some(base64)) => BASE64_STANDARD
+            .decode(base64)
+            .map_err(|it| format!("`{name}_base64` is not base64: {it}")),
+        (None, None) => Err(format!("`{name}` is missing; {FORM}")),
+        (Some(_), Some(_)) => {
+            Err(format!("it has both `{name}` and `{name}_base64`: remove one of them"))
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Tests of `export` and `import`.
+
+use crate::auth::{ask, ask_as, command, protect};
+use crate::kit::{Group, Ran, run_with_input};
+use crate::terminal::on_terminal;
+use serde_json::json;
+
+fn line(key: &str, value: &str) -> String {
+    format!("{}\n", json!({ "key": key, "value": value }))
+}
+
+fn lines(count: u32) -> String {
+    (0..count).map(|it| line(&format!("a/{it:04}"), "ü\r\n")).collect()
+}
+
+fn import(group: &Group, input: impl AsRef<[u8]>) -> Ran {
+    run_with_input(&mut command(group, "import"), input.as_ref())
+}
+
+#[test]
+fn an_export_of_imported_keys_equals_the_file_and_leaves_out_leased_keys() {
+    let group = Group::start(1);
+    let large = ["a/x", "a/y"].map(|key| line(key, &"v".repeat(800_000))).concat();
+    let text = lines(1100) + &large + "{\"key_base64\":\"YS//\",\"value_base64\":\"AP8=\"}\n";
+    let file = group.path("keys");
+    std::fs::write(&file, &text).unwrap();
+    assert_eq!(ask(&group, "import @keys --dry-run").ok().stdout, "would import 1103 keys\n");
+    assert_eq!(ask(&group, "export a/").ok().stdout, "");
+    let shown = on_terminal(&group, &format!("import {file}")).finish().ok().stdout;
+    assert!(shown.contains("importing [") && shown.contains("imported 1103 keys"), "{shown}");
+    assert_eq!(ask(&group, "get YS// --base64 --value-only").ok().stdout_bytes, [0, 0xff]);
+    let descending = ask(&group, "get a/0 a/2 --order descend --keys-only").ok().stdout;
+    assert!(descending.lines().eq((0..1100).rev().map(|it| format!("a/{it:04}"))));
+
+    let before = ask(&group, "put b 1 --json").ok().json()["revision"].take();
+    ask(&group, "put a/leased 1 --ttl 10m").ok();
+    let shown = on_terminal(&group, &format!("export a/ > {file}")).finish().ok().stdout;
+    assert!(shown.contains("exporting [") && shown.contains("left out 1 key"), "{shown}");
+    assert!(std::fs::read_to_string(&file).unwrap() == text);
+    assert_eq!(ask(&group, "export a/l --with-leased").ok().stdout, line("a/leased", "1"));
+    assert_eq!(
+        ask(&group, &format!("export a/l --with-leased --revision {before}")).ok().stdout,
+        ""
+    );
+}
+
+#[test]
+fn a_file_as_editors_save_it_gives_the_same_keys() {
+    let (group, clean) = (Group::start(1), lines(3));
+    let saved = format!("\u{feff}{}", clean.replace('\n', " \r\n\t\r\n"));
+    let wide = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let joined = clean.trim_end().replace('{', "\u{feff}{");
+    for input in [saved.into_bytes(), wide, joined.into_bytes()] {
+        import(&group, input).ok();
+        assert_eq!(ask(&group, "export a/").ok().stdout, clean);
+        ask(&group, "delete a/ --prefix").ok();
+    }
+}
+
+#[test]
+fn a_bad_line_is_named_before_any_write_and_a_denied_import_says_how_far_it_came() {
+    let group = Group::start(1);
+    for (bad, words) in [
+        (r#"{"key":"b","value":"1"#, "column 21"),
+        (r#"{"key":"b","value":1}"#, "expected a string"),
+        (r#"{"key":"b"}"#, "`value` is missing"),
+        (r#"{"key":"b","value":"","ttl":5}"#, "unknown field `ttl`"),
+        (r#"{"key":"b","value_base64":"?"}"#, "not base64"),
+        (r#"["b",null,"1",null]"#, "not a JSON object"),
+        (&line("a/0004", ""), "line 5 has the key"),
+        (&line("", ""), "at least one byte"),
+        (&line("\0", ""), "begin"),
+        (&line(&"k".repeat(1025), ""), "1025"),
+        (&line("b", &"v".repeat(1536 * 1024)), "1572865"),
+    ] {
+        import(&group, lines(200) + "\n" + bad).exits(2, "line 202: ").exits(2, words);
+    }
+    import(&group, b"{\"key\":\"\xfc\"}").exits(2, "line 1: it is not UTF-8");
+    ask(&group, "import @missing").exits(2, "cannot read the keys");
+    assert_eq!(ask(&group, "get a --from-key --count").ok().stdout, "0\n");
+
+    protect(&group);
+    ask_as(&group, "root", "role grant app write prefix a/").ok();
+    std::fs::write(group.path("keys"), lines(200) + &line("b", "")).unwrap();
+    ask_as(&group, "app", "import @keys").exits(10, "line 129 on, after writing 128 keys");
+}

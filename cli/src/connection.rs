@@ -40,7 +40,7 @@ pub(crate) struct Connection {
     login: Login,
     /// How long connecting, and each request, may take
     #[arg(long, global = true, env = "QUORATE_TIMEOUT", value_name = "TIME")]
-    #[arg(default_value = "5s", value_parser = timeout)]
+    #[arg(alias = "command-timeout", default_value = "5s", value_parser = timeout)]
     timeout: Duration,
 }
 

@@ -172,7 +172,7 @@ pub(crate) struct Get {
     #[arg(long, default_value = "ascend", ignore_case = true)]
     order: Direction,
     /// Read the state of this past revision
-    #[arg(long, value_parser = revision)]
+    #[arg(long, alias = "rev", value_parser = revision)]
     revision: Option<Revision>,
     /// Print at most this many keys
     #[arg(long, value_name = "KEYS", value_parser = clap::value_parser!(u32).range(1..))]
@@ -181,25 +181,31 @@ pub(crate) struct Get {
     #[arg(long, group = "part")]
     keys_only: bool,
     /// Print only the number of keys
-    #[arg(long, group = "part", conflicts_with = "limit")]
+    #[arg(long, alias = "count-only", group = "part", conflicts_with = "limit")]
     count: bool,
     /// Print only the value, byte for byte unless the output is a terminal
     #[arg(long, group = "part", conflicts_with = "extent")]
     value_only: bool,
+    /// Print only the values, each followed by a line break
+    #[arg(long, group = "part")]
+    print_value_only: bool,
     /// Read what one member has applied: needs no majority, and may be stale
     #[arg(long)]
     serializable: bool,
+    /// etcdctl's spelling: s is --serializable
+    #[arg(long, value_parser = ["l", "s"], conflicts_with = "serializable")]
+    consistency: Option<String>,
 }
 
 pub(crate) async fn get(args: Get, connection: &Connection, out: Output) -> Result<(), Failure> {
-    if args.value_only && out.is_json() {
-        return Err(Failure::usage("--value-only and --json exclude each other"));
+    if (args.value_only || args.print_value_only) && out.is_json() {
+        return Err(Failure::usage("printing only values and --json exclude each other"));
     }
     let range = args.key.range(&args.extent)?;
     let client = connection.connect().await?;
     let read = |at: Option<Revision>| {
         let mut read = client.range(range.clone()).sort(args.sort_by.into());
-        if args.serializable {
+        if args.serializable || args.consistency.as_deref() == Some("s") {
             read = read.consistency(Consistency::Serializable);
         }
         if args.keys_only {
@@ -259,7 +265,7 @@ async fn print_entries(
         bar.set_length(args.limit.map_or(count, |limit| count.min(limit.into())));
         bar
     });
-    let mut table = match args.keys_only {
+    let mut table = match args.keys_only || args.print_value_only {
         true => Table::default(),
         false => Table::new(&["KEY", "REVISION", "LEASE", "VALUE"]),
     };
@@ -275,6 +281,11 @@ async fn print_entries(
             if out.is_json() {
                 text += std::mem::replace(&mut comma, ",");
                 text += &escape::json(&entry_json(&entry, !args.keys_only));
+            } else if args.print_value_only {
+                match io::stdout().is_terminal() {
+                    true => out.line(escape::bytes(&entry.value))?,
+                    false => out.raw([&entry.value[..], b"\n"].concat())?,
+                }
             } else if args.keys_only {
                 table.row([escape::bytes(&entry.key)]);
             } else {
@@ -422,7 +433,7 @@ pub(crate) struct Watch {
     #[command(flatten)]
     extent: Extent,
     /// Begin at this revision [default: the next one]
-    #[arg(long, value_name = "REVISION", value_parser = revision)]
+    #[arg(long, alias = "rev", value_name = "REVISION", value_parser = revision)]
     from: Option<Revision>,
     /// Run this for each change. It gets the value as its input, and QUORATE_WATCH_KEY, QUORATE_WATCH_VALUE,
     /// QUORATE_WATCH_TYPE and QUORATE_WATCH_REVISION

@@ -29,7 +29,14 @@ enum Action {
     /// List the leases with their owners and keys (the default)
     List,
     /// Show one lease with the time that it has left, and its keys
-    Show(One),
+    #[command(alias = "timetolive")]
+    Show {
+        #[command(flatten)]
+        lease: One,
+        /// Changes nothing: etcdctl needs it to show the keys
+        #[arg(long = "keys")]
+        _keys: bool,
+    },
     /// Make a lease, and print its id
     Grant {
         /// The time to live, such as 60s. A number alone means seconds
@@ -65,7 +72,9 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
     let client = connection.connect().await?;
     match args.action {
         None | Some(Action::List) => list(&client, out).await,
-        Some(Action::Show(One { id })) => show(&client, id.resolve(&client).await?, out).await,
+        Some(Action::Show { lease: One { id }, .. }) => {
+            show(&client, id.resolve(&client).await?, out).await
+        }
         Some(Action::Grant { ttl }) => {
             let lease = client.lease_grant(ttl).await?;
             if lease.ttl > ttl {

@@ -11,9 +11,11 @@ mod check;
 mod config;
 mod connection;
 mod escape;
+mod etcdctl;
 mod exclusive;
 mod export;
 mod failure;
+mod help;
 mod holders;
 mod hook;
 mod ids;
@@ -41,7 +43,7 @@ mod txn;
 mod typed;
 mod ui;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use connection::Connection;
 use failure::{Exit, Failure};
 use interrupt::until_interrupted;
@@ -49,19 +51,23 @@ use output::Output;
 use queues::Kind;
 use std::process::ExitCode;
 
-const EXIT_CODES: &str = "Exit codes: 0 success, 1 failed, 2 wrong input, 3 not found, 4 unavailable, \
+const AFTER_HELP: &str = "Examples:\n  quorate serve --solo --data-dir data\n  quorate put greeting hello\n\n\
+    Exit codes: 0 success, 1 failed, 2 wrong input, 3 not found, 4 unavailable, \
     5 outcome of a write unknown,\n6 refused, 7 degraded, 8 revision not in the history, 9 no space, 10 permission denied, \
     11 condition failed.";
 
 /// See into a quorate group, and operate it.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version, after_help = EXIT_CODES)]
+#[command(name = "quorate", version, after_help = AFTER_HELP)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
     /// Print JSON instead of tables
     #[arg(long, global = true)]
     json: bool,
+    /// etcdctl's spelling: -w json is --json
+    #[arg(short, long, global = true, value_name = "FORMAT", ignore_case = true)]
+    write_out: Option<etcdctl::Format>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -94,6 +100,7 @@ enum Command {
     /// Write a key, or compare and set it
     Put(keys::Put),
     /// Delete a key, or a range of keys
+    #[command(visible_alias = "del")]
     Delete(keys::Delete),
     /// Print the changes of a key or a range, or run a command for each
     Watch(keys::Watch),
@@ -107,6 +114,7 @@ enum Command {
     /// Write the keys of a file of JSON Lines, after checking all lines
     Import(import::Args),
     /// Remove the history before a revision
+    #[command(alias = "compaction")]
     Compact(keys::Compact),
     /// Read or change a shared configuration, or go back to an earlier value
     Config(config::Args),
@@ -148,12 +156,20 @@ enum Command {
     Check(check::Args),
     /// Serve a live page about the group on loopback
     Ui(ui::Args),
+    /// Print the completions for a shell
+    Completions(help::Completions),
+    #[command(flatten)]
+    Etcdctl(etcdctl::Spelling),
 }
 
 impl Command {
     async fn run(self, connection: &Connection, out: Output) -> Result<(), Failure> {
-        let has_no_client =
-            matches!(self, Self::Serve(_) | Self::Inspect(_) | Self::Restore(_) | Self::Recover(_));
+        let has_no_client = match &self {
+            Self::Serve(_) | Self::Completions(_) => true,
+            Self::Inspect(_) | Self::Restore(_) | Self::Recover(_) => true,
+            Self::Etcdctl(spelling) => !spelling.has_client(),
+            _ => false,
+        };
         let has_keeper = matches!(self, Self::Lock(_) | Self::Elect(_));
         // Ask for a password before a progress bar can draw over the prompt. A keeper asks by itself.
         if !has_no_client && !has_keeper && connection.endpoints().is_ok() {
@@ -195,6 +211,8 @@ impl Command {
             Self::Refound(args) => replicas::refound(args, connection, out).await,
             Self::Check(args) => check::run(args, connection, out).await,
             Self::Ui(args) => ui::run(args, connection).await,
+            Self::Completions(args) => help::completions(&args, Arguments::command(), out),
+            Self::Etcdctl(spelling) => spelling.run(connection, out).await,
         };
         result.map_err(|it| if has_no_client { it } else { connection.hint_default(it) })
     }
@@ -210,8 +228,10 @@ fn hint_status(failure: Failure) -> Failure {
 }
 
 fn main() -> ExitCode {
-    let Arguments { command, json, connection } = Arguments::parse();
-    let out = Output::new(json);
+    let matches = help::with_examples(Arguments::command(), "").get_matches();
+    let Arguments { command, json, write_out, connection } =
+        Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let out = Output::new(json || write_out == Some(etcdctl::Format::Json));
     // Many commands can run at once on a large host, so the runtime does not get a thread for each core.
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();

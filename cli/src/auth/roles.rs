@@ -20,10 +20,12 @@ pub(crate) enum Action {
     /// Add a role that allows nothing yet
     Add(One),
     /// Remove a role, and take it from all users
+    #[command(alias = "delete")]
     Remove(One),
     /// List all roles with their permissions
     List,
     /// Show the permissions of a role. Every user may see its own roles
+    #[command(alias = "get")]
     Show(One),
     /// Add a permission to a role. It replaces the role's permission for exactly the same keys
     #[command(after_help = PERMISSIONS)]

@@ -15,16 +15,20 @@ pub(crate) enum Action {
     /// Add a user. The terminal asks for its password, unless a flag says otherwise
     Add(Add),
     /// Remove a user, and end its logins, tokens and watches
+    #[command(alias = "delete")]
     Remove(One),
     /// List all users
     List,
     /// Show a user. Every user may see itself
+    #[command(alias = "get")]
     Show(One),
     /// Set a password. Root sets any, and another user changes its own with the old one
     Passwd(Passwd),
     /// Give a role to a user
+    #[command(alias = "grant-role")]
     Grant(WithRole),
     /// Take a role from a user
+    #[command(alias = "revoke-role")]
     Revoke(WithRole),
 }
 

@@ -33,12 +33,16 @@ fn page_names_every_command_flag_and_variable() {
     for command in &commands {
         let has_row = |end| PAGE.contains(&format!("| `{command}{end}"));
         assert!(has_row('`') || has_row(' '), "no row for {command}");
+        let help = help(&command.split(' ').collect::<Vec<_>>());
+        assert!(help.contains(&format!("Examples:\n  quorate {command}")), "no example in: {help}");
         // docs/ui.md has the flags of `ui`.
         if command != "ui" {
-            all += &help(&command.split(' ').collect::<Vec<_>>());
+            all += &help;
         }
     }
     all += include_str!("../../src/exclusive/keeper.rs");
+    // The help leaves out these aliases, which spellings.rs tries.
+    all += " --rev --count-only --command-timeout";
     let is_name = |it: &&str| {
         let rest = it.strip_prefix("QUORATE_").or(it.strip_prefix("--"));
         rest.is_some_and(|rest| rest.starts_with(char::is_alphabetic))

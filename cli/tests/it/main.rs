@@ -21,6 +21,7 @@ mod replicas;
 mod scripting;
 mod serve;
 mod signals;
+mod spellings;
 mod terminal;
 mod transfer;
 mod ui;

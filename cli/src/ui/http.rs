@@ -6,17 +6,19 @@
 //!   (DNS rebinding) and read the state through the operator's browser.
 //! - The other users of the machine do not get the rights of this command's user: see [`Gate`].
 
+use super::browse::answer;
 use super::monitor::Feed;
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::output::hex;
-use axum::extract::{Request, State};
+use axum::extract::{RawQuery, Request, State};
 use axum::http::header::{self, HeaderName, HeaderValue};
 use axum::http::{StatusCode, uri::Authority};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Extension, Router};
+use axum::{Extension, Json, Router};
+use serde_json::json;
 use std::net::IpAddr;
 
 /// The path, the content type and the text of each file.
@@ -50,8 +52,8 @@ const NEEDS_SECRET: (StatusCode, &str) =
 pub(super) enum Gate {
     /// None. The command has no identity, so it shows only what every local user can ask the group for.
     Open,
-    /// Those for the state of a group with authentication. The command has only a certificate, which a group without
-    /// authentication needs too, and scripts read the page of such a group at its plain address.
+    /// Those for keys, and for the state of a group with authentication. The command has only a certificate, which a group
+    /// without authentication needs too, and scripts read the page of such a group at its plain address.
     WithAuthentication(String),
     /// All. The command has a password or a token.
     Always(String),
@@ -101,6 +103,7 @@ pub(super) fn router(feed: Feed, gate: Gate) -> Router {
     // The routes take any secret, and only the gate compares it.
     for prefix in gate.secret().map(|_| "/{secret}").into_iter().chain([""]) {
         router = router.route(&format!("{prefix}/state.json"), get(state));
+        router = router.route(&format!("{prefix}/keys.json"), get(read_keys));
         for (path, kind, text) in FILES {
             let file = async move || ([(header::CONTENT_TYPE, kind)], text);
             router = router.route(&format!("{prefix}{path}"), get(file));
@@ -119,6 +122,27 @@ async fn state(
         }
         Some(view) if view.is_protected == Some(true) => NEEDS_SECRET.into_response(),
         _ => (StatusCode::SERVICE_UNAVAILABLE, "there is no current state\n").into_response(),
+    }
+}
+
+async fn read_keys(
+    State(feed): State<Feed>,
+    Extension(IsAdmitted(is_admitted)): Extension<IsAdmitted>,
+    RawQuery(query): RawQuery,
+) -> Response {
+    // Even without authentication, the group gives its keys only to the holder of a certificate.
+    if !is_admitted {
+        return NEEDS_SECRET.into_response();
+    }
+    let Some(client) = feed.current().await.and_then(|view| view.client) else {
+        return (StatusCode::SERVICE_UNAVAILABLE, "no member answers\n").into_response();
+    };
+    match answer(&client, &query.unwrap_or_default()).await {
+        Ok(answer) => Json(answer).into_response(),
+        Err(error) if error.is_retryable() => {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response()
+        }
+        Err(error) => Json(json!({ "error": Failure::from(error).to_string() })).into_response(),
     }
 }
 

@@ -7,8 +7,10 @@
 //! ```
 //!
 //! After one check at the start, only the monitor talks to the group, and only while a page asks for the state. All pages
-//! get the same view, so the load on the group does not depend on their number.
+//! get the same view, so the load on the group does not depend on their number. The exception is `browse`, which borrows
+//! a client of the monitor for one read when the operator asks for keys.
 
+mod browse;
 mod history;
 mod holdings;
 mod http;

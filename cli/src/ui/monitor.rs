@@ -47,6 +47,8 @@ pub(super) struct View {
     pub(super) json: Bytes,
     /// Whether the view is of a group with authentication. `None` if the group has not told that yet.
     pub(super) is_protected: Option<bool>,
+    /// The client of the member that the lists are read from.
+    pub(super) client: Option<Client>,
     at: Instant,
 }
 
@@ -170,7 +172,14 @@ impl Monitor {
         let view =
             view::view(&self.survey, &self.history, &self.queues, &self.leases, &self.work, now);
         let is_protected = if self.group().is_some() { self.survey.has_auth } else { Some(false) };
-        self.view.send_replace(Some(View { json: view.to_string().into(), is_protected, at: now }));
+        let client =
+            self.survey.source().and_then(|(address, _)| self.clients.get(address)).cloned();
+        self.view.send_replace(Some(View {
+            json: view.to_string().into(),
+            is_protected,
+            client,
+            at: now,
+        }));
         sleep_until(began + ROUND).await;
     }
 
@@ -179,6 +188,7 @@ impl Monitor {
         self.requests = JoinSet::new();
         self.running.clear();
         self.clients.clear();
+        self.view.send_replace(None);
         self.survey.forget_answers();
         self.queues.abort(Instant::now());
         self.leases.abort(Instant::now());

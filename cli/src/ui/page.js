@@ -264,6 +264,67 @@ function events({ events }) {
   return items.length > 0 ? element("ul", "", items) : note("neutral", "No member has reported an event.");
 }
 
+// ---------------------------------------------------------------------------------------------------- keys
+
+const byId = (id) => document.getElementById(id);
+// The prefix of the list, the first key of each part up to the shown one, and that of the next part. All are percent-encoded.
+const position = { prefix: "", starts: [""], next: null };
+const questions = { keys: 0, value: 0 };
+
+// Fills an element with an answer of browse.rs. A slow answer does not replace that of a later question.
+async function ask(id, query, render) {
+  const number = ++questions[id];
+  fill(id, note("neutral", "Reading…"));
+  const answer = await fetch(`keys.json?${query}`, { signal: AbortSignal.timeout(2 * FETCH_TIMEOUT_MS) })
+    .then(async (response) => (response.ok ? response.json() : { error: (await response.text()).trim() }))
+    .catch(() => ({ error: "quorate ui does not answer" }));
+  if (number === questions[id]) fill(id, answer.error ? note("warning", `Not read: ${answer.error}.`) : render(answer));
+}
+
+function keyList({ listed, next, is_limited }) {
+  position.next = next;
+  byId("next").disabled = !next;
+  const rows = listed.map(({ id, key, lease, revision }) => [
+    [Object.assign(element("button", "", isolated(key)), { value: id }), lease && small(`lease ${lease}`)],
+    revision,
+  ]);
+  return [
+    note("neutral", [`As of ${localTime(Date.now())}.`, is_limited && " Only keys that are granted to this user are listed."]),
+    rows.length > 0 ? table([["Key"], ["Revision", "number"]], rows) : note("neutral", "No key was found."),
+  ];
+}
+
+function keyValue({ key, value, size, shown, created, revision, version }) {
+  return [
+    element("strong", "", isolated(key)),
+    small(`${bytes(size)} · version ${count(version)} · created at revision ${created}, written at ${revision}`),
+    shown < size && note("warning", `Only the first ${bytes(shown)} are shown. quorate get prints all.`),
+    size > 0 && element("pre", "mono", value),
+  ];
+}
+
+function listKeys(starts) {
+  position.starts = starts;
+  byId("previous").disabled = starts.length === 1;
+  byId("next").disabled = true;
+  questions.value++;
+  fill("value", note("neutral", "Choose a key to see its value."));
+  ask("keys", `prefix=${position.prefix}&from=${starts.at(-1)}`, keyList);
+}
+
+byId("browse").addEventListener("toggle", ({ target }) => target.open && listKeys(position.starts));
+byId("browse").addEventListener("submit", (event) => {
+  event.preventDefault();
+  position.prefix = encodeURIComponent(byId("prefix").value);
+  listKeys([""]);
+});
+byId("previous").addEventListener("click", () => listKeys(position.starts.slice(0, -1)));
+byId("next").addEventListener("click", () => listKeys([...position.starts, position.next]));
+byId("keys").addEventListener("click", ({ target }) => {
+  const key = target.closest("button")?.value;
+  if (key) ask("value", `key=${key}`, keyValue);
+});
+
 // ---------------------------------------------------------------------------------------------------- polling
 
 const SECTIONS = { alarms, leader, room, requests, members, queues, shards, jobs, leases, events };

@@ -1,6 +1,7 @@
 //! Tests of `quorate ui`: its HTTP answers, its load on a group, and its page in Chromium.
 
 pub mod browser;
+mod keys;
 
 use crate::kit::{self, Group, PATIENCE, Running, wait_for};
 use browser::Browser;
@@ -424,6 +425,15 @@ fn picture() {
     group.kill(killed);
     after_seconds(28);
     browser.wait_for_text("#verdict.warning", "does not answer");
+
+    group.run(&["put", "config/limits", "{\n  \"rate\": 100,\n  \"burst\": 20\n}"]).ok();
+    group.run(&["put", "config/region", "eu"]).ok();
+    browser.click("#browse summary");
+    browser.evaluate("document.getElementById('prefix').value = 'config/'");
+    browser.click("#browse form button");
+    browser.wait_for_text("#keys tbody tr:last-child", "config/region");
+    browser.click("#keys button");
+    browser.wait_for_text("#value", "burst");
 
     let mut write = |path: String, width, scheme| {
         std::fs::write(path, browser.screenshot(width, scheme)).unwrap()

@@ -97,6 +97,11 @@ impl Browser {
         answer["result"]["value"].take()
     }
 
+    #[track_caller]
+    pub fn click(&mut self, selector: &str) {
+        self.evaluate(&format!("document.querySelector({}).click()", json!(selector)));
+    }
+
     /// The text of the first element that matches.
     pub fn text(&mut self, selector: &str) -> String {
         let expression = format!("document.querySelector({})?.innerText", json!(selector));

@@ -55,6 +55,11 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
     let copy = copy_of(&args.file)?;
     let count = check(&copy)
         .map_err(|it| it.context(input::name_of(&args.file)).hint("nothing was written"))?;
+    if count == 0 {
+        out.note(
+            "the input has no keys: if an export has made it, check that the export has succeeded",
+        );
+    }
     let keys = counted(count, "key");
     if args.dry_run {
         return out.either(format!("would import {keys}"), &json!({ "would_import": count }));

@@ -428,8 +428,12 @@ pub(crate) async fn delete(
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Watch {
-    #[command(flatten)]
-    key: Key,
+    /// The key
+    #[arg(required_unless_present = "command")]
+    key: Option<OsString>,
+    /// KEY is in base64, as JSON shows a key that is not UTF-8
+    #[arg(long)]
+    base64: bool,
     #[command(flatten)]
     extent: Extent,
     /// Begin at this revision [default: the next one]
@@ -442,11 +446,17 @@ pub(crate) struct Watch {
 }
 
 pub(crate) async fn watch(
-    args: Watch,
+    mut args: Watch,
     connection: &Connection,
     out: Output,
 ) -> Result<(), Failure> {
-    let range = args.key.range(&args.extent)?;
+    let key = match args.key {
+        Some(key) => key,
+        // `watch -- -a` names a key that begins with a hyphen.
+        None if args.command.len() == 1 => args.command.remove(0),
+        None => return Err(Failure::usage("the key is missing: write `watch KEY -- COMMAND`")),
+    };
+    let range = Key { key, base64: args.base64 }.range(&args.extent)?;
     let client = connection.connect().await?;
     let mut watch = match args.from {
         Some(revision) => client.watch(range).from(revision).await?,

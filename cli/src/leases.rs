@@ -77,12 +77,6 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
         }
         Some(Action::Grant { ttl }) => {
             let lease = client.lease_grant(ttl).await?;
-            if lease.ttl > ttl {
-                out.note(format!(
-                    "the group has raised the time to live to {}",
-                    rounded(lease.ttl)
-                ));
-            }
             out.either(
                 lease.id,
                 &json!({ "id": lease.id.to_string(), "ttl_ms": millis(lease.ttl) }),

@@ -174,6 +174,9 @@ async fn operation(text: &str, client: &Client) -> Result<Op, Failure> {
         words = vec!["put", key, value, flag, id];
     }
     Ok(match words[..] {
+        ["put", _, flag] if flag.starts_with("--lease=") => {
+            return Err(Failure::usage("the value is missing"));
+        }
         ["put", key, value] => Op::put(key, value.to_owned()),
         ["put", key, value, "--lease", id] => {
             Op::put(key, value.to_owned()).lease(lease(id, client).await?)

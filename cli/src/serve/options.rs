@@ -197,6 +197,9 @@ impl Sources {
                     error.to_string().split_inclusive(is_gap).map(rename).collect::<String>(),
                 )
             }
+            Reason::PlaintextRefused { address } => Failure::usage(format!(
+                "{address} is not loopback: give --cacert, --cert and --key, or allow unencrypted traffic with --plaintext"
+            )),
             Reason::IncarnationRefused { .. } => Failure::from(error)
                 .hint("start it with --join in place of --form, and then run `quorate replace`"),
             _ => error.into(),

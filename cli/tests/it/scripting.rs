@@ -50,6 +50,7 @@ fn txn_takes_one_branch_and_names_a_wrong_line() {
     assert_eq!(txn(script).exits(11, "").json()["results"][0]["entries"][0]["value"], "x\ny");
     for (script, words) in [
         ("", "is empty"),
+        ("\nput a --lease=5", "line 2: the value is missing"),
         ("put a 1", "line 1: a condition is"),
         ("mod(a) >= 1", "line 1: a condition is"),
         ("\nput a 1\nput b two words", "line 3: an operation is"),
@@ -123,4 +124,9 @@ fn watch_runs_its_command_for_each_change_until_that_fails() {
     let without_reading = format!("[ $QUORATE_WATCH_REVISION != {} ]", first + 2);
     watch(&["sh", "-c", &without_reading]).exits(1, &format!("--from {}", first + 2));
     watch(&[&group.path("missing")]).exits(127, "cannot run");
+
+    ask(&group, "put -- -a hyphen").ok();
+    Running::start(&mut command(&group, &format!("watch --from {first} -- -a")))
+        .stdout_line("hyphen");
+    ask(&group, "watch -- echo a").exits(2, "the key is missing");
 }

@@ -89,6 +89,7 @@ fn a_wrong_option_is_named_as_it_was_written_and_makes_no_folder() {
         fails("--data-dir d --config a --keep-all-history", words);
     }
     assert!(!folder.path().join("d").exists());
+    fails("--data-dir d --solo --listen 0.0.0.0:0", "traffic with --plaintext");
 }
 
 #[test]

@@ -203,7 +203,7 @@ impl BackupVerifier {
     fn read_header(&mut self) -> Result<(), Fault> {
         let there = self.header.len().min(MAGIC.len());
         if self.header[..there] != MAGIC[..there] {
-            return Err(damaged("this is not a backup", 0, None));
+            return Err(foreign(&self.header));
         }
         if let Some(version) = self.header.get(MAGIC.len()).filter(|it| **it != VERSION) {
             return Err(Fault::format(format!(
@@ -261,6 +261,18 @@ fn damaged(what: &str, offset: u64, row: Option<&(Table, Bytes)>) -> Fault {
         row.map(|(table, key)| format!(", in table {}, row {}", table.name(), key.escape_ascii()));
     let detail = format!("{what}: at byte {offset}{}", location.unwrap_or_default());
     Fault::from_reason(Reason::BackupDamaged { offset, detail })
+}
+
+/// The fault for a file that begins with `start`, which is not how a backup begins.
+fn foreign(start: &[u8]) -> Fault {
+    // etcd's snapshot is a file of bbolt, which has these bytes after the header of its first page.
+    if start.get(16..20) != Some(&[0xed, 0xda, 0x0c, 0xed]) {
+        return damaged("this is not a backup", 0, None);
+    }
+    let detail = "this is not a backup of quorate, but looks like a snapshot of etcd. To move its keys, run \
+                  `etcdutl snapshot restore`, start etcd on that folder, and make a backup with \
+                  `quorate-etcd copy --from URL --to FILE`";
+    Fault::from_reason(Reason::BackupDamaged { offset: 0, detail: detail.to_owned() })
 }
 
 /// The sums and counters over all rows so far.

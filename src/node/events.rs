@@ -10,10 +10,24 @@ use std::fmt;
 use std::pin::Pin;
 use std::sync::Mutex;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
 impl Node {
+    /// The [heartbeat](crate::NodeBuilder::heartbeat) of this member. The times in which it notices a problem are
+    /// multiples of it.
+    ///
+    /// ```
+    /// fn probe_interval(node: &quorate::Node) -> std::time::Duration {
+    ///     node.heartbeat() * 10
+    /// }
+    /// ```
+    #[must_use]
+    pub fn heartbeat(&self) -> Duration {
+        self.shared().timing.heartbeat
+    }
+
     /// Whether this member can serve requests, and if not, why. Use it for the probes of an orchestrator: `is_alive`
     /// for liveness, and `is_ready` for readiness.
     ///

@@ -13,7 +13,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEAD_BYTES: usize = 9;
 const HEADERS: u8 = 1;
 /// The flags of a `HEADERS` frame that put further fields before its headers. Go's client sets neither.
@@ -23,7 +23,7 @@ const FRAME_BYTES_MAX: usize = 16 << 10;
 /// The index of the name `:authority` in HPACK's static table.
 const AUTHORITY: usize = 1;
 /// `X` in HPACK's Huffman code, where it takes exactly one byte.
-const HUFFMAN_X: u8 = 0xfc;
+pub(crate) const HUFFMAN_X: u8 = 0xfc;
 
 /// A connection whose incoming bytes are repaired. If the first request needs no repair, all later bytes pass unread.
 pub(crate) struct RepairedAuthority<T> {

@@ -4,9 +4,11 @@
 use crate::callers::Callers;
 use crate::callers::Rule::{self, AnyUser, ByClient, EachWatch, Needs, Open};
 use crate::codec::{Messages, decode, encode};
-use crate::connection::{Connection, Shared};
-use crate::errors::{no_leader, no_request};
-use crate::services::{auth, cluster, election, kv, lease, lock, maintenance, snapshot, watch};
+use crate::connection::{Connection, Leader, Shared};
+use crate::errors::{no_leader, no_request, stopped};
+use crate::services::{
+    auth, cluster, election, health, kv, lease, lock, maintenance, snapshot, watch,
+};
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::stream::{self, StreamExt};
@@ -14,6 +16,8 @@ use quorate::auth::Credentials;
 use quorate::auth::Permission::{Backup, Operate};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
 /// The largest encoded request that the server reads. As in etcd, it is half a mebibyte above the limit of a write, so
@@ -48,6 +52,20 @@ macro_rules! unary {
     };
 }
 
+/// A unary call whose answer can be large, so that the handler chooses the thread that encodes it.
+macro_rules! large {
+    ($grpc_path:literal, $json_paths:expr, $rule:expr, $handler:path) => {
+        Call {
+            grpc_path: $grpc_path,
+            json_paths: &$json_paths,
+            rule: $rule,
+            handler: Handler::Unary(|connection, request| {
+                Box::pin(async move { $handler(&connection, decode(request)?).await })
+            }),
+        }
+    };
+}
+
 macro_rules! streaming {
     ($grpc_path:literal, $json_paths:expr, $rule:expr, $handler:path) => {
         Call {
@@ -64,10 +82,10 @@ macro_rules! streaming {
 
 #[rustfmt::skip]
 static CALLS: &[Call] = &[
-    unary!("/etcdserverpb.KV/Range", ["kv/range"], ByClient, kv::range),
+    large!("/etcdserverpb.KV/Range", ["kv/range"], ByClient, kv::range),
     unary!("/etcdserverpb.KV/Put", ["kv/put"], ByClient, kv::put),
-    unary!("/etcdserverpb.KV/Txn", ["kv/txn"], ByClient, kv::txn),
-    unary!("/etcdserverpb.KV/DeleteRange", ["kv/deleterange"], ByClient, kv::delete_range),
+    large!("/etcdserverpb.KV/Txn", ["kv/txn"], ByClient, kv::txn),
+    large!("/etcdserverpb.KV/DeleteRange", ["kv/deleterange"], ByClient, kv::delete_range),
     unary!("/etcdserverpb.KV/Compact", ["kv/compaction"], Needs(Operate), kv::compact),
     streaming!("/etcdserverpb.Watch/Watch", ["watch"], EachWatch, watch::watch),
     unary!("/etcdserverpb.Lease/LeaseGrant", ["lease/grant"], ByClient, lease::grant),
@@ -109,6 +127,8 @@ static CALLS: &[Call] = &[
     unary!("/etcdserverpb.Auth/RoleDelete", ["auth/role/delete"], ByClient, auth::remove_role),
     unary!("/etcdserverpb.Auth/RoleGrantPermission", ["auth/role/grant"], ByClient, auth::grant),
     unary!("/etcdserverpb.Auth/RoleRevokePermission", ["auth/role/revoke"], ByClient, auth::revoke),
+    unary!("/grpc.health.v1.Health/Check", [], Open, health::check),
+    streaming!("/grpc.health.v1.Health/Watch", [], Open, health::watch),
 ];
 
 /// The calls of etcd that quorate refuses: how their paths begin in gRPC and in the JSON gateway, and the reason.
@@ -131,9 +151,9 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// The path of each call in gRPC, and its first path in the JSON gateway. It is public for the tests of this crate.
+/// The path of each of etcd's calls in gRPC, and its first path in the JSON gateway. It is public for this crate's tests.
 pub fn call_paths() -> impl Iterator<Item = (&'static str, &'static str)> {
-    CALLS.iter().map(|call| (call.grpc_path, call.json_paths[0]))
+    CALLS.iter().filter_map(|call| Some((call.grpc_path, *call.json_paths.first()?)))
 }
 
 impl Call {
@@ -147,9 +167,31 @@ impl Call {
         call.ok_or_else(|| refusal(path, REFUSED.iter().find(|it| path.starts_with(it.1))))
     }
 
+    pub(crate) fn is_unary(&self) -> bool {
+        matches!(self.handler, Handler::Unary(_))
+    }
+
+    /// The value of the label `grpc_type`.
+    fn kind(&self) -> &'static str {
+        match self.json_paths {
+            _ if self.is_unary() => "unary",
+            ["watch" | "lease/keepalive"] => "bidi_stream",
+            _ => "server_stream",
+        }
+    }
+
+    /// Whether the call lasts as long as clients want. Its time then says nothing about the member.
+    fn is_open_ended(&self) -> bool {
+        match self.json_paths {
+            ["lock/lock" | "election/campaign"] => true,
+            ["maintenance/snapshot"] => false,
+            _ => !self.is_unary(),
+        }
+    }
+
     /// Handles the call. The answers end with the first error. An error of a unary call is the result itself.
     ///
-    /// If `requires_leader` is set, the call fails as soon as the member is without a leader. The client then tries another
+    /// If `requires_leader` is set, the call fails when the member stays without a leader. The client then tries another
     /// member, instead of waiting at one that is cut off.
     pub(crate) async fn run(
         &self,
@@ -159,9 +201,8 @@ impl Call {
         requires_leader: bool,
     ) -> Result<Messages, Status> {
         let shared = Arc::clone(&callers.anonymous.shared);
-        let mut record =
-            CallRecord { shared: Arc::clone(&shared), path: self.grpc_path, code: Code::Cancelled };
-        if requires_leader && *shared.is_leaderless.borrow() {
+        let mut record = CallRecord::begin(Arc::clone(&shared), self);
+        if requires_leader && *shared.leader.borrow() != Leader::Expected {
             return record.answer(Err(no_leader())).map(|_| stream::empty().boxed());
         }
         let mut requests = requests.inspect(move |request| {
@@ -185,11 +226,22 @@ impl Call {
             Handler::Streaming(handler) => {
                 let admitted = callers.admit(&self.rule, token).await;
                 let connection = admitted.inspect_err(|status| record.code = status.code())?;
-                let leaderless =
-                    requires_leader.then(|| connection.shared.is_leaderless.subscribe());
-                Ok(record.follow(handler(connection, requests.boxed()), leaderless))
+                let shared = Arc::clone(&connection.shared);
+                let end = end_of_stream(shared, requires_leader, self.is_open_ended());
+                Ok(record.follow(handler(connection, requests.boxed()), Box::pin(end)))
             }
         }
+    }
+}
+
+/// Completes when the server has to end a stream, with the error for the client.
+async fn end_of_stream(shared: Arc<Shared>, requires_leader: bool, is_open_ended: bool) -> Status {
+    let mut leader = shared.leader.subscribe();
+    let lost = async { drop(leader.wait_for(|it| *it == Leader::Lost).await) };
+    tokio::select! {
+        () = lost, if requires_leader => no_leader(),
+        () = shared.stopping(), if is_open_ended => stopped(),
+        else => std::future::pending().await,
     }
 }
 
@@ -205,9 +257,17 @@ struct CallRecord {
     shared: Arc<Shared>,
     path: &'static str,
     code: Code,
+    /// `None` if the time of the call is not measured.
+    began: Option<Instant>,
 }
 
 impl CallRecord {
+    fn begin(shared: Arc<Shared>, call: &Call) -> Self {
+        shared.counters.begin_call(call.grpc_path, call.kind());
+        let began = (!call.is_open_ended()).then(Instant::now);
+        Self { shared, path: call.grpc_path, code: Code::Cancelled, began }
+    }
+
     fn answer(&mut self, answer: Result<Bytes, Status>) -> Result<Bytes, Status> {
         match &answer {
             Ok(bytes) => {
@@ -218,38 +278,31 @@ impl CallRecord {
         answer
     }
 
-    /// Passes the answers on, up to the first error or until `leaderless` becomes true.
-    fn follow(
-        self,
-        answers: Messages,
-        leaderless: Option<tokio::sync::watch::Receiver<bool>>,
-    ) -> Messages {
-        let lost = Box::pin(async move {
-            match leaderless {
-                Some(mut leaderless) => drop(leaderless.wait_for(|is| *is).await),
-                None => std::future::pending().await,
-            }
-        });
-        let next = async |state: Option<(Self, Messages, BoxFuture<'static, ()>)>| {
-            let (mut record, mut answers, mut lost) = state?;
-            let answer = tokio::select! {
-                answer = answers.next() => answer,
-                () = &mut lost => Some(Err(no_leader())),
+    /// Passes the answers on, up to the first error or until `end` completes.
+    fn follow(self, answers: Messages, end: BoxFuture<'static, Status>) -> Messages {
+        // The set polls `end` only after it was woken, and not for each answer.
+        let mut state = Some((self, answers, stream::FuturesUnordered::from_iter([end])));
+        stream::poll_fn(move |context| {
+            let Some((record, answers, end)) = &mut state else { return Poll::Ready(None) };
+            let answer = match end.poll_next_unpin(context) {
+                Poll::Ready(status) => status.map(Err),
+                Poll::Pending => std::task::ready!(answers.poll_next_unpin(context)),
             };
-            let Some(answer) = answer else {
+            let answer = answer.map(|answer| record.answer(answer));
+            if answer.is_none() {
                 record.code = Code::Ok;
-                return None;
-            };
-            let answer = record.answer(answer);
-            let goes_on = answer.is_ok();
-            Some((answer, goes_on.then_some((record, answers, lost))))
-        };
-        stream::unfold(Some((self, answers, lost as BoxFuture<'static, ()>)), next).boxed()
+            }
+            if !matches!(answer, Some(Ok(_))) {
+                state = None;
+            }
+            Poll::Ready(answer)
+        })
+        .boxed()
     }
 }
 
 impl Drop for CallRecord {
     fn drop(&mut self) {
-        self.shared.counters.count_call(self.path, self.code);
+        self.shared.counters.end_call(self.path, self.code, self.began.map(|it| it.elapsed()));
     }
 }

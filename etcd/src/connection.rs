@@ -1,18 +1,19 @@
 //! What the handlers of calls can use: the state of their connection, and that of the whole server.
 
-use crate::errors::{to_status, too_many_requests};
+use crate::errors::{stopped, to_status, too_many_requests};
 use crate::messages::ResponseHeader;
+use crate::metrics::counters::Counters;
+use crate::metrics::recorder::MemberMetrics;
 use bytes::Bytes;
 use prost_reflect::DescriptorPool;
 use quorate::auth::{Authenticator, Login, Permission};
 use quorate::{Client, Consistency, Node, Revision};
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// The most watches of one connection.
 const WATCHES_MAX: usize = 100_000;
@@ -21,9 +22,11 @@ const LARGE_READS_MAX: usize = 4;
 /// How many calls of one connection may read a range at the same time. Further ones wait.
 const RANGES_MAX: usize = 32;
 /// A connection begins no further read of a range while at least this many bytes of earlier answers are still unread.
-const UNSENT_BYTES_MAX: usize = 16 << 20;
+pub(crate) const UNSENT_BYTES_MAX: usize = 16 << 20;
 /// Smaller answers do not count as unsent.
 const UNCOUNTED_BYTES: usize = 16 << 10;
+/// Work on an answer of this size would delay the other tasks of the executor.
+pub(crate) const LARGE_BYTES: usize = 256 << 10;
 /// How long a read waits for its turn before it fails with "too many requests".
 const TURN_TIME: Duration = Duration::from_secs(10);
 
@@ -41,27 +44,33 @@ pub(crate) struct Shared {
     pub(crate) term: AtomicU64,
     /// The highest revision in any answer of the server.
     answered_revision: AtomicU64,
-    /// Whether the member has been without a leader for longer than an election takes.
-    pub(crate) is_leaderless: watch::Sender<bool>,
+    pub(crate) leader: watch::Sender<Leader>,
+    pub(crate) is_stopping: watch::Sender<bool>,
     large_reads: Semaphore,
     pub(crate) counters: Counters,
+    pub(crate) member_metrics: MemberMetrics,
     /// The definitions of the messages, decoded for the first JSON request.
     pub(crate) descriptors: OnceLock<Option<DescriptorPool>>,
 }
 
-/// What `/metrics` reports besides the status of the member.
-#[derive(Debug, Default)]
-pub(crate) struct Counters {
-    pub(crate) leader_changes: AtomicU64,
-    pub(crate) watches: AtomicU64,
-    pub(crate) received_bytes: AtomicU64,
-    pub(crate) sent_bytes: AtomicU64,
-    /// The number of finished calls, by gRPC path and code.
-    pub(crate) handled: Mutex<BTreeMap<(&'static str, i32), u64>>,
+/// What happens to calls that require a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Leader {
+    /// The member has a leader, or has just lost it.
+    Expected,
+    /// New calls are refused.
+    Missing,
+    /// Running streams end too.
+    Lost,
 }
 
 impl Shared {
-    pub(crate) fn new(node: &Node, version: String, peer_scheme: &'static str) -> Self {
+    pub(crate) fn new(
+        node: &Node,
+        version: String,
+        peer_scheme: &'static str,
+        member_metrics: MemberMetrics,
+    ) -> Self {
         let status = node.status();
         Self {
             authenticator: node.authenticator(),
@@ -71,18 +80,18 @@ impl Shared {
             peer_scheme,
             term: AtomicU64::new(status.term),
             answered_revision: AtomicU64::new(0),
-            is_leaderless: watch::Sender::new(false),
+            leader: watch::Sender::new(Leader::Expected),
+            is_stopping: watch::Sender::new(false),
             large_reads: Semaphore::new(LARGE_READS_MAX),
             counters: Counters::default(),
+            member_metrics,
             descriptors: OnceLock::new(),
         }
     }
-}
 
-impl Counters {
-    pub(crate) fn count_call(&self, path: &'static str, code: Code) {
-        let mut handled = self.handled.lock().unwrap_or_else(PoisonError::into_inner);
-        *handled.entry((path, code.into())).or_default() += 1;
+    /// Completes when the server has begun to stop.
+    pub(crate) async fn stopping(&self) {
+        drop(self.is_stopping.subscribe().wait_for(|is| *is).await);
     }
 }
 
@@ -112,7 +121,20 @@ pub(crate) struct Limits {
 /// A part of an answer that counts for `Limits::unsent_bytes`.
 struct Unsent {
     bytes: Bytes,
+    _counted: CountedBytes,
+}
+
+/// Adds to `Limits::unsent_bytes` until it is dropped.
+struct CountedBytes {
+    count: usize,
     counter: watch::Sender<usize>,
+}
+
+impl CountedBytes {
+    fn new(limits: &Limits, count: usize) -> Self {
+        limits.unsent_bytes.send_modify(|unsent| *unsent += count);
+        Self { count, counter: limits.unsent_bytes.clone() }
+    }
 }
 
 impl AsRef<[u8]> for Unsent {
@@ -121,9 +143,9 @@ impl AsRef<[u8]> for Unsent {
     }
 }
 
-impl Drop for Unsent {
+impl Drop for CountedBytes {
     fn drop(&mut self) {
-        self.counter.send_modify(|unsent| *unsent -= self.bytes.len());
+        self.counter.send_modify(|unsent| *unsent -= self.count);
     }
 }
 
@@ -213,8 +235,22 @@ impl Connection {
         if bytes.len() < UNCOUNTED_BYTES {
             return bytes;
         }
-        self.limits.unsent_bytes.send_modify(|unsent| *unsent += bytes.len());
-        Bytes::from_owner(Unsent { bytes, counter: self.limits.unsent_bytes.clone() })
+        Bytes::from_owner(Unsent { _counted: CountedBytes::new(&self.limits, bytes.len()), bytes })
+    }
+
+    /// Runs `work` on an answer of about `bytes`. If the answer is large, a thread for blocking work runs it, and the
+    /// answer counts as unsent in the meantime.
+    pub(crate) async fn prepare<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        work: impl FnOnce() -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        if bytes < LARGE_BYTES {
+            return work();
+        }
+        let counted = CountedBytes::new(&self.limits, bytes);
+        let done = tokio::task::spawn_blocking(move || (work(), counted)).await;
+        done.map_err(|_| stopped())?.0
     }
 
     /// A header with the revision of this member.

@@ -32,6 +32,10 @@ pub(crate) fn no_leader() -> Status {
     etcd_error(Code::Unavailable, "no leader")
 }
 
+pub(crate) fn stopped() -> Status {
+    etcd_error(Code::Unavailable, "server stopped")
+}
+
 pub(crate) fn member_not_found() -> Status {
     etcd_error(Code::NotFound, "member not found")
 }
@@ -106,7 +110,7 @@ pub(crate) fn to_status(error: Error) -> Status {
         Reason::NoLeader | Reason::NotLeader { .. } => return no_leader(),
         Reason::LeaderChanged => (Unavailable, "leader changed"),
         Reason::DeadlinePassed { .. } => (Unavailable, "request timed out"),
-        Reason::Closed | Reason::MemberRemoved { .. } => (Unavailable, "server stopped"),
+        Reason::Closed | Reason::MemberRemoved { .. } => return stopped(),
         Reason::PermissionDenied { .. } => return denied(),
         Reason::Unauthenticated { cause } => match cause {
             LoginRefusal::NoCredentials => return empty_user(),

@@ -3,10 +3,14 @@
 use crate::callers::{Callers, token_of};
 use crate::calls::{Call, MESSAGE_BYTES_MAX};
 use crate::codec::{Encoded, Messages};
+use crate::connection::{Connection, LARGE_BYTES};
+use crate::errors::unexpected_result;
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
-use hyper::body::Incoming;
+use futures::{StreamExt, TryStreamExt, stream};
+use http_body_util::{BodyStream, StreamBody};
+use hyper::body::{Frame, Incoming};
 use tonic::body::Body;
+use tonic::codec::CompressionEncoding;
 use tonic::{Code, Response, Status, Streaming};
 
 pub(crate) fn is_grpc(request: &http::Request<Incoming>) -> bool {
@@ -27,10 +31,42 @@ pub(crate) async fn answer(
     let service = tower::service_fn(move |request: tonic::Request<Streaming<Bytes>>| {
         let requests: Messages = request.into_inner().map_err(with_etcds_code).boxed();
         let answers = call.run(callers, token.take(), requests, requires_leader);
-        async move { answers.await.map(Response::new) }
+        async move {
+            let mut answers = answers.await?;
+            if !call.is_unary() {
+                return Ok(Response::new(answers));
+            }
+            let answer = answers.next().await.ok_or_else(unexpected_result)??;
+            unary_response(&callers.anonymous, answer).await
+        }
     });
-    let mut grpc = tonic::server::Grpc::new(Encoded).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    grpc.streaming(service, request).await
+    let mut grpc = tonic::server::Grpc::new(Encoded)
+        .accept_compressed(CompressionEncoding::Gzip)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let mut response = grpc.streaming(service, request).await;
+    let Some(Framed(answer)) = response.extensions_mut().remove() else { return response };
+    let answer = stream::iter([Ok(Frame::data(answer))]);
+    response.map(|trailers| Body::new(StreamBody::new(answer.chain(BodyStream::new(trailers)))))
+}
+
+/// A large answer with gRPC's prefix. It bypasses tonic, which would copy it on the executor.
+#[derive(Clone)]
+struct Framed(Bytes);
+
+async fn unary_response(
+    connection: &Connection,
+    answer: Bytes,
+) -> Result<Response<Messages>, Status> {
+    if answer.len() < LARGE_BYTES {
+        return Ok(Response::new(stream::iter([Ok(answer)]).boxed()));
+    }
+    let framed = connection.prepare(answer.len(), move || {
+        let length = u32::try_from(answer.len()).map_err(|_| unexpected_result())?;
+        Ok(Framed([&[0][..], &length.to_be_bytes(), &answer].concat().into()))
+    });
+    let mut response = Response::new(stream::empty().boxed());
+    response.extensions_mut().insert(framed.await?);
+    Ok(response)
 }
 
 /// tonic refuses a message that is too large with `OutOfRange`, and etcd with `ResourceExhausted`.

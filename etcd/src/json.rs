@@ -60,7 +60,7 @@ async fn try_answer(
     let requires_leader =
         request.headers().get("grpc-metadata-hasleader").is_some_and(|it| it == "true");
     let token = token_of(request.headers());
-    let reader = RequestReader::new(request.into_body(), method.input());
+    let reader = RequestReader::new(Body::new(request.into_body()), method.input());
     let requests = stream::try_unfold(reader, async |mut reader| {
         Ok(reader.next().await?.map(|it| (it, reader)))
     });
@@ -71,7 +71,8 @@ async fn try_answer(
         false => {
             let answer =
                 answers.next().await.unwrap_or_else(|| Err(Status::internal("no answer")))?;
-            Body::new(Full::new(Bytes::from(to_json(&output, answer)?)))
+            let json = callers.anonymous.prepare(answer.len(), move || to_json(&output, answer));
+            Body::new(Full::new(Bytes::from(json.await?)))
         }
     };
     Ok(response(StatusCode::OK, body))
@@ -110,7 +111,7 @@ fn lines(answers: Messages, output: MessageDescriptor) -> Body {
     })))
 }
 
-fn to_json(output: &MessageDescriptor, answer: Bytes) -> Result<Vec<u8>, Status> {
+pub(crate) fn to_json(output: &MessageDescriptor, answer: Bytes) -> Result<Vec<u8>, Status> {
     let failed =
         |error: &dyn std::fmt::Display| Status::internal(format!("cannot write JSON: {error}"));
     let message = DynamicMessage::decode(output.clone(), answer).map_err(|error| failed(&error))?;
@@ -122,8 +123,9 @@ fn to_json(output: &MessageDescriptor, answer: Bytes) -> Result<Vec<u8>, Status>
 
 fn http_status(code: Code) -> StatusCode {
     match code {
-        Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
-        Code::FailedPrecondition => StatusCode::PRECONDITION_FAILED,
+        Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => {
+            StatusCode::BAD_REQUEST
+        }
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::Aborted => StatusCode::CONFLICT,
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
@@ -136,8 +138,8 @@ fn http_status(code: Code) -> StatusCode {
 }
 
 /// Reads the JSON objects in the body of a request, one after the other, as they arrive.
-struct RequestReader {
-    body: Incoming,
+pub(crate) struct RequestReader {
+    body: Body,
     input: MessageDescriptor,
     unread: BytesMut,
     scan: ObjectScan,
@@ -145,12 +147,12 @@ struct RequestReader {
 }
 
 impl RequestReader {
-    fn new(body: Incoming, input: MessageDescriptor) -> Self {
+    pub(crate) fn new(body: Body, input: MessageDescriptor) -> Self {
         Self { body, input, unread: BytesMut::new(), scan: ObjectScan::default(), is_first: true }
     }
 
     /// Returns the next request as an encoded protobuf message. An empty body counts as `{}`.
-    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let object = loop {
             if let Some(end) = self.scan.find_end(&self.unread) {
                 break self.unread.split_to(end);
@@ -161,7 +163,10 @@ impl RequestReader {
             match self.body.frame().await {
                 Some(Ok(frame)) => self.unread.extend(frame.into_data()),
                 Some(Err(error)) => {
-                    return Err(Status::cancelled(format!("cannot read the request: {error}")));
+                    return Err(Status::cancelled(format!(
+                        "cannot read the request: {}",
+                        error.message()
+                    )));
                 }
                 None if self.unread.trim_ascii().is_empty() => {
                     return Ok(std::mem::take(&mut self.is_first).then(Bytes::new));

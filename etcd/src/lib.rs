@@ -27,16 +27,20 @@ pub mod client;
 mod codec;
 mod connection;
 mod errors;
+#[doc(hidden)]
+pub mod fuzz;
 mod grpc;
 mod json;
 #[doc(hidden)]
 pub mod messages;
+mod metrics;
 mod probes;
 mod server;
 mod services;
 
 #[doc(hidden)]
 pub use calls::call_paths;
+pub use metrics::recorder::MemberMetrics;
 pub use server::{REPORTED_VERSION, ServeError, Server, serve};
 /// The version of rustls whose `ServerConfig` [`Server::tls`] takes.
 pub use tokio_rustls::rustls;

@@ -2,10 +2,11 @@
 
 use crate::authority::RepairedAuthority;
 use crate::callers::Callers;
-use crate::connection::{Connection, Shared};
+use crate::connection::{Connection, Leader, Shared};
+use crate::metrics::recorder::MemberMetrics;
 use crate::{grpc, json, probes};
 use bytes::Bytes;
-use futures::future::select_all;
+use futures::future::join_all;
 use http_body_util::BodyExt;
 use hyper::body::{Frame, Incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -14,6 +15,7 @@ use quorate::{GroupEvent, Node};
 use std::convert::Infallible;
 use std::fmt;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,6 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::{self, ServerConfig};
 use tonic::body::Body;
 
@@ -35,8 +38,18 @@ const HANDSHAKE_TIME: Duration = Duration::from_secs(20);
 /// The server pings an idle HTTP/2 connection at this interval, and closes it if the answer takes as long again. That frees
 /// the watches and the waiting lock calls of a client whose host has vanished.
 const PING_TIME: Duration = Duration::from_secs(30);
-/// The member counts as leaderless after this long without a leader, so that a short election ends no streams.
+/// After this long without a leader, the member refuses new calls that require one.
 const LEADERLESS_TIME: Duration = Duration::from_secs(1);
+/// After this many heartbeats without a leader, the member ends the streams that require one. That is the time of three
+/// elections. Ending them is expensive: Kubernetes then reads all its objects again.
+const LEADERLESS_HEARTBEATS: u32 = 30;
+/// How long a server that stops waits for its calls and connections to end.
+const STOP_TIME: Duration = Duration::from_secs(5);
+/// How many bytes of a call a client may send before the server has read them.
+const CALL_WINDOW_BYTES: u32 = 256 << 10;
+/// The same for a connection. h2 counts each unread frame as 256 bytes, and closes the connection if they fill half of
+/// this window. So this allows 131,072 unread requests, and the window of one call holds at most 52,428.
+const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 /// The pause after `accept` has failed, for example because the process has no file descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The shortest time between two warnings about one listener.
@@ -61,10 +74,7 @@ pub async fn serve(node: &Node, listener: TcpListener) -> Result<Infallible, Ser
 ///     .listen(TcpListener::bind("127.0.0.1:2379").await?)
 ///     .tls(TcpListener::bind("10.0.0.1:2379").await?, tls)
 ///     .probes(TcpListener::bind("0.0.0.0:2381").await?, None);
-/// tokio::select! {
-///     Err(error) = server.serve() => eprintln!("{error}"),
-///     _ = tokio::signal::ctrl_c() => {}
-/// }
+/// server.serve_until(async { drop(tokio::signal::ctrl_c().await) }).await?;
 /// node.shutdown().await?;
 /// # Ok(()) }
 /// ```
@@ -76,6 +86,7 @@ pub struct Server<'a> {
     allows_plaintext: bool,
     version: String,
     peer_scheme: &'static str,
+    member_metrics: MemberMetrics,
 }
 
 #[derive(Debug)]
@@ -121,7 +132,14 @@ impl<'a> Server<'a> {
     /// Creates a server without listeners.
     pub fn new(node: &'a Node) -> Self {
         let version = REPORTED_VERSION.to_owned();
-        Self { node, listeners: Vec::new(), allows_plaintext: false, version, peer_scheme: "http" }
+        Self {
+            node,
+            listeners: Vec::new(),
+            allows_plaintext: false,
+            version,
+            peer_scheme: "http",
+            member_metrics: MemberMetrics::default(),
+        }
     }
 
     /// Adds a listener for plain text. It must be on a loopback address, unless [`plaintext`](Self::plaintext) is set.
@@ -170,6 +188,12 @@ impl<'a> Server<'a> {
         self
     }
 
+    /// Adds the metrics of the member's disk and peers to `/metrics`.
+    pub fn member_metrics(mut self, metrics: MemberMetrics) -> Self {
+        self.member_metrics = metrics;
+        self
+    }
+
     /// Serves until the node fails. The connections are tasks of the current tokio runtime.
     ///
     /// # Errors
@@ -180,6 +204,24 @@ impl<'a> Server<'a> {
     ///
     /// Dropping the future closes the listeners and all connections. A write that was running may still be applied.
     pub async fn serve(self) -> Result<Infallible, ServeError> {
+        self.serve_until(std::future::pending()).await
+    }
+
+    /// Serves until `stop` completes, finishes the calls in flight, and returns the output of `stop`. Shut the node down
+    /// afterwards.
+    ///
+    /// The server closes its listeners, and tells its clients to send no further calls. Streams other than a snapshot, and
+    /// calls that wait for a lock or an election, end with "server stopped". Connections that are left after five seconds
+    /// are closed.
+    ///
+    /// # Errors
+    ///
+    /// As for [`serve`](Self::serve).
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`serve`](Self::serve).
+    pub async fn serve_until<T>(self, stop: impl Future<Output = T>) -> Result<T, ServeError> {
         if self.listeners.is_empty() {
             return Err(ServeError::NoListener);
         }
@@ -189,17 +231,23 @@ impl<'a> Server<'a> {
                 return Err(ServeError::PlaintextRefused(address));
             }
         }
-        let shared = Arc::new(Shared::new(self.node, self.version, self.peer_scheme));
-        let accepts = self.listeners.into_iter().map(|it| Box::pin(it.accept(&shared)));
+        let shared =
+            Arc::new(Shared::new(self.node, self.version, self.peer_scheme, self.member_metrics));
+        let accepts = join_all(self.listeners.into_iter().map(|it| it.accept(&shared)));
+        let stop = async {
+            let output = stop.await;
+            shared.is_stopping.send_replace(true);
+            output
+        };
         tokio::select! {
-            (never, ..) = select_all(accepts) => match never {},
+            (output, _) = futures::future::join(stop, accepts) => Ok(output),
             never = follow_leader(self.node, &shared) => match never {},
             error = self.node.failed() => Err(ServeError::NodeFailed(error)),
         }
     }
 }
 
-/// Keeps the term, the number of leader changes and `is_leaderless` up to date.
+/// Keeps the term, the number of leader changes and `Shared::leader` up to date.
 async fn follow_leader(node: &Node, shared: &Shared) -> Infallible {
     let (mut events, mut last_term) = (node.events(), 0);
     let mut lost_at: Option<Instant> = None;
@@ -207,10 +255,12 @@ async fn follow_leader(node: &Node, shared: &Shared) -> Infallible {
         let status = node.status();
         shared.term.store(status.term, Ordering::Relaxed);
         lost_at = status.leader.is_none().then(|| lost_at.unwrap_or_else(Instant::now));
-        let is_leaderless = lost_at.is_some_and(|at| at.elapsed() >= LEADERLESS_TIME);
-        shared
-            .is_leaderless
-            .send_if_modified(|was| std::mem::replace(was, is_leaderless) != is_leaderless);
+        let leader = match lost_at.map(|at| at.elapsed()).filter(|it| *it >= LEADERLESS_TIME) {
+            None => Leader::Expected,
+            Some(lasted) if lasted / LEADERLESS_HEARTBEATS < node.heartbeat() => Leader::Missing,
+            Some(_) => Leader::Lost,
+        };
+        shared.leader.send_if_modified(|was| std::mem::replace(was, leader) != leader);
         let wait = if lost_at.is_some() { LEADERLESS_TIME / 10 } else { LEADERLESS_TIME };
         match timeout(wait, events.recv()).await {
             Ok(Some(GroupEvent::LeaderFound { term, .. })) if term != last_term => {
@@ -225,7 +275,8 @@ async fn follow_leader(node: &Node, shared: &Shared) -> Infallible {
 }
 
 impl Listener {
-    async fn accept(self, shared: &Arc<Shared>) -> Infallible {
+    /// Serves connections until the server stops, and then waits for them to end.
+    async fn accept(self, shared: &Arc<Shared>) {
         let mut connections = JoinSet::new();
         let mut warned_at: Option<Instant> = None;
         let mut warn = |cause: &dyn fmt::Display| {
@@ -238,6 +289,7 @@ impl Listener {
         loop {
             let accepted = tokio::select! {
                 accepted = self.socket.accept() => accepted,
+                () = shared.stopping() => break,
                 Some(ended) = connections.join_next() => {
                     if let Ok(Some((caller, cause))) = ended
                         && refused_at.is_none_or(|at| at.elapsed() >= WARNING_TIME)
@@ -269,6 +321,14 @@ impl Listener {
                 }
             }
         }
+        drop(self.socket);
+        let ended = async { while connections.join_next().await.is_some() {} };
+        if timeout(STOP_TIME, ended).await.is_err() {
+            tracing::info!(
+                connections = connections.len(),
+                "closing the connections of etcd's clients that have not ended in time"
+            );
+        }
     }
 }
 
@@ -276,12 +336,13 @@ impl Listener {
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-async fn serve_connection(
+type ConnectionError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Waits for the TLS handshake and the first bytes. Returns the connection, and the client's certificate.
+async fn open(
     stream: TcpStream,
     tls: Option<Arc<ServerConfig>>,
-    connection: Connection,
-    has_api: bool,
-) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+) -> Result<(RepairedAuthority<Box<dyn Io>>, Option<CertificateDer<'static>>), ConnectionError> {
     stream.set_nodelay(true)?;
     // HTTP/1 has no pings. With this, the kernel notices a vanished host while a watch of the JSON gateway is idle.
     socket2::SockRef::from(&stream)
@@ -296,6 +357,23 @@ async fn serve_connection(
         }
         None => (Box::new(stream), None),
     };
+    // hyper's timeouts begin only after it has found out the version of HTTP from these bytes.
+    let mut io = RepairedAuthority::new(io);
+    timeout(HANDSHAKE_TIME, io.read_preface()).await??;
+    Ok((io, certificate))
+}
+
+async fn serve_connection(
+    stream: TcpStream,
+    tls: Option<Arc<ServerConfig>>,
+    connection: Connection,
+    has_api: bool,
+) -> Result<(), ConnectionError> {
+    let shared = Arc::clone(&connection.shared);
+    let (io, certificate) = tokio::select! {
+        opened = open(stream, tls) => opened?,
+        () = shared.stopping() => return Ok(()),
+    };
     let callers = Arc::new(Callers::new(connection, certificate));
     let mut http = auto::Builder::new(TokioExecutor::new());
     http.http1().timer(TokioTimer::new()).header_read_timeout(HANDSHAKE_TIME);
@@ -307,8 +385,8 @@ async fn serve_connection(
     // block the others.
     http.http2()
         .max_concurrent_streams(CALLS_MAX)
-        .initial_stream_window_size(1 << 20)
-        .initial_connection_window_size(16 << 20);
+        .initial_stream_window_size(CALL_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     // A client may cancel all its calls at once. With the default of 20, h2 would take that for an attack, and close the
     // connection.
     http.http2().max_pending_accept_reset_streams(CALLS_MAX as usize);
@@ -322,10 +400,12 @@ async fn serve_connection(
             Ok::<_, Infallible>(answer.map(|body| body.map_frame(count)))
         }
     });
-    // hyper's timeouts begin only after it has found out the version of HTTP from these bytes.
-    let mut io = RepairedAuthority::new(io);
-    timeout(HANDSHAKE_TIME, io.read_preface()).await??;
-    http.serve_connection(TokioIo::new(io), service).await
+    let mut served = pin!(http.serve_connection(TokioIo::new(io), service));
+    tokio::select! {
+        ended = &mut served => return ended,
+        () = shared.stopping() => served.as_mut().graceful_shutdown(),
+    }
+    served.await
 }
 
 async fn route(

@@ -2,6 +2,7 @@
 
 use super::numbers::revision;
 use super::{large_ranges, operations};
+use crate::codec::encode;
 use crate::connection::Connection;
 use crate::errors::{compacted, to_status, unexpected_result};
 use crate::messages::request_op::Request;
@@ -10,6 +11,7 @@ use crate::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
+use bytes::Bytes;
 use quorate::limits::TXN_OPERATIONS_MAX;
 use quorate::{Consistency, Op, OpResult, Revision, TxnOutcome};
 use tonic::Status;
@@ -29,10 +31,7 @@ fn consistency(is_serializable: bool) -> Consistency {
     if is_serializable { Consistency::Serializable } else { Consistency::Linearizable }
 }
 
-pub(crate) async fn range(
-    connection: &Connection,
-    request: RangeRequest,
-) -> Result<RangeResponse, Status> {
+pub(crate) async fn range(connection: &Connection, request: RangeRequest) -> Result<Bytes, Status> {
     let _turn =
         if request.range_end.is_empty() { None } else { Some(connection.range_turn().await?) };
     let (revision, mut result) =
@@ -42,10 +41,22 @@ pub(crate) async fn range(
     {
         Box::pin(large_ranges::complete(connection, &request, page, revision)).await?;
     }
-    match response(result, connection.header(revision))? {
-        Response::ResponseRange(response) => Ok(response),
+    encode_entries(connection, revision, result).await
+}
+
+/// Encodes the answer to a range or a deletion.
+async fn encode_entries(
+    connection: &Connection,
+    revision: Revision,
+    result: OpResult,
+) -> Result<Bytes, Status> {
+    let (header, bytes) = (connection.header(revision), large_ranges::bytes_of(&result));
+    let work = move || match response(result, header)? {
+        Response::ResponseRange(response) => Ok(encode(&response)),
+        Response::ResponseDeleteRange(response) => Ok(encode(&response)),
         _ => Err(unexpected_result()),
-    }
+    };
+    connection.prepare(bytes, work).await
 }
 
 pub(crate) async fn put(
@@ -62,18 +73,12 @@ pub(crate) async fn put(
 pub(crate) async fn delete_range(
     connection: &Connection,
     request: DeleteRangeRequest,
-) -> Result<DeleteRangeResponse, Status> {
+) -> Result<Bytes, Status> {
     let (revision, result) = run(connection, operations::delete(&request)?, false).await?;
-    match response(result, connection.header(revision))? {
-        Response::ResponseDeleteRange(response) => Ok(response),
-        _ => Err(unexpected_result()),
-    }
+    encode_entries(connection, revision, result).await
 }
 
-pub(crate) async fn txn(
-    connection: &Connection,
-    request: TxnRequest,
-) -> Result<TxnResponse, Status> {
+pub(crate) async fn txn(connection: &Connection, request: TxnRequest) -> Result<Bytes, Status> {
     let (when, then, otherwise) = operations::txn(&request, TXN_OPERATIONS_MAX)?;
     let txn = connection.client.txn().consistency(consistency(is_serializable(&request)));
     let txn = when.into_iter().fold(txn, |txn, compare| txn.when(compare));
@@ -85,9 +90,12 @@ pub(crate) async fn txn(
         (connection.header(outcome.revision), outcome.results.iter().any(is_write));
     // As in etcd, the header of each operation has the revision that the operation has seen, and nothing else.
     let mut seen = outcome.revision.get().cast_signed() - i64::from(has_written);
-    let mut response = txn_response(outcome, seen + i64::from(has_written), &mut seen)?;
-    response.header = header;
-    Ok(response)
+    let bytes = outcome.results.iter().map(large_ranges::bytes_of).sum();
+    let work = move || {
+        let response = txn_response(outcome, seen + i64::from(has_written), &mut seen)?;
+        Ok(encode(&TxnResponse { header, ..response }))
+    };
+    connection.prepare(bytes, work).await
 }
 
 /// Whether all operations of a transaction are serializable reads. A transaction without operations is linearizable, because

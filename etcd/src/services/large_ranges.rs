@@ -2,18 +2,34 @@
 
 use super::numbers::revision;
 use super::operations::{key_range, limit, order, with_range_options};
-use crate::connection::Connection;
+use crate::connection::{Connection, LARGE_BYTES, UNSENT_BYTES_MAX};
 use crate::errors::to_status;
 use crate::messages::request_op::Request;
 use crate::messages::{RangeRequest, TxnRequest};
 use futures::TryStreamExt;
-use quorate::{Consistency, OpResult, Page, Revision, SortBy, TxnOutcome};
+use quorate::{Consistency, KeyValue, OpResult, Page, Revision, SortBy, TxnOutcome};
 use tonic::Status;
 
 /// The most bytes of keys and values in the ranges of one answer. The server holds an answer in memory.
 const ANSWER_BYTES_MAX: usize = 512 << 20;
 /// The memory of an entry, besides its key and value.
 const ENTRY_BYTES: usize = 100;
+
+fn entry_bytes(kv: &KeyValue) -> usize {
+    ENTRY_BYTES + kv.key.len() + kv.value.len()
+}
+
+/// About how many bytes a result has. Counting stops at the limit of a connection, beyond which the number changes nothing.
+pub(super) fn bytes_of(result: &OpResult) -> usize {
+    let entries = match result {
+        OpResult::Txn(nested) => return nested.results.iter().map(bytes_of).sum(),
+        OpResult::Range(page) => &page.entries[..],
+        OpResult::Deleted { prev, .. } => prev,
+        OpResult::Get(kv) | OpResult::Put { prev: kv } => kv.as_slice(),
+        _ => &[],
+    };
+    entries.iter().take(UNSENT_BYTES_MAX / ENTRY_BYTES + 1).map(entry_bytes).sum()
+}
 
 /// Adds the missing entries to a page that was cut off. `seen` is the revision at which the page was read, unless the
 /// request names another one.
@@ -54,21 +70,30 @@ async fn complete_within(
     let read =
         read.at(revision(request.revision).unwrap_or(seen)).consistency(Consistency::Serializable);
     let mut rest = with_range_options!(read, &in_key_order).stream();
-    let entries = &mut page.entries;
+    let mut entries = std::mem::take(&mut page.entries);
     if !continues {
         entries.clear();
     }
     while !(continues && limit > 0 && entries.len() > limit)
         && let Some(kv) = rest.try_next().await.map_err(to_status)?
     {
-        let bytes = ENTRY_BYTES + kv.key.len() + kv.value.len();
-        *bytes_left = bytes_left.checked_sub(bytes).ok_or_else(|| {
+        *bytes_left = bytes_left.checked_sub(entry_bytes(&kv)).ok_or_else(|| {
             Status::resource_exhausted(
                 "quorate: the range has more than 512 MiB: read it in key order, with a limit",
             )
         })?;
         entries.push(kv);
+        tokio::task::coop::consume_budget().await;
     }
+    (page.more, page.is_cut_off) = (limit > 0 && entries.len() > limit, false);
+    let request = request.clone();
+    page.entries = connection.prepare(LARGE_BYTES, move || Ok(arrange(entries, &request))).await?;
+    Ok(())
+}
+
+/// Applies the order, the limit and `keys_only` of a request to entries that are in the order of their keys.
+fn arrange(mut entries: Vec<KeyValue>, request: &RangeRequest) -> Vec<KeyValue> {
+    let (by, is_descending) = order(request);
     match by {
         SortBy::Value => entries.sort_by(|one, other| one.value.cmp(&other.value)),
         SortBy::CreateRevision => entries.sort_by_key(|kv| kv.create_revision),
@@ -79,14 +104,13 @@ async fn complete_within(
     if is_descending {
         entries.reverse();
     }
-    (page.more, page.is_cut_off) = (limit > 0 && entries.len() > limit, false);
-    if page.more {
-        entries.truncate(limit);
+    if limit(request) > 0 {
+        entries.truncate(limit(request) as usize);
     }
     if request.keys_only {
         entries.iter_mut().for_each(|kv| kv.value.clear());
     }
-    Ok(())
+    entries
 }
 
 /// One operation that a transaction has carried out.

@@ -3,6 +3,7 @@
 pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod election;
+pub(crate) mod health;
 pub(crate) mod kv;
 mod large_ranges;
 pub(crate) mod lease;

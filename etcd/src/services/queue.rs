@@ -7,12 +7,13 @@
 use super::lease::grant_at_least;
 use super::numbers::lease;
 use crate::connection::Connection;
-use crate::errors::{to_status, unexpected_result};
+use crate::errors::{stopped, to_status, unexpected_result};
 use bytes::Bytes;
 use quorate::auth::Permission;
 use quorate::{
     Client, Compare, ErrorKind, KeyRange, KeyValue, Op, OpResult, Revision, SortBy, TxnOutcome,
 };
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -60,6 +61,7 @@ pub(super) async fn wait_for_turn(
     // Check first, so that a denied call leaves no lease behind.
     connection.require(Permission::read_write(entries(&name))).await?;
     let (client, (mut answer, answered)) = (connection.client.clone(), oneshot::channel());
+    let shared = Arc::clone(&connection.shared);
     #[expect(
         clippy::disallowed_methods,
         reason = "the task has to outlive this future. It ends with the node at the latest"
@@ -73,6 +75,11 @@ pub(super) async fn wait_for_turn(
             biased;
             turn = wait_until_first(&client, &name, &entry, is_first) => turn,
             () = answer.closed() => Err(Status::cancelled("the caller has gone")),
+            () = shared.stopping() => {
+                // Withdraw before the answer, because the node shuts down once all calls are answered.
+                let _ = withdraw(&client, &name, &entry).await;
+                Err(stopped())
+            }
         };
         let has_failed = turn.is_err();
         if answer.send(turn.map(|revision| (entry.clone(), revision))).is_err() || has_failed {
@@ -82,7 +89,7 @@ pub(super) async fn wait_for_turn(
             }
         }
     });
-    answered.await.unwrap_or_else(|_| Err(Status::unavailable("etcdserver: server stopped")))
+    answered.await.unwrap_or_else(|_| Err(stopped()))
 }
 
 /// Removes the entry of a call whose caller has not got its turn, unless another call with the same lease may need it.

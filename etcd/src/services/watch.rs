@@ -45,7 +45,7 @@ const FRAGMENT_BYTES: usize = quorate::limits::REQUEST_BYTES_MAX;
 const NOTIFY_EVERY: Duration = Duration::from_secs(5);
 /// The pause before the next attempt to report progress, if a watch was behind.
 const RETRY_PAUSE: Duration = Duration::from_millis(2);
-/// The most answers that one attempt to report progress puts into the outbox.
+/// The most answers that one attempt to report progress, or one turn of the woken watches, puts into the outbox.
 const DRAINED_MAX: usize = 64;
 
 pub(crate) fn watch(
@@ -69,7 +69,8 @@ pub(crate) fn watch(
         progress: None,
         timer,
     };
-    stream::try_unfold(stream, async |mut stream| {
+    // The box saves moving the whole stream for each answer.
+    stream::try_unfold(Box::new(stream), async |mut stream| {
         Ok(stream.next().await?.map(|answer| (answer, stream)))
     })
     .boxed()
@@ -85,7 +86,7 @@ struct WatchStream {
     wake: mpsc::UnboundedSender<i64>,
     woken: mpsc::UnboundedReceiver<i64>,
     outbox: VecDeque<WatchResponse>,
-    /// The highest revision of the events that were put into the outbox.
+    /// The highest revision of the answers with events that were put into the outbox.
     newest_sent: Revision,
     /// If the client has asked for progress, the revision of the member at that time. The answer must not be lower.
     asked: Option<Revision>,
@@ -100,11 +101,20 @@ struct OpenWatch {
     watch: Watch,
     signal: Arc<Signal>,
     start: Revision,
+    /// The revision of the member when the watch was created.
+    created: Revision,
     wants_fragments: bool,
     wants_progress: bool,
     /// Whether the watch has had no events since the timer last fired.
     is_quiet: bool,
     _counted: CountedWatch,
+}
+
+impl OpenWatch {
+    /// The revision up to which the watch has delivered all events.
+    fn reached(&self) -> Revision {
+        Revision::from(self.watch.position().get().saturating_sub(1))
+    }
 }
 
 /// Counts a watch for the limit of its connection and for `/metrics`, until it is dropped.
@@ -164,19 +174,14 @@ impl WatchStream {
             }
             tokio::select! {
                 Some(request) = OptionFuture::from(self.requests.as_mut().map(StreamExt::next)) => match request {
-                    Some(request) => self.handle(request?).await?,
+                    Some(request) => Box::pin(self.handle(request?)).await?,
                     None => self.requests = None,
                 },
-                Some(id) = self.woken.recv() => {
-                    if let Some(open) = self.watches.get(&id) {
-                        open.signal.is_queued.store(false, Ordering::SeqCst);
-                    }
-                    self.read(id)?;
-                }
+                Some(id) = self.woken.recv() => self.read_woken(id)?,
                 // An error needs no handling here: if it has ended a watch, `read` gets it too.
                 Some(_) = OptionFuture::from(self.progress.as_mut()) => {
                     self.progress = None;
-                    self.report_progress().await?;
+                    Box::pin(self.report_progress()).await?;
                 }
                 _ = self.timer.tick() => self.is_notify_due = self.watches.values().any(|open| open.wants_progress),
             }
@@ -262,6 +267,7 @@ impl WatchStream {
             watch,
             signal,
             start,
+            created: present,
             wants_fragments,
             wants_progress,
             is_quiet: true,
@@ -279,9 +285,28 @@ impl WatchStream {
         self.next_id - 1
     }
 
-    /// Moves the changes that have arrived for one watch into the outbox, until they reach `BATCH_BYTES`.
-    fn read(&mut self, id: i64) -> Result<(), Status> {
-        let Some(open) = self.watches.get_mut(&id) else { return Ok(()) };
+    /// Reads the watch `id` and further woken ones. Polling the requests and the timer after each of them would take the
+    /// lock of the HTTP/2 connection once for each answer.
+    fn read_woken(&mut self, mut id: i64) -> Result<(), Status> {
+        let mut bytes = 0;
+        for turns_left in (0..DRAINED_MAX).rev() {
+            if let Some(open) = self.watches.get(&id) {
+                open.signal.is_queued.store(false, Ordering::SeqCst);
+            }
+            bytes += self.read(id)?;
+            if turns_left == 0 || bytes >= BATCH_BYTES {
+                break;
+            }
+            let Ok(next) = self.woken.try_recv() else { break };
+            id = next;
+        }
+        Ok(())
+    }
+
+    /// Moves the changes that have arrived for one watch into the outbox, until they reach `BATCH_BYTES`. Returns their
+    /// bytes.
+    fn read(&mut self, id: i64) -> Result<usize, Status> {
+        let Some(open) = self.watches.get_mut(&id) else { return Ok(0) };
         let waker = futures::task::waker_ref(&open.signal);
         let (mut events, mut bytes, mut last, mut end) = (Vec::new(), 0, None, None);
         while end.is_none() {
@@ -302,11 +327,20 @@ impl WatchStream {
         }
         if let Some(last) = last {
             open.is_quiet = false;
-            let limit = if open.wants_fragments { FRAGMENT_BYTES } else { usize::MAX };
-            self.newest_sent = self.newest_sent.max(last);
-            self.send_events(self.answer(id, last), events, limit);
+            // As in etcd, an answer from the history has the revision of the member. But some clients resume from the
+            // header, so it never passes an event that the watch has not delivered.
+            let revision =
+                if last < open.created { open.reached().clamp(last, open.created) } else { last };
+            let is_split = open.wants_fragments && bytes > FRAGMENT_BYTES;
+            self.newest_sent = self.newest_sent.max(revision);
+            match is_split {
+                true => self.send_fragments(self.answer(id, revision), events),
+                false => {
+                    self.outbox.push_back(WatchResponse { events, ..self.answer(id, revision) })
+                }
+            }
         }
-        let Some(error) = end else { return Ok(()) };
+        let Some(error) = end else { return Ok(bytes) };
         let mut answer = WatchResponse { canceled: true, ..self.answer(id, 0.into()) };
         match (error.reason(), error.kind()) {
             (Reason::Compacted { at }, _) => answer.compact_revision = at.get().cast_signed(),
@@ -318,15 +352,15 @@ impl WatchStream {
         }
         self.watches.remove(&id);
         self.outbox.push_back(answer);
-        Ok(())
+        Ok(bytes)
     }
 
-    /// Puts events into the outbox, in copies of `empty` that have at most `limit` bytes, or one event.
-    fn send_events(&mut self, empty: WatchResponse, events: Vec<Event>, limit: usize) {
+    /// Puts events into the outbox, in copies of `empty` that have at most `FRAGMENT_BYTES`, or one event.
+    fn send_fragments(&mut self, empty: WatchResponse, events: Vec<Event>) {
         let (mut answer, mut bytes) = (empty.clone(), 0);
         for event in events {
             let event_bytes = event.encoded_len();
-            if bytes + event_bytes > limit && bytes > 0 {
+            if bytes + event_bytes > FRAGMENT_BYTES && bytes > 0 {
                 let full = std::mem::replace(&mut answer, empty.clone());
                 self.outbox.push_back(WatchResponse { fragment: true, ..full });
                 bytes = 0;
@@ -360,15 +394,13 @@ impl WatchStream {
         // A client resumes its watches from a progress answer. So a watch that begins in the future must get none, or it
         // would later see changes from before its start.
         let has_begun = |open: &OpenWatch| open.start <= present.next();
-        let reached =
-            |open: &OpenWatch| Revision::from(open.watch.position().get().saturating_sub(1));
         if std::mem::take(&mut self.is_notify_due) {
             let mut due = Vec::new();
             for (id, open) in
                 self.watches.iter_mut().filter(|(_, open)| open.wants_progress && has_begun(open))
             {
                 due.extend(
-                    std::mem::replace(&mut open.is_quiet, true).then(|| (*id, reached(open))),
+                    std::mem::replace(&mut open.is_quiet, true).then(|| (*id, open.reached())),
                 );
             }
             let answers: Vec<_> =
@@ -389,7 +421,7 @@ impl WatchStream {
         // The answer applies to all watches, so it must not be below the start of any of them either.
         let starts = self.watches.values().map(|open| Revision::from(open.start.get() - 1));
         let needed = starts.fold(asked.max(self.newest_sent), Revision::max);
-        match self.watches.values().map(reached).min().unwrap_or(needed) {
+        match self.watches.values().map(OpenWatch::reached).min().unwrap_or(needed) {
             lowest if lowest >= needed => self.outbox.push_back(self.answer(NO_WATCH, lowest)),
             _ => {
                 self.asked = Some(asked);

@@ -89,6 +89,7 @@ async fn a_bad_request_gets_its_cause_and_changes_nothing() {
         ("GET /v3/kv/put", put, 400, "with POST"),
         ("POST /v3/kv/put\r\nOrigin: https://example.com\r\n", put, 403, "web pages"),
         ("POST /v3/cluster/member/add", "{}", 501, "joins by itself"),
+        ("POST /v3/auth/enable", "{}", 400, "root user does not exist"),
         ("GET /v2/keys", "", 404, "This port serves"),
     ] {
         let answer = http(server.port, head, body).await;
@@ -103,18 +104,25 @@ async fn a_bad_request_gets_its_cause_and_changes_nothing() {
 #[tokio::test]
 async fn the_metrics_have_etcds_names_and_prometheus_reads_them() {
     let folder = tempfile::tempdir().unwrap();
-    let (etcd, ours) =
-        tokio::join!(Process::alone("etcd", folder.path(), "etcd"), Embedded::start());
+    let flags = ["--metrics=extensive".to_owned()];
+    let etcd = Process::start("etcd", folder.path(), "etcd", (free_port(), free_port()), &flags);
+    let ((), ours) = tokio::join!(etcd.ready(), Embedded::start());
+    Etcd::connect(etcd.port).await.set("k", "v").await;
     ours.client().await.set("k", "v").await;
     let (theirs, page) =
         (http(etcd.port, "GET /metrics", "").await.1, http(ours.port, "GET /metrics", "").await.1);
     for line in page.lines().filter(|line| line.starts_with("# TYPE")) {
         assert!(theirs.lines().any(|it| it == line), "{line}");
     }
-    assert!(
-        page.contains(r#"{grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV"} 1"#),
-        "{page}"
-    );
+    let put = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#;
+    for series in ["started_total{", r#"handled_total{grpc_code="OK","#, "handling_seconds_count{"]
+    {
+        assert!(page.contains(&format!("grpc_server_{series}{put}")), "{page}");
+    }
+    if cfg!(target_os = "linux") {
+        assert!(ours.metric("process_resident_memory_bytes").await > 1 << 20);
+        assert!(ours.metric("process_open_fds").await < ours.metric("process_max_fds").await);
+    }
     assert_eq!(ours.metric("etcd_debugging_mvcc_current_revision").await, 2);
     let file = folder.path().join("metrics");
     std::fs::write(&file, page).unwrap();

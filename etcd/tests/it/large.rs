@@ -5,6 +5,7 @@ use quorate_etcd::messages::range_request::{SortOrder, SortTarget};
 use quorate_etcd::messages::request_op::Request;
 use quorate_etcd::messages::response_op::Response;
 use quorate_etcd::messages::*;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The last byte of each key, and whether there are more.
 fn keys(answer: &RangeResponse) -> (String, bool) {
@@ -83,4 +84,23 @@ async fn a_client_that_does_not_read_its_ranges_gets_no_further_ones() {
     assert_eq!(other.list("k").await.len(), 6);
     drop(unread);
     assert_eq!(greedy.list("k").await.len(), 6);
+}
+
+#[test]
+fn only_a_large_range_leaves_the_executor_of_the_host() {
+    static HAS_THREAD: AtomicBool = AtomicBool::new(false);
+    let folder = tempfile::tempdir().unwrap();
+    let starter = tokio::runtime::Runtime::new().unwrap();
+    let node = starter.block_on(quorate::Node::builder(folder.path()).solo()).unwrap();
+    let mut host = tokio::runtime::Builder::new_current_thread();
+    host.enable_all().on_thread_start(|| HAS_THREAD.store(true, Ordering::SeqCst));
+    host.build().unwrap().block_on(async {
+        let server = Embedded::serve(node, folder).await;
+        let etcd = server.client().await;
+        for (length, is_large) in [(1000, false), (1_000_000, true)] {
+            etcd.set("k", vec![1; length]).await;
+            assert_eq!(etcd.list("k").await[0].value, vec![1; length]);
+            assert_eq!(HAS_THREAD.load(Ordering::SeqCst), is_large);
+        }
+    });
 }

@@ -5,12 +5,16 @@ mod auth;
 mod bad_input;
 mod callers;
 mod documents;
+mod fuzz;
+mod grpc;
 mod json;
 mod kit;
 mod large;
 mod locks;
 #[path = "../../../src/tooling/ports.rs"]
 mod ports;
+mod probes;
 mod program;
 mod same_as_etcd;
+mod stopping;
 mod watches;

@@ -118,6 +118,7 @@ async fn without_a_majority_streams_that_require_a_leader_end_and_the_others_los
         (strict.watch(watch_of("k")).await, plain.watch(watch_of("k")).await);
     assert!(ended.next().await.created && kept.next().await.created);
 
+    let lost = tokio::time::Instant::now();
     drop(other);
     let error =
         tokio::time::timeout(LONG, ended.answers.next()).await.unwrap().unwrap().unwrap_err();
@@ -125,6 +126,8 @@ async fn without_a_majority_streams_that_require_a_leader_end_and_the_others_los
         (error.code(), error.message()),
         (tonic::Code::Unavailable, "etcdserver: no leader")
     );
+    // Load can only lengthen this time.
+    assert!(lost.elapsed().as_secs() >= 3, "the stream has not waited for three elections");
     for (path, code) in
         [("/health", 503), ("/readyz", 503), ("/livez", 200), ("/health?serializable=true", 200)]
     {
@@ -137,4 +140,19 @@ async fn without_a_majority_streams_that_require_a_leader_end_and_the_others_los
     other.ready().await;
     let written = Etcd::connect(other.port).await.set("k", "v").await;
     assert_eq!(kept.next().await.events[0].kv.as_ref().unwrap().mod_revision, written);
+}
+
+#[tokio::test]
+async fn a_header_from_the_history_has_the_members_revision_once_no_event_is_left() {
+    let server = Embedded::start().await;
+    let etcd = server.client().await;
+    for (key, length) in [("large", 200_000), ("large", 200_000), ("small", 1), ("other", 1)] {
+        etcd.set(key, vec![0; length]).await;
+    }
+    for (key, revision) in [("large", 2), ("small", 5)] {
+        let mut watch = etcd.watch(WatchCreateRequest { start_revision: 1, ..watch_of(key) }).await;
+        assert!(watch.next().await.created);
+        let answer = watch.next().await;
+        assert_eq!((answer.events.len(), answer.header.unwrap().revision), (1, revision));
+    }
 }

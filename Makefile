@@ -7,7 +7,8 @@ RELEASED ?= 5fdf7b6 5570fb80
 # A prefix for the commands of `verify`. .ci/run sets it to `time`.
 TIMED ?=
 
-.PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-clients etcd-clients-install etcd-clients-try \
+.PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-messages-check \
+	etcd-clients etcd-clients-install etcd-clients-try \
 	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
 	shards test-groups upgrade upgrade-build upgrade-run
 
@@ -63,9 +64,16 @@ platforms:
 deploy-files:
 	.ci/deploy-files
 
+GENERATE = cargo run --locked --quiet --manifest-path etcd/generate/Cargo.toml --target-dir target/outside/build --
 ## Generate the Rust types of etcd's messages from etcd/proto
 etcd-messages:
-	cargo run --locked --quiet --manifest-path etcd/generate/Cargo.toml --target-dir target/outside/build
+	$(GENERATE) etcd/src/generated
+
+## Check that the committed types of etcd's messages match etcd/proto
+etcd-messages-check:
+	rm -rf target/etcd-messages
+	$(GENERATE) target/etcd-messages
+	@diff -ru etcd/src/generated target/etcd-messages || { echo 'etcd/src/generated is outdated: run `make etcd-messages`'; exit 1; }
 
 ## Run etcd's clients for Python, Node and Rust against a group of three (needs npm and protoc)
 etcd-clients: etcd-clients-install
@@ -200,7 +208,8 @@ fuzz:
 	cd fuzz && cargo +nightly fuzz build
 	cd fuzz && failed=; for target in $$(cargo +nightly fuzz list); do \
 		mkdir -p corpus/$$target; \
-		cargo +nightly fuzz run $$target corpus/$$target ../tests/corpus/$$target -- \
+		seeds=../tests/corpus/$$target; test -d $$seeds || seeds=../etcd/tests/corpus/$$target; \
+		cargo +nightly fuzz run $$target corpus/$$target $$seeds -- \
 			-max_total_time=$(SECONDS) -timeout=30 -print_final_stats=1 || failed="$$failed $$target"; \
 	done; test -z "$$failed" || { echo "findings in:$$failed"; exit 1; }
 

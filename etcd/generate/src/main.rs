@@ -1,8 +1,8 @@
-//! Generates the Rust types and the descriptors in `etcd/src/generated` from the definitions in `etcd/proto`.
+//! Generates the Rust types and the descriptors from the definitions in `etcd/proto`, into the folder that its argument names.
 //! `make etcd-messages` runs it.
 
 use prost::Message;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The messages with a password or a token. `messages.rs` gives them a `Debug` that does not show it.
 const WITH_SECRETS: [&str; 4] = [
@@ -14,7 +14,7 @@ const WITH_SECRETS: [&str; 4] = [
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let out = root.join("src/generated");
+    let out = PathBuf::from(std::env::args_os().nth(1).ok_or("name the folder for the generated files")?);
     let names = ["auth.proto", "election.proto", "lock.proto"];
     let mut files = protox::compile(names, [root.join("proto")])?;
     files.file.iter_mut().for_each(|file| file.source_code_info = None);

@@ -49,6 +49,7 @@ mod verifier;
 use self::config::{RustlsConfigs, TlsFiles, TlsSettings};
 use self::files::bad_option;
 use self::refusals::RefusalLog;
+use self::verifier::FurtherNames;
 use super::shown::{CertificateNames, Shown};
 use super::socket::{Socket, Stream};
 use crate::error::{Error, Reason, Result};
@@ -154,6 +155,7 @@ impl Tls {
             authority: authority.into(),
             identity: None,
             member_names: vec![MEMBER_NAME.to_owned()],
+            further_names: FurtherNames::default(),
             allows_anonymous: false,
             is_optional: false,
             requires_member: false,
@@ -195,6 +197,31 @@ impl Tls {
     pub fn member_names<N: Into<String>>(self, names: impl IntoIterator<Item = N>) -> Self {
         let member_names = names.into_iter().map(Into::into).collect();
         self.with(|settings| settings.member_names = member_names)
+    }
+
+    /// Sets names that identify members in addition to the [fixed ones](Self::member_names), and replaces those of the
+    /// previous call. With this, a running member admits a host that was not known at its start.
+    ///
+    /// The names hold for new connections of each node and client that has this value, a clone of it, or a value that
+    /// was built from a clone. **A certificate of the authority for one of these names may do everything in the group.**
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::BadOption`] if a name is neither a domain name nor an IP address. The previous names then stay.
+    ///
+    /// ```
+    /// # use quorate::Tls;
+    /// let tls = Tls::new("tls/ca.pem").member_names(["a.example.com"]);
+    /// // Start the node with `tls.clone()`. Later:
+    /// tls.set_further_member_names(["b.example.com"])?;
+    /// assert!(tls.set_further_member_names(["b.example.com:7401"]).is_err());
+    /// # Ok::<(), quorate::Error>(())
+    /// ```
+    pub fn set_further_member_names<N: Into<String>>(
+        &self,
+        names: impl IntoIterator<Item = N>,
+    ) -> Result<()> {
+        self.settings.further_names.set(&names.into_iter().map(Into::into).collect::<Vec<_>>())
     }
 
     /// Lets a member accept clients without a certificate. A certificate that a client does show still has to be valid,

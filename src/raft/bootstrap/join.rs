@@ -41,19 +41,23 @@ pub(crate) async fn ask(
     limit: Duration,
     awaited: &Awaited,
 ) -> Result<Joined, Error> {
-    let client = |seed: &String| {
+    let new_client = |seed: &String| {
         RpcClient::new(seed.clone(), Endpoint::client(), security.clone(), Handle::current())
     };
-    let clients: Vec<RpcClient> = seeds.iter().map(client).collect();
+    let mut clients: Vec<RpcClient> = seeds.iter().map(new_client).collect();
     let started = Instant::now();
     let mut is_logged = false;
     let admission = format!("the leader of the group at {} to add this node", seeds.join(", "));
     awaited.set(format!("{admission}: the seeds have not answered yet. {IF_NO_MAJORITY}"));
     loop {
         let (mut unanswered, mut unreached) = (Vec::new(), None);
-        for (seed, client) in seeds.iter().zip(&clients) {
+        for (seed, client) in seeds.iter().zip(&mut clients) {
             let request = Request::Join { join: join.clone(), forwarded: false };
             let answer = client.call(Call { request, timeout: ASK_TIMEOUT }).await;
+            // The seed judges this node's certificate once for each connection, and may learn its name later.
+            if answer.as_ref().is_err_and(|it| matches!(it.reason(), Reason::Untrusted { .. })) {
+                *client = new_client(seed);
+            }
             match answer.and_then(|answer| read(answer, join)) {
                 Ok(joined) => return Ok(joined),
                 Err(error) if is_refusal(&error) => return Err(error),

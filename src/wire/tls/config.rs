@@ -11,7 +11,7 @@ use super::files::{
 };
 use super::provider::provider;
 use super::refusals::unsupported_signature;
-use super::verifier::MemberVerifier;
+use super::verifier::{FurtherNames, MemberVerifier};
 use crate::error::Result;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -33,6 +33,7 @@ pub(super) struct TlsSettings {
     pub(super) authority: PathBuf,
     pub(super) identity: Option<(PathBuf, PathBuf)>,
     pub(super) member_names: Vec<String>,
+    pub(super) further_names: FurtherNames,
     pub(super) allows_anonymous: bool,
     /// Whether plain text is used with peers that have no TLS.
     pub(super) is_optional: bool,
@@ -80,8 +81,12 @@ impl TlsSettings {
             })?;
         }
         let (roots, provider) = (Arc::new(roots), Arc::new(provider()));
-        let members =
-            MemberVerifier::new(Arc::clone(&roots), Arc::clone(&provider), &self.member_names)?;
+        let members = MemberVerifier::new(
+            Arc::clone(&roots),
+            Arc::clone(&provider),
+            &self.member_names,
+            self.further_names.clone(),
+        )?;
         let members = Arc::new(members);
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])

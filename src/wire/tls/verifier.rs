@@ -1,12 +1,13 @@
 //! Decides whether a certificate belongs to a member: the authority must have signed it, and it must be valid for one
-//! of the names in `Tls::member_names`.
+//! of the names in `Tls::member_names` or `Tls::set_further_member_names`.
 //!
 //! The node id that a member claims is not checked against its certificate. A member could therefore impersonate
 //! another member, but every member is trusted with the whole state anyway.
 
 use super::files::bad_option;
 use crate::error::Result;
-use std::sync::Arc;
+use crate::poison::IgnorePoison;
+use std::sync::{Arc, RwLock};
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
@@ -18,12 +19,37 @@ use tokio_rustls::rustls::{
     self, CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme,
 };
 
+/// The names of members that the application changes while the node runs. All clones share them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct FurtherNames(Arc<RwLock<Vec<ServerName<'static>>>>);
+
+impl FurtherNames {
+    pub(super) fn set(&self, names: &[String]) -> Result<()> {
+        *self.0.write().ignore_poison() = parse_names(names)?;
+        Ok(())
+    }
+
+    fn get(&self) -> Vec<ServerName<'static>> {
+        self.0.read().ignore_poison().clone()
+    }
+}
+
+fn parse_names(names: &[String]) -> Result<Vec<ServerName<'static>>> {
+    let parsed = names.iter().map(|name| {
+        ServerName::try_from(name.clone()).map_err(|error| {
+            bad_option(format!("{name:?} is not a valid name of members: {error}"))
+        })
+    });
+    parsed.collect()
+}
+
 /// Verifies the certificates of members.
 #[derive(Debug)]
 pub(super) struct MemberVerifier {
     chain: Arc<WebPkiServerVerifier>,
     /// The names that mark a certificate as that of a member. Never empty.
     names: Vec<ServerName<'static>>,
+    further: FurtherNames,
 }
 
 impl MemberVerifier {
@@ -32,20 +58,16 @@ impl MemberVerifier {
         roots: Arc<RootCertStore>,
         provider: Arc<CryptoProvider>,
         names: &[String],
+        further: FurtherNames,
     ) -> Result<Self> {
-        let parsed = names.iter().map(|name| {
-            ServerName::try_from(name.clone()).map_err(|error| {
-                bad_option(format!("{name:?} is not a valid name of members: {error}"))
-            })
-        });
-        let names = parsed.collect::<Result<Vec<_>>>()?;
+        let names = parse_names(names)?;
         if names.is_empty() {
             return Err(bad_option(
                 "members need at least one name, which tells them from clients".to_owned(),
             ));
         }
         let chain = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
-        Ok(Self { chain: chain.map_err(|error| bad_option(error.to_string()))?, names })
+        Ok(Self { chain: chain.map_err(|error| bad_option(error.to_string()))?, names, further })
     }
 
     /// The server name (SNI) that a client sends in the handshake. Any of `names` would work, because a member shows
@@ -57,7 +79,8 @@ impl MemberVerifier {
     /// Whether `certificate` is valid for one of the member names. The caller must already have verified its chain.
     pub(super) fn has(&self, certificate: &CertificateDer<'_>) -> bool {
         ParsedCertificate::try_from(certificate).is_ok_and(|certificate| {
-            self.names.iter().any(|name| verify_server_name(&certificate, name).is_ok())
+            let is_valid = |name: &ServerName<'_>| verify_server_name(&certificate, name).is_ok();
+            self.names.iter().chain(&self.further.get()).any(is_valid)
         })
     }
 
@@ -71,7 +94,7 @@ impl MemberVerifier {
     ) -> core::result::Result<ServerCertVerified, rustls::Error> {
         let mut verified =
             Err(rustls::Error::from(CertificateError::ApplicationVerificationFailure));
-        for name in &self.names {
+        for name in self.names.iter().chain(&self.further.get()) {
             verified = self.chain.verify_server_cert(shown, between, name, ocsp, now);
             if verified.is_ok() {
                 break;

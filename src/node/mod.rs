@@ -40,6 +40,7 @@ use crate::client::runtime::RuntimeHandle;
 use crate::client::{Client, SharedWrites, outage};
 use crate::error::{Error, Fault, Reason, Result};
 use crate::lmdb::{self, FolderLock};
+use crate::raft::bootstrap::identity::id_after;
 use crate::raft::context::MemberContext;
 use crate::raft::leadership::hand_over;
 use crate::raft::member::RaftMember;
@@ -156,6 +157,22 @@ impl Node {
     #[must_use]
     pub fn id(&self) -> NodeId {
         NodeId::from(self.shared().identity.node)
+    }
+
+    /// The id that the next node to [join](NodeBuilder::join) gets, as far as this member knows. The id is not reserved:
+    /// each change of the members or of their addresses makes it higher.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let folder = tempfile::tempdir()?;
+    /// # let node = quorate::Node::builder(folder.path()).solo().await?;
+    /// assert!(node.next_member_id() > node.id());
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn next_member_id(&self) -> NodeId {
+        id_after(self.shared().membership_index().unwrap_or(0)).into()
     }
 
     /// The address on which the node listens, or `None` if it does not listen. If the node was started with port 0, the

@@ -69,6 +69,11 @@ impl LocalMember {
         self.raft.server_metrics().borrow_watched().membership_config.membership().clone()
     }
 
+    /// The log index of [`Self::membership`].
+    pub(crate) fn membership_index(&self) -> Option<u64> {
+        self.raft.server_metrics().borrow_watched().membership_config.log_id().map(|id| id.index)
+    }
+
     /// The newest membership that is known to be committed.
     pub(crate) fn committed(&self) -> Arc<StoredMembership> {
         Arc::clone(&self.raft.metrics().borrow_watched().committed_membership_config)

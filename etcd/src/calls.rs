@@ -94,6 +94,8 @@ static CALLS: &[Call] = &[
     unary!("/etcdserverpb.Lease/LeaseTimeToLive", ["lease/timetolive", "kv/lease/timetolive"], ByClient, lease::time_to_live),
     unary!("/etcdserverpb.Lease/LeaseLeases", ["lease/leases", "kv/lease/leases"], ByClient, lease::list),
     unary!("/etcdserverpb.Cluster/MemberList", ["cluster/member/list"], AnyUser, cluster::list),
+    unary!("/etcdserverpb.Cluster/MemberAdd", ["cluster/member/add"], Needs(Operate), cluster::add),
+    unary!("/etcdserverpb.Cluster/MemberUpdate", ["cluster/member/update"], Needs(Operate), cluster::update),
     unary!("/etcdserverpb.Cluster/MemberPromote", ["cluster/member/promote"], Needs(Operate), cluster::promote),
     unary!("/etcdserverpb.Cluster/MemberRemove", ["cluster/member/remove"], Needs(Operate), cluster::remove),
     unary!("/etcdserverpb.Maintenance/Alarm", ["maintenance/alarm"], AnyUser, maintenance::alarm),
@@ -132,24 +134,11 @@ static CALLS: &[Call] = &[
 ];
 
 /// The calls of etcd that quorate refuses: how their paths begin in gRPC and in the JSON gateway, and the reason.
-const REFUSED: &[(&str, &str, &str)] = &[
-    (
-        "/etcdserverpb.Cluster/MemberAdd",
-        "cluster/member/add",
-        "a quorate member joins by itself. Start it with --initial-cluster-state existing, then run `member promote`. \
-         If it replaces a member that is lost, run `member remove` for that member first",
-    ),
-    (
-        "/etcdserverpb.Cluster/MemberUpdate",
-        "cluster/member/update",
-        "the peer address of a quorate member cannot change. Let a new member join, promote it, and remove this one",
-    ),
-    (
-        "/etcdserverpb.Maintenance/Downgrade",
-        "maintenance/downgrade",
-        "a quorate group cannot be downgraded by a request. Restore a backup of the older version",
-    ),
-];
+const REFUSED: &[(&str, &str, &str)] = &[(
+    "/etcdserverpb.Maintenance/Downgrade",
+    "maintenance/downgrade",
+    "a quorate group cannot be downgraded by a request. Restore a backup of the older version",
+)];
 
 /// The path of each of etcd's calls in gRPC, and its first path in the JSON gateway. It is public for this crate's tests.
 pub fn call_paths() -> impl Iterator<Item = (&'static str, &'static str)> {

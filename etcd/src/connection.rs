@@ -1,5 +1,6 @@
 //! What the handlers of calls can use: the state of their connection, and that of the whole server.
 
+use crate::admissions::Admissions;
 use crate::errors::{stopped, to_status, too_many_requests};
 use crate::messages::ResponseHeader;
 use crate::metrics::counters::Counters;
@@ -35,6 +36,7 @@ const TURN_TIME: Duration = Duration::from_secs(10);
 pub(crate) struct Shared {
     /// The only source of clients, so that no handler gets one that is exempt from the checks.
     pub(crate) authenticator: Authenticator,
+    pub(crate) admissions: Admissions,
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
     /// The version of etcd that the server reports.
@@ -74,6 +76,7 @@ impl Shared {
         let status = node.status();
         Self {
             authenticator: node.authenticator(),
+            admissions: Admissions::new(node),
             cluster_id: status.group as u64,
             member_id: status.id.get(),
             version,

@@ -19,6 +19,8 @@
 //! ```
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 
+#[doc(hidden)]
+pub mod admissions;
 mod authority;
 mod callers;
 mod calls;
@@ -30,6 +32,7 @@ mod errors;
 #[doc(hidden)]
 pub mod fuzz;
 mod grpc;
+mod handshakes;
 mod json;
 #[doc(hidden)]
 pub mod messages;

@@ -71,6 +71,10 @@ async fn page(
         "/metrics" => {
             (StatusCode::OK, "text/plain; version=0.0.4", metrics(connection, status).await)
         }
+        path if path == "/v2" || path.starts_with("/v2/") => {
+            let text = "quorate has no v2 API, even with --enable-v2: switch this client to v3\n";
+            (StatusCode::NOT_FOUND, TEXT, text.into())
+        }
         _ => {
             let text = "not found. This port serves gRPC, /v3/…, /health, /livez, /readyz, /version and /metrics\n";
             (StatusCode::NOT_FOUND, TEXT, text.into())

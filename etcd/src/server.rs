@@ -3,6 +3,7 @@
 use crate::authority::RepairedAuthority;
 use crate::callers::Callers;
 use crate::connection::{Connection, Leader, Shared};
+use crate::handshakes::HandshakeLog;
 use crate::metrics::recorder::MemberMetrics;
 use crate::{grpc, json, probes};
 use bytes::Bytes;
@@ -241,6 +242,7 @@ impl<'a> Server<'a> {
         };
         tokio::select! {
             (output, _) = futures::future::join(stop, accepts) => Ok(output),
+            never = shared.admissions.run(self.node) => match never {},
             never = follow_leader(self.node, &shared) => match never {},
             error = self.node.failed() => Err(ServeError::NodeFailed(error)),
         }
@@ -285,17 +287,14 @@ impl Listener {
                 tracing::warn!(%cause, "cannot accept further connections of etcd's clients");
             }
         };
-        let mut refused_at: Option<Instant> = None;
+        let mut handshakes = HandshakeLog::default();
         loop {
             let accepted = tokio::select! {
                 accepted = self.socket.accept() => accepted,
                 () = shared.stopping() => break,
                 Some(ended) = connections.join_next() => {
-                    if let Ok(Some((caller, cause))) = ended
-                        && refused_at.is_none_or(|at| at.elapsed() >= WARNING_TIME)
-                    {
-                        refused_at = Some(Instant::now());
-                        tracing::warn!(%caller, %cause, "the TLS handshake of an etcd client was refused");
+                    if let Ok(Some((caller, cause))) = ended {
+                        handshakes.refused(caller, &cause);
                     }
                     continue;
                 }

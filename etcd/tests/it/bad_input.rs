@@ -62,7 +62,7 @@ async fn keys_that_quorate_cannot_store_and_calls_that_it_lacks_are_refused_with
         assert!(error.code() == Code::InvalidArgument && error.message().contains(text), "{error}");
     }
     for (path, text) in [
-        ("/etcdserverpb.Cluster/MemberAdd", "joins by itself"),
+        ("/etcdserverpb.Maintenance/Downgrade", "cannot be downgraded"),
         ("/etcdserverpb.KV/RangeStream", "unknown call"),
     ] {
         let error = etcd.0.call::<()>(path, ()).await.unwrap_err();

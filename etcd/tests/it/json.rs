@@ -88,9 +88,9 @@ async fn a_bad_request_gets_its_cause_and_changes_nothing() {
         ("POST /v3/kv/txn", &r#"{"success":[{"request_txn":"#.repeat(5000), 400, "recursion limit"),
         ("GET /v3/kv/put", put, 400, "with POST"),
         ("POST /v3/kv/put\r\nOrigin: https://example.com\r\n", put, 403, "web pages"),
-        ("POST /v3/cluster/member/add", "{}", 501, "joins by itself"),
+        ("POST /v3/maintenance/downgrade", "{}", 501, "cannot be downgraded"),
         ("POST /v3/auth/enable", "{}", 400, "root user does not exist"),
-        ("GET /v2/keys", "", 404, "This port serves"),
+        ("GET /keys", "", 404, "This port serves"),
     ] {
         let answer = http(server.port, head, body).await;
         assert!(answer.0 == status && answer.1.contains(text), "{head}: {answer:?}");

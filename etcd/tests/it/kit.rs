@@ -253,6 +253,8 @@ impl Etcd {
         time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse = "/etcdserverpb.Lease/LeaseTimeToLive";
         leases(LeaseLeasesRequest) -> LeaseLeasesResponse = "/etcdserverpb.Lease/LeaseLeases";
         members(MemberListRequest) -> MemberListResponse = "/etcdserverpb.Cluster/MemberList";
+        add_member(MemberAddRequest) -> MemberAddResponse = "/etcdserverpb.Cluster/MemberAdd";
+        update_member(MemberUpdateRequest) -> MemberUpdateResponse = "/etcdserverpb.Cluster/MemberUpdate";
         promote(MemberPromoteRequest) -> MemberPromoteResponse = "/etcdserverpb.Cluster/MemberPromote";
         remove(MemberRemoveRequest) -> MemberRemoveResponse = "/etcdserverpb.Cluster/MemberRemove";
         alarm(AlarmRequest) -> AlarmResponse = "/etcdserverpb.Maintenance/Alarm";

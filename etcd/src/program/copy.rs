@@ -65,7 +65,14 @@ const TTL_MIN: Duration = Duration::from_secs(3);
 const DEFAULT_BUMP: u64 = 1_000_000_000;
 
 pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
-    let url = Url::parse("from", flags.required("from", "copy")?)?;
+    let from = flags.required("from", "copy")?;
+    if Path::new(from).exists() {
+        return Err(Failure::Usage(format!(
+            "--from needs the URL of a running etcd, and {from} is a file or a folder. Make a folder from a snapshot with \
+             `etcdutl snapshot restore`, start etcd on the folder, and pass its URL"
+        )));
+    }
+    let url = Url::parse("from", from)?;
     let path = Path::new(flags.required("to", "copy")?);
     if path.exists() {
         return Err(Failure::Usage(format!("{} exists: name a new file", path.display())));

@@ -2,10 +2,10 @@
 //!
 //! As in etcd, a flag may have one or two dashes, a flag overrides its variable, and a configuration file replaces both.
 
+use crate::config_file::ConfigFile;
 use crate::process::Failure;
-use crate::text::decode_text;
+use crate::text::normal_name;
 use std::collections::BTreeMap;
-use yaml_rust2::{Yaml, YamlLoader};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -25,13 +25,14 @@ pub(crate) const MEMBER: &[Flag] = &[
     ("data-dir", Text, "the data folder [<name>.etcd]"),
     ("wal-dir", Text, "a separate folder for the log"),
     ("listen-client-urls", Text, "where to serve etcd's clients [http://localhost:2379]"),
+    ("listen-client-http-urls", Text, "further URLs for clients, which are not in the list of members"),
     ("advertise-client-urls", Text, "the URLs in the list of members [those of listen-client-urls]"),
     ("listen-metrics-urls", Text, "further URLs that serve only /health, /livez, /readyz, /version and /metrics"),
     ("listen-peer-urls", Text, "one URL at which to serve the other members and quorate's clients [http://localhost:2380]"),
     ("initial-advertise-peer-urls", Text, "the URL at which the other members reach this one [its URL in initial-cluster]"),
     ("initial-cluster", Text, "the members, as name=URL,name=URL [this member alone]"),
-    ("initial-cluster-state", Text, "new founds the group, existing joins it as a learner [new]"),
-    ("initial-cluster-token", Text, "the name of the group [etcd-cluster]"),
+    ("initial-cluster-state", Text, "new founds the group, existing joins it, as a learner unless `member add` has added a voter [new]"),
+    ("initial-cluster-token", Text, "the name of the group [etcd-cluster, or any name for a member that joins]"),
     ("heartbeat-interval", Text, "in milliseconds. An election begins after about ten of them [100]"),
     ("quota-backend-bytes", Text, "the quota [8 GiB]"),
     ("auto-compaction-mode", Text, "periodic or revision [periodic]"),
@@ -40,11 +41,14 @@ pub(crate) const MEMBER: &[Flag] = &[
     ("key-file", Text, "its private key"),
     ("trusted-ca-file", Text, "clients need a certificate of this authority"),
     ("client-cert-auth", Switch, "clients need a certificate, and trusted-ca-file is required"),
+    ("tls-min-version", Text, "TLS1.2 or TLS1.3, for clients. Members use TLS 1.3 among themselves [TLS1.2]"),
+    ("tls-max-version", Text, "TLS1.2 or TLS1.3, for clients [TLS1.3]"),
+    ("cipher-suites", Text, "the ciphers for clients with TLS 1.2 [all with ECDHE, and AES-GCM or ChaCha20]"),
     ("peer-cert-file", Text, "the certificate for an https:// peer URL"),
     ("peer-key-file", Text, "its private key"),
     ("peer-trusted-ca-file", Text, "the authority of the members' certificates"),
     ("peer-client-cert-auth", Switch, "with an https:// peer URL, members need a certificate even without this"),
-    ("peer-cert-allowed-hostname", Text, "the names that mark a certificate as a member's [the hosts in initial-cluster, and member.quorate.internal]"),
+    ("peer-cert-allowed-hostname", Text, "the names that mark a certificate as a member's [the hosts of the members, and member.quorate.internal]"),
     ("auth-token-ttl", Text, "a token ends when it has not been used for this many seconds. It holds for the whole group [300, or as set before]"),
     ("log-level", Text, "debug, info, warn or error [info]"),
     ("plaintext", Switch, "allows http:// on addresses that are not loopback. Every host that reaches them may then do everything"),
@@ -54,19 +58,27 @@ pub(crate) const MEMBER: &[Flag] = &[
 /// etcd's flags that have no effect here, because quorate does the same without them or has nothing that they could tune.
 #[rustfmt::skip]
 const IGNORED_TEXTS: &[&str] = &[
-    "auth-token", "backend-batch-interval", "backend-batch-limit", "backend-bbolt-freelist-type",
-    "bcrypt-cost", "cors", "discovery-fallback", "election-timeout", "feature-gates", "grpc-keepalive-interval",
-    "grpc-keepalive-min-time", "grpc-keepalive-timeout", "log-format", "log-outputs", "log-package-levels",
-    "log-rotation-config-json", "logger", "max-concurrent-streams", "max-learners", "max-request-bytes", "max-snapshots",
-    "max-txn-ops", "max-wals", "metrics", "proxy-dial-timeout", "proxy-failure-wait", "proxy-read-timeout",
-    "proxy-refresh-interval", "proxy-write-timeout", "self-signed-cert-validity", "snapshot-catchup-entries",
-    "snapshot-count", "v2-deprecation", "warning-apply-duration", "watch-progress-notify-interval",
+    "auth-token", "backend-batch-interval", "backend-batch-limit", "backend-bbolt-freelist-type", "bcrypt-cost",
+    "bootstrap-defrag-threshold-megabytes", "client-cert-file", "client-key-file", "compact-hash-check-time",
+    "compaction-batch-limit", "compaction-sleep-interval", "corrupt-check-time", "cors", "discovery-cacert",
+    "discovery-cert", "discovery-dial-timeout", "discovery-fallback", "discovery-keepalive-time",
+    "discovery-keepalive-timeout", "discovery-key", "discovery-password", "discovery-request-timeout", "discovery-user",
+    "distributed-tracing-address", "distributed-tracing-instance-id", "distributed-tracing-sampling-rate",
+    "distributed-tracing-service-name", "downgrade-check-time", "election-timeout", "feature-gates",
+    "grpc-keepalive-interval", "grpc-keepalive-min-time", "grpc-keepalive-timeout", "log-format", "log-outputs",
+    "log-package-levels", "log-rotation-config-json", "logger", "max-concurrent-streams", "max-learners",
+    "max-request-bytes", "max-snapshots", "max-txn-ops", "max-wals", "metrics", "peer-client-cert-file",
+    "peer-client-key-file", "proxy-dial-timeout", "proxy-failure-wait", "proxy-read-timeout", "proxy-refresh-interval",
+    "proxy-write-timeout", "raft-read-timeout", "raft-write-timeout", "self-signed-cert-validity",
+    "snapshot-catchup-entries", "snapshot-count", "v2-deprecation", "warning-apply-duration",
+    "warning-unary-request-duration", "watch-progress-notify-interval",
 ];
 #[rustfmt::skip]
 const IGNORED_SWITCHES: &[&str] = &[
-    "debug", "enable-grpc-gateway", "enable-log-rotation", "enable-pprof", "enable-v2", "initial-election-tick-advance",
-    "pre-vote", "socket-reuse-address", "socket-reuse-port", "strict-reconfig-check",
-    "unsafe-no-fsync",
+    "debug", "discovery-insecure-skip-tls-verify", "discovery-insecure-transport", "enable-distributed-tracing",
+    "enable-grpc-gateway", "enable-log-rotation", "enable-pprof", "enable-v2", "initial-election-tick-advance",
+    "memory-mlock", "next-cluster-version-compatible", "peer-skip-client-san-verification", "pre-vote",
+    "socket-reuse-address", "socket-reuse-port", "strict-reconfig-check", "unsafe-no-fsync",
 ];
 
 const NO_DISCOVERY: &str = "list the members in --initial-cluster";
@@ -90,10 +102,19 @@ const REFUSED: &[Flag] = &[
     ("client-cert-allowed-hostname", Text, NO_FILTER),
     ("peer-cert-allowed-cn", Text, "use --peer-cert-allowed-hostname"),
     ("host-whitelist", Text, "use client certificates"),
-    ("cipher-suites", Text, "leave it out: only ciphers with forward secrecy and authentication are offered"),
-    ("tls-min-version", Text, "leave it out: clients may use TLS 1.2 and 1.3, and members use 1.3"),
-    ("tls-max-version", Text, "leave it out: clients may use TLS 1.2 and 1.3, and members use 1.3"),
+    ("client-cert-allowed-cn", Text, NO_FILTER),
 ];
+
+/// Like `REFUSED`, but only for a new member. Released versions have started with these settings, so a member with data
+/// goes on, and logs an error.
+#[rustfmt::skip]
+const REFUSED_IF_NEW: &[Flag] = &[
+    ("discovery-endpoints", Text, NO_DISCOVERY),
+    ("discovery-token", Text, NO_DISCOVERY),
+];
+
+/// The settings whose spelling matters, even if they look like numbers.
+const NAMES: [&str; 4] = ["name", "data-dir", "wal-dir", "initial-cluster-token"];
 
 /// The values of the flags that were given. An empty value counts as not given.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -101,6 +122,8 @@ pub(crate) struct Flags {
     values: BTreeMap<String, String>,
     /// The flags and variables that were given and have no effect.
     pub(crate) ignored: Vec<String>,
+    /// The errors of the settings with which only a member that has data may start.
+    pub(crate) refused_if_new: Vec<String>,
 }
 
 fn usage<T>(text: String) -> Result<T, Failure> {
@@ -112,17 +135,21 @@ pub(crate) fn help(head: &str, flags: &[Flag]) -> String {
     head.to_owned() + &lines.collect::<String>()
 }
 
-/// `--Data_Dir` and `ETCD_DATA_DIR` both mean `data-dir`.
-fn normal_name(name: &str) -> String {
-    name.trim().to_ascii_lowercase().replace('_', "-")
-}
-
 /// Removes spaces, a byte order mark, and quotes that a file of variables has kept.
 fn normal_value(value: &str) -> &str {
     let value = value.trim_matches(|char: char| char.is_whitespace() || char == '\u{feff}');
     let unquoted =
         ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
     unquoted.unwrap_or(value).trim()
+}
+
+/// Parses a whole number. Helm writes a large one with an exponent, as in `8.589934592e+09`.
+pub(crate) fn number(text: &str) -> Option<u64> {
+    let text = text.replace('_', "");
+    let is_exact = |it: &f64| it.fract() == 0.0 && (0.0..2f64.powi(53)).contains(it);
+    // Without an exponent, `1.000` may mean a thousand.
+    let with_exponent = text.parse().ok().filter(|it| is_exact(it) && text.contains(['e', 'E']));
+    text.parse().ok().or(with_exponent.map(|it| it as u64))
 }
 
 fn parse_switch(value: &str) -> Option<bool> {
@@ -133,9 +160,15 @@ fn parse_switch(value: &str) -> Option<bool> {
     }
 }
 
+/// Whether a value asks for nothing.
+pub(crate) fn is_off(value: &str) -> bool {
+    parse_switch(value) == Some(false) || value == "*"
+}
+
 /// The kind of a flag of etcd that the program does not use. `None` if etcd has no such flag either.
 fn kind_of_unused(name: &str) -> Option<Kind> {
-    let refused = REFUSED.iter().find(|flag| flag.0 == name).map(|flag| flag.1);
+    let refused =
+        REFUSED.iter().chain(REFUSED_IF_NEW).find(|flag| flag.0 == name).map(|flag| flag.1);
     let is_text = IGNORED_TEXTS.contains(&name) || name.starts_with("experimental-");
     refused.or(is_text.then_some(Text)).or(IGNORED_SWITCHES.contains(&name).then_some(Switch))
 }
@@ -200,62 +233,48 @@ impl Flags {
     }
 
     fn of_file(path: &str) -> Result<Self, String> {
-        let bytes = std::fs::read(path).map_err(|error| format!("cannot read it: {error}"))?;
-        let text = decode_text(&bytes).ok_or("it is not text: save it as UTF-8")?;
-        let documents =
-            YamlLoader::load_from_str(&text).map_err(|error| format!("it is not YAML: {error}"))?;
+        let ConfigFile { values, spelled, anchored } = ConfigFile::read(path)?;
         let mut flags = Self::default();
-        match &documents[..] {
-            [settings @ Yaml::Hash(_)] => flags.add_section("", settings)?,
-            _ => {
-                return Err(
-                    "it must be one YAML document with lines such as `name: north`".to_owned()
-                );
+        for (name, value) in values {
+            if kind_of(MEMBER, &name).is_none() {
+                if anchored.contains(&name) || name.starts_with("x-") {
+                    flags.ignored.push(name);
+                } else if value.as_deref() != Some("") {
+                    return Err(format!(
+                        "there is no setting `{name}`; see --help. A key of your own begins with `x-`"
+                    ));
+                }
+                continue;
             }
+            let value =
+                value.ok_or_else(|| format!("`{name}` must be a text, a number or a list"))?;
+            if let Some(Some(spelled)) = spelled.get(&name)
+                && NAMES.contains(&&*name)
+                && *spelled != value
+            {
+                flags.refused_if_new.push(format!(
+                    "{path}: YAML reads `{name}: {spelled}` as {value}: write \"{spelled}\" in quotes, or \"{value}\" for a \
+                     member that has run with this file"
+                ));
+            }
+            flags.values.insert(name, value);
         }
         Ok(flags)
-    }
-
-    /// Adds the keys of a YAML map. The flags of peers are the keys of their section with `peer-` in front.
-    fn add_section(&mut self, prefix: &str, section: &Yaml) -> Result<(), String> {
-        for (key, value) in section.as_hash().into_iter().flatten() {
-            let key = normal_name(&yaml_text(key).unwrap_or_default());
-            let name = match &*key {
-                "client-transport-security" | "peer-transport-security"
-                    if value.is_hash() || value.is_null() =>
-                {
-                    self.add_section(if key.starts_with("peer") { "peer-" } else { "" }, value)?;
-                    continue;
-                }
-                "allowed-cn" | "allowed-hostname" => {
-                    format!("{}cert-{key}", if prefix.is_empty() { "client-" } else { prefix })
-                }
-                _ => format!("{prefix}{key}"),
-            };
-            let text = yaml_text(value)
-                .ok_or_else(|| format!("`{key}` must be a text, a number or a list"))?;
-            if kind_of(MEMBER, &name).is_none() && !text.is_empty() {
-                return Err(format!("there is no setting `{key}`; see --help"));
-            }
-            self.values.insert(name, text.trim().to_owned());
-        }
-        Ok(())
     }
 
     fn check_unused(&mut self) -> Result<(), Failure> {
         let mut refused = Vec::new();
         for (name, value) in self.values.iter().filter(|(_, value)| !value.is_empty()) {
-            let is_off = parse_switch(value) == Some(false) || value == "*";
-            let setting = (&**name, &*value.to_ascii_uppercase());
-            let is_default =
-                matches!(setting, ("tls-min-version", "TLS1.2") | ("tls-max-version", "TLS1.3"));
-            match REFUSED.iter().find(|flag| flag.0 == name) {
-                Some(_) if is_off || is_default => {}
-                Some((_, _, next_step)) => {
-                    refused.push(format!("`{name}` is not supported: {next_step}"))
-                }
-                None if kind_of_unused(name).is_some() => self.ignored.push(name.clone()),
-                None => {}
+            let is_on = !is_off(value);
+            let refusal = |table: &[Flag]| {
+                let (_, _, next_step) = table.iter().find(|flag| flag.0 == name)?;
+                Some(format!("`{name}` is not supported: {next_step}"))
+            };
+            match (refusal(REFUSED), refusal(REFUSED_IF_NEW)) {
+                (Some(text), _) if is_on => refused.push(text),
+                (_, Some(text)) if is_on => self.refused_if_new.push(text),
+                (None, None) if kind_of_unused(name).is_some() => self.ignored.push(name.clone()),
+                _ => {}
             }
         }
         if refused.is_empty() { Ok(()) } else { usage(refused.join("\n")) }
@@ -294,19 +313,6 @@ impl Flags {
 
     pub(crate) fn switch(&self, name: &str) -> Result<bool, Failure> {
         Ok(self.parsed(name, "true or false", parse_switch)?.unwrap_or(false))
-    }
-}
-
-fn yaml_text(value: &Yaml) -> Option<String> {
-    match value {
-        Yaml::String(text) | Yaml::Real(text) => Some(text.clone()),
-        Yaml::Integer(number) => Some(number.to_string()),
-        Yaml::Boolean(switch) => Some(switch.to_string()),
-        Yaml::Null => Some(String::new()),
-        Yaml::Array(items) => {
-            Some(items.iter().map(yaml_text).collect::<Option<Vec<_>>>()?.join(","))
-        }
-        Yaml::Hash(_) | Yaml::Alias(_) | Yaml::BadValue => None,
     }
 }
 
@@ -351,6 +357,64 @@ mod tests {
                 (&clean.values, &["name".to_owned()][..])
             );
         }
+    }
+
+    fn of_yaml(yaml: &str) -> Result<Flags, Failure> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), yaml).unwrap();
+        flags(&["--config-file", file.path().to_str().unwrap()], &[])
+    }
+
+    #[test]
+    fn own_keys_override_merged_ones_and_a_misspelled_section_is_refused() {
+        let yaml = "name: own\nx-one: &one {name: one, data-dir: one}\ntwo: &two {data-dir: two, wal-dir: two}\n\
+                    <<: [*one, *two]\ntls: &tls {cert-file: c}\npeer-transport-security: {<<: *tls}\n";
+        let expected = ["--name=own", "--data-dir=one", "--wal-dir=two", "--peer-cert-file=c"];
+        assert_eq!(of_yaml(yaml).unwrap().values, flags(&expected, &[]).unwrap().values);
+        for (yaml, text) in [
+            ("client-transport-securty: {cert-file: c}", "there is no setting"),
+            ("<<: text", "must refer to a map"),
+            ("name: {a: b}", "must be a text"),
+        ] {
+            let Err(Failure::Usage(error)) = of_yaml(yaml) else { panic!("{yaml}") };
+            assert!(error.contains(text), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_new_member_refuses_discovery_and_names_that_yaml_changes() {
+        for yaml in ["name: 01", "data-dir: 0x1f", "wal-dir: True", "discovery-config: {token: t}"]
+        {
+            assert_eq!(of_yaml(yaml).unwrap().refused_if_new.len(), 1, "{yaml}");
+        }
+        for yaml in ["name: '01'", "name: 1", "name: 1.10", "data-dir: ~", "discovery-token:"] {
+            assert!(of_yaml(yaml).unwrap().refused_if_new.is_empty(), "{yaml}");
+        }
+        for variable in ["ETCD_DISCOVERY_ENDPOINTS", "ETCD_DISCOVERY_TOKEN"] {
+            assert!(
+                flags(&[], &[(variable, "x")]).unwrap().refused_if_new[0].contains(NO_DISCOVERY)
+            );
+        }
+    }
+
+    #[test]
+    fn a_number_may_have_an_exponent_if_it_is_whole() {
+        assert_eq!(number("8.589934592e+09"), Some(8 << 30));
+        assert_eq!(["1.5e0", "-1e3", "1e30", "inf", "1.000"].map(number), [None; 5]);
+    }
+
+    #[test]
+    fn each_flag_in_the_help_of_the_installed_etcd_is_known() {
+        let program = std::env::var("ETCD_BIN").unwrap_or_else(|_| "etcd".to_owned());
+        let help = std::process::Command::new(program).arg("--help").output().unwrap();
+        let help = String::from_utf8([help.stdout, help.stderr].concat()).unwrap();
+        let mut names: Vec<_> = help
+            .lines()
+            .filter_map(|line| line.strip_prefix("  --")?.split([' ', '=']).next())
+            .collect();
+        assert!(names.len() > 50, "{help}");
+        names.retain(|name| kind_of(MEMBER, name).is_none());
+        assert!(names.is_empty(), "{names:?}");
     }
 
     #[test]

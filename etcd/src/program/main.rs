@@ -1,12 +1,15 @@
 //! The program `quorate-etcd`: a member of a quorate group that takes etcd's flags, and serves etcd's API.
 
+mod config_file;
 mod copy;
 mod copy_users;
 mod flags;
 mod member;
+mod peer_hosts;
 mod process;
 mod settings;
 mod source;
+mod systemd;
 mod text;
 mod tls;
 mod urls;

@@ -1,13 +1,15 @@
 //! Runs a member: opens its ports, starts the node, serves until a signal arrives, and shuts down.
 
-use crate::flags::Flags;
+use crate::flags::{Flags, is_off};
+use crate::peer_hosts::PeerHosts;
 use crate::process::{Failure, end_signal};
 use crate::settings::NodeSettings;
-use crate::tls;
 use crate::urls::Url;
-use quorate::Client;
+use crate::{systemd, tls};
+use quorate::{Client, Node};
+use quorate_etcd::admissions::Admissions;
 use quorate_etcd::rustls::ServerConfig;
-use quorate_etcd::{ServeError, Server};
+use quorate_etcd::{MemberMetrics, ServeError, Server};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
@@ -27,11 +29,20 @@ refused with the reason. Defaults are in brackets.
 ";
 
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// How long a learner puts off its clients, in case it is about to become a voter.
+const PROMOTION_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     begin_log(flags)?;
     if !flags.ignored.is_empty() {
         tracing::warn!(settings = flags.ignored.join(", "), "these settings have no effect");
+    }
+    // The member starts anyway, because the sample file of etcd 3.5 has this setting.
+    if flags.text("enable-v2").is_some_and(|value| !is_off(value)) {
+        tracing::error!(
+            "--enable-v2 does not work: there is no v2 API, and each request to /v2 fails. Switch its clients to v3, \
+             such as Patroni from `etcd` to `etcd3`, and remove the setting"
+        );
     }
     warn_about_logins(flags);
     let token_idle = flags.parsed("auth-token-ttl", "a number of seconds above 0", |text| {
@@ -45,23 +56,33 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
         let numbers: Vec<_> = text.split('.').map(|part| part.parse::<u16>().ok()).collect();
         matches!(numbers[..], [Some(_), Some(_), Some(_)]).then(|| text.to_owned())
     })?;
-    let NodeSettings { builder, members, joins, peer_url } =
+    let NodeSettings { builder, members, joins, peer_url, peer_hosts } =
         NodeSettings::new(flags, &client_urls)?;
+    client_urls.extend(Url::list(flags, "listen-client-http-urls")?);
     check_certificates_apply(flags, &client_urls, &peer_url)?;
     // Check the ports and certificates first, so that a wrong flag leaves no data folder behind.
     let allows_plaintext = flags.switch("plaintext")?;
     let clients = bind(flags, &client_urls, allows_plaintext).await?;
     let probes = bind(flags, &Url::list(flags, "listen-metrics-urls")?, true).await?;
 
+    let recorder = MemberMetrics::default();
+    metrics::set_global_recorder(recorder.clone())
+        .map_err(|error| Failure::Other(error.to_string()))?;
     let mut signal = pin!(end_signal()?);
     tracing::info!(peer = %peer_url, members = members.join(","), joins, "starting; a first start waits for the other members");
+    if joins && peer_url.is_tls {
+        tracing::info!(
+            "if the group does not trust this host yet, run `etcdctl member add NAME --peer-urls {peer_url}`"
+        );
+    }
     let started =
         async { if joins { builder.join(&members).await } else { builder.form(&members).await } };
     let node = tokio::select! {
         node = started => node.map_err(with_next_step)?,
         () = &mut signal => return Ok(()),
     };
-    let mut server = Server::new(&node);
+    await_promotion(&node).await;
+    let mut server = Server::new(&node).member_metrics(recorder);
     for (listener, tls) in clients {
         server = match tls {
             Some(config) => server.tls(listener, config),
@@ -77,14 +98,23 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
     let (node_id, etcd_id) = (node.id().get(), format!("{:x}", node.id().get()));
     tracing::info!(node = node_id, etcd_id, urls = urls.join(","), "serving client requests");
     let failure = tokio::select! {
-        Err(error) = server.serve() => Some(error),
+        served = server.serve_until(signal) => served.err(),
+        never = PeerHosts::follow(peer_hosts, &node) => match never {},
+        never = systemd::report_ready(&node) => match never {},
         never = set_token_idle(node.client(), token_idle) => match never {},
-        () = signal => None,
     };
     let ended = node.shutdown().await;
     match failure {
         Some(error) => Err(Failure::Other(error.to_string())),
         None => Ok(ended?),
+    }
+}
+
+/// Scripts expect that a member that was added as a voter votes as soon as it answers. If the member needs longer to catch
+/// up, the server promotes it later.
+async fn await_promotion(node: &Node) {
+    if !node.status().voters.contains(&node.id()) {
+        let _ = tokio::time::timeout(PROMOTION_TIME, Admissions::new(node).complete(node)).await;
     }
 }
 
@@ -153,10 +183,13 @@ fn with_next_step(error: quorate::Error) -> Failure {
             "{error}. If the members have changed since the group was founded, add --initial-cluster-state existing"
         )),
         quorate::Reason::IncarnationRefused { node } => Failure::Other(format!(
-            "{error}. Start it with --initial-cluster-state existing. Then run `etcdctl member remove {:x}`, and \
-             `etcdctl member promote` for the new member",
+            "{error}. Run `etcdctl member remove {:x}` and `etcdctl member add`, and start it with \
+             --initial-cluster-state existing",
             node.get()
         )),
+        quorate::Reason::TimingDiffers => {
+            Failure::Other(format!("{error}. Give all members the same --heartbeat-interval"))
+        }
         _ => error.into(),
     }
 }

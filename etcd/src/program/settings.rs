@@ -1,9 +1,10 @@
 //! Turns etcd's flags into the options of a node.
 
-use crate::flags::Flags;
+use crate::flags::{Flags, number};
+use crate::peer_hosts::PeerHosts;
 use crate::process::Failure;
 use crate::urls::Url;
-use quorate::{NodeBuilder, NodeOptions, Tls};
+use quorate::{NodeBuilder, NodeOptions};
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -16,10 +17,8 @@ pub(crate) struct NodeSettings {
     pub(crate) members: Vec<String>,
     pub(crate) joins: bool,
     pub(crate) peer_url: Url,
-}
-
-fn number(text: &str) -> Option<u64> {
-    text.replace('_', "").parse().ok()
+    /// `None` without TLS among the members.
+    pub(crate) peer_hosts: Option<PeerHosts>,
 }
 
 /// The one URL of a flag. A member has only one address for its peers.
@@ -58,6 +57,7 @@ impl NodeSettings {
                  use another --data-dir"
             )));
         }
+        check_first_start(flags, &data_dir)?;
         let cluster = initial_cluster(flags)?;
         let listed = cluster.iter().find(|(other, _)| *other == name).map(|(_, url)| url.clone());
         let joins = flags.parsed("initial-cluster-state", "new or existing", |state| {
@@ -85,6 +85,7 @@ impl NodeSettings {
         let advertised = if advertised.is_empty() { client_urls } else { &advertised };
         let heartbeat =
             flags.parsed("heartbeat-interval", "a number of milliseconds", number)?.unwrap_or(100);
+        warn_about_elections(flags, heartbeat);
         let mut builder = named_builder(flags, name, &data_dir, joins.then_some(&urls))?
             .client_addresses(advertised.iter().map(Url::to_string))
             .listen(listen.address())
@@ -95,8 +96,12 @@ impl NodeSettings {
         {
             builder = builder.quota(bytes);
         }
-        if listen.is_tls {
-            builder = builder.tls(peer_tls(flags, &urls)?);
+        let peer_hosts = listen
+            .is_tls
+            .then(|| PeerHosts::new(flags, &urls, &peer_url, &data_dir))
+            .transpose()?;
+        if let Some(hosts) = &peer_hosts {
+            builder = builder.tls(hosts.tls.clone());
         } else if flags.switch("plaintext")? {
             builder = builder.plaintext();
         } else if listen
@@ -119,7 +124,7 @@ impl NodeSettings {
                 "to join a group, --initial-cluster must name one of its other members".to_owned(),
             ));
         }
-        Ok(Self { builder: with_history(flags, builder)?, members, joins, peer_url })
+        Ok(Self { builder: with_history(flags, builder)?, members, joins, peer_url, peer_hosts })
     }
 }
 
@@ -135,7 +140,9 @@ fn named_builder(
     options.data_dir = Some(data_dir.into());
     options.log_dir = flags.text("wal-dir").map(Into::into);
     options.display_name = Some(name.to_owned());
-    options.group_name = Some(flags.text("initial-cluster-token").unwrap_or("etcd-cluster").into());
+    // The variables that `etcdctl member add` prints have no token, so a node that joins needs none.
+    let default_token = seeds.is_none().then_some("etcd-cluster");
+    options.group_name = flags.text("initial-cluster-token").or(default_token).map(Into::into);
     options.join = seeds.into_iter().flatten().map(Url::address).collect();
     options.builder().map_err(|error| {
         let data_flag =
@@ -146,18 +153,30 @@ fn named_builder(
     })
 }
 
-fn peer_tls(flags: &Flags, members: &[Url]) -> Result<Tls, Failure> {
-    let file = |name| flags.required(name, "an https:// peer URL");
-    let mut names: Vec<&str> = flags.list("peer-cert-allowed-hostname").collect();
-    if names.is_empty() {
-        names = ["member.quorate.internal"]
-            .into_iter()
-            .chain(members.iter().map(Url::host_name))
-            .collect();
+/// Fails for a new member with settings that would not do what they say. A member with data only logs them.
+fn check_first_start(flags: &Flags, data_dir: &str) -> Result<(), Failure> {
+    if !flags.refused_if_new.is_empty() && !Path::new(data_dir).join("raft").exists() {
+        return Err(Failure::Usage(flags.refused_if_new.join("\n")));
     }
-    let tls = Tls::new(file("peer-trusted-ca-file")?)
-        .identity(file("peer-cert-file")?, file("peer-key-file")?);
-    Ok(tls.member_names(names))
+    for refusal in &flags.refused_if_new {
+        tracing::error!("{refusal}. This member starts only because it has run before");
+    }
+    Ok(())
+}
+
+/// Says what happens instead of `--election-timeout`. The heartbeat is not derived from that flag, because members with
+/// different heartbeats refuse each other, and etcd's operators change the flag on one member at a time.
+fn warn_about_elections(flags: &Flags, heartbeat_ms: u64) {
+    let actual = heartbeat_ms.saturating_mul(10);
+    if let Some(wanted) = flags.text("election-timeout").and_then(number).filter(|it| *it != actual)
+    {
+        tracing::warn!(
+            "--election-timeout={wanted} has no effect: a silent leader is replaced after ten heartbeats, which is {actual} ms, \
+             and a lease lasts at least {} ms. To change that, stop all members, and start them with --heartbeat-interval={}",
+            heartbeat_ms.saturating_mul(15),
+            (wanted / 10).clamp(20, 10_000)
+        );
+    }
 }
 
 fn with_history(flags: &Flags, builder: NodeBuilder) -> Result<NodeBuilder, Failure> {

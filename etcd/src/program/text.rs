@@ -1,4 +1,10 @@
-//! Decodes the text files that the program reads: its configuration, certificates and keys.
+//! Decodes the text files that the program reads: its configuration, certificates and keys. Normalizes the names of
+//! settings.
+
+/// `--Data_Dir` and `ETCD_DATA_DIR` both mean `data-dir`.
+pub(crate) fn normal_name(name: &str) -> String {
+    name.trim().to_ascii_lowercase().replace('_', "-")
+}
 
 /// Decodes UTF-8, and the UTF-16 that some editors on Windows write. Removes a byte order mark.
 pub(crate) fn decode_text(bytes: &[u8]) -> Option<String> {

@@ -1,14 +1,20 @@
 //! TLS with etcd's clients, and with the etcd that `copy` reads.
 
-use crate::flags::Flags;
+use crate::flags::{Flags, is_off};
 use crate::process::Failure;
 use crate::text::decode_text;
+use quorate_etcd::rustls::client::verify_server_name;
 use quorate_etcd::rustls::crypto::{CryptoProvider, ring::default_provider};
 use quorate_etcd::rustls::pki_types::pem::PemObject;
 use quorate_etcd::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use quorate_etcd::rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use quorate_etcd::rustls::server::{
+    ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
+};
 use quorate_etcd::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use quorate_etcd::rustls::{ClientConfig, RootCertStore, ServerConfig};
+use quorate_etcd::rustls::version::{TLS12, TLS13};
+use quorate_etcd::rustls::{
+    ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
+};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
@@ -28,6 +34,12 @@ fn read_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String>
         CertificateDer::pem_slice_iter(read_pem(path)?.as_bytes()).collect::<Result<Vec<_>, _>>();
     let certificates = certificates.ok().filter(|all| !all.is_empty());
     certificates.ok_or_else(|| format!("{path} has no certificate in PEM format, or a damaged one"))
+}
+
+/// Whether the first certificate in a file has this name. Its signature is not checked.
+pub(crate) fn is_valid_for(path: &str, name: &str) -> bool {
+    let (Ok(chain), Ok(name)) = (read_certificates(path), name.try_into()) else { return false };
+    ParsedCertificate::try_from(&chain[0]).and_then(|it| verify_server_name(&it, &name)).is_ok()
 }
 
 fn read_authorities(path: &str) -> Result<RootCertStore, String> {
@@ -84,6 +96,58 @@ impl ResolvesServerCert for RotatingIdentity {
     }
 }
 
+/// The value of a flag that limits TLS. `*` and a switch that is off set no limit.
+fn limit<'a>(flags: &'a Flags, name: &str) -> Option<&'a str> {
+    flags.text(name).filter(|text| !is_off(text))
+}
+
+/// The versions of TLS that clients may use.
+fn versions(flags: &Flags) -> Result<Vec<&'static SupportedProtocolVersion>, Failure> {
+    let position = |flag| match limit(flags, flag) {
+        Some(_) => flags.parsed(flag, "TLS1.2 or TLS1.3", |text| {
+            ["TLS1.2", "TLS1.3"].iter().position(|it| it.eq_ignore_ascii_case(text))
+        }),
+        None => Ok(None),
+    };
+    let allowed =
+        position("tls-min-version")?.unwrap_or(0)..=position("tls-max-version")?.unwrap_or(1);
+    if allowed.is_empty() {
+        return Err(Failure::Usage(
+            "--tls-min-version is above --tls-max-version: change one of them".to_owned(),
+        ));
+    }
+    Ok([&TLS12, &TLS13][allowed].to_vec())
+}
+
+/// The cryptography with the ciphers of `--cipher-suites`. As in etcd, the flag does not limit TLS 1.3.
+fn provider_for_clients(flags: &Flags) -> Result<CryptoProvider, Failure> {
+    let mut provider = default_provider();
+    if limit(flags, "cipher-suites").is_none() {
+        return Ok(provider);
+    }
+    let name =
+        |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
+    let known: Vec<_> = provider.cipher_suites.iter().map(name).collect();
+    // Go also knows the suites with ChaCha20 without their hash.
+    let listed = flags.list("cipher-suites").map(str::to_ascii_uppercase);
+    let listed = listed.map(|it| if it.ends_with("POLY1305") { it + "_SHA256" } else { it });
+    let (offered, missing): (Vec<_>, Vec<_>) = listed.partition(|it| known.contains(it));
+    if offered.is_empty() {
+        return Err(Failure::Usage(format!(
+            "--cipher-suites has no supported cipher: choose from {}",
+            known.join(", ")
+        )));
+    }
+    if !missing.is_empty() {
+        tracing::warn!(
+            ciphers = missing.join(", "),
+            "these ciphers are not supported, and are not offered"
+        );
+    }
+    provider.cipher_suites.retain(|it| it.tls13().is_some() || offered.contains(&name(it)));
+    Ok(provider)
+}
+
 pub(crate) fn server_config(flags: &Flags) -> Result<ServerConfig, Failure> {
     let file = |name| flags.required(name, "an https:// URL").map(str::to_owned);
     let paths = [file("cert-file")?, file("key-file")?];
@@ -91,9 +155,10 @@ pub(crate) fn server_config(flags: &Flags) -> Result<ServerConfig, Failure> {
         (modified(&paths), Arc::new(read_identity(&paths[0], &paths[1]).map_err(Failure::Usage)?));
     let unusable =
         |error: &dyn std::fmt::Display| Failure::Other(format!("cannot set up TLS: {error}"));
-    let builder =
-        ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| unusable(&error))?;
+    let builder = ServerConfig::builder_with_provider(provider_for_clients(flags)?.into());
+    let builder = builder.with_protocol_versions(&versions(flags)?).map_err(|_| {
+        Failure::Usage("--cipher-suites has no cipher for --tls-max-version: add one".to_owned())
+    })?;
     // As in etcd, naming an authority is enough to demand certificates.
     let builder = if flags.switch("client-cert-auth")? || flags.text("trusted-ca-file").is_some() {
         let roots = read_authorities(flags.required("trusted-ca-file", "--client-cert-auth")?);

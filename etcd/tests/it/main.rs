@@ -17,4 +17,5 @@ mod probes;
 mod program;
 mod same_as_etcd;
 mod stopping;
+mod supervised;
 mod watches;

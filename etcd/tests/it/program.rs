@@ -1,5 +1,9 @@
 //! Tests of the program: its start and end, members, TLS, backups, and the copy from etcd.
 
+mod certificates;
+mod members;
+mod settings;
+
 use crate::kit::*;
 use quorate::{Backup, KeyRange};
 use quorate_etcd::messages::*;
@@ -25,6 +29,7 @@ async fn a_start_with_wrong_flags_names_the_cause_and_leaves_no_folder() {
         ("--client-cert-auth", "no client URL begins with https://"),
         ("--peer-trusted-ca-file=ca.pem", "no peer URL begins with https://"),
         ("--data-dir=old", "quorate-etcd copy"),
+        ("--discovery-token=t", "list the members in --initial-cluster"),
         ("--heartbeat-interval=1", "outside of"),
         ("--config-file=missing.yaml", "missing.yaml: cannot read it"),
     ] {
@@ -118,7 +123,8 @@ async fn a_full_group_shows_etcds_alarm_and_error() {
     assert_eq!(http(member.port, "GET /health?exclude=NOSPACE", "").await.0, 200);
 }
 
-/// Writes `<name>.pem` with a new authority. The result writes `<name>.pem` and `<name>.key` for 127.0.0.1, as Windows would.
+/// Writes `<name>.pem` with a new authority. The result writes `<name>.pem` and `<name>.key` as Windows would. They
+/// are for 127.0.0.1, and for the hosts in the name, which has `+` between them.
 fn authority(folder: &Path, name: &str) -> impl Fn(&str) + use<> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -128,7 +134,8 @@ fn authority(folder: &Path, name: &str) -> impl Fn(&str) + use<> {
     let folder = folder.to_owned();
     move |name| {
         let key = KeyPair::generate().unwrap();
-        let certificate = CertificateParams::new(["127.0.0.1".to_owned()])
+        let hosts = name.split('+').chain(["127.0.0.1"]);
+        let certificate = CertificateParams::new(hosts.map(str::to_owned).collect::<Vec<_>>())
             .unwrap()
             .signed_by(&key, &issuer)
             .unwrap();
@@ -268,6 +275,8 @@ async fn the_keys_and_leases_of_an_etcd_are_copied_whole_or_not_at_all() {
     assert!(copied.map(content).eq(etcd.list("k/").await.into_iter().map(content)));
 
     assert_eq!(copy("copy").await.status.code(), Some(2), "the file exists");
+    let of_file = run(folder.path(), &["copy", "--from=copy", "--to=second"]).await;
+    assert!(String::from_utf8_lossy(&of_file.stderr).contains("etcdutl snapshot restore"));
     etcd.set([b'x'; 2000], "v").await;
     let error = String::from_utf8(copy("second").await.stderr).unwrap();
     assert!(error.contains("cannot copy the key \"xxx") && error.contains("1024"), "{error}");

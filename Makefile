@@ -8,7 +8,7 @@ RELEASED ?= 5fdf7b6 5570fb80
 TIMED ?=
 
 .PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-messages-check \
-	etcd-clients etcd-clients-install etcd-clients-try \
+	etcd-clients etcd-clients-install etcd-clients-try etcd-program etcd-kubernetes etcd-patroni \
 	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
 	shards test-groups upgrade upgrade-build upgrade-run
 
@@ -84,9 +84,32 @@ etcd-clients-install:
 	etcd/clients/run install
 
 ## Second step of etcd-clients: run the clients
-etcd-clients-try:
-	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
+etcd-clients-try: etcd-program
 	etcd/clients/run try $(abspath $(or $(CARGO_TARGET_DIR),target))/debug/quorate-etcd
+
+CONSUMERS = target/etcd-consumers
+ETCD_PROGRAM = $(or $(CARGO_TARGET_DIR),target)/debug/quorate-etcd
+## Build quorate-etcd for the targets that run it
+etcd-program:
+	cargo build --locked --quiet $(OTHER_CRATES) --bins --tests
+
+# A folder with kubeadm, kubectl and the programs of the control plane. By default, micromamba installs them.
+KUBERNETES_BIN ?= $(CONSUMERS)/kubernetes/bin
+## Run Kubernetes' control plane on a group that grows, loses its leader and restarts (needs etcdctl and micromamba)
+etcd-kubernetes: etcd-program
+	test -x $(KUBERNETES_BIN)/kube-apiserver || micromamba create --yes --quiet --prefix $(abspath $(CONSUMERS))/kubernetes \
+		--channel conda-forge kubernetes-server=1.34 kubernetes-client=1.34
+	python3 -B etcd/consumers/try_kubernetes.py $(ETCD_PROGRAM) $(KUBERNETES_BIN)
+
+# Under root, Patroni runs as the user nobody, which must be able to read PATRONI_PYTHON and target/.
+PATRONI_PYTHON ?= /usr/bin/python3
+POSTGRES_BIN ?= $(lastword $(sort $(wildcard /usr/lib/postgresql/*/bin)))
+## Run Patroni on a group that grows, loses its leader and restarts (needs etcdctl, PostgreSQL and Python's venv)
+etcd-patroni: etcd-program
+	@test -x "$(POSTGRES_BIN)/initdb" || { echo 'install PostgreSQL, or set POSTGRES_BIN to the folder of its initdb'; exit 1; }
+	$(PATRONI_PYTHON) -m venv $(CONSUMERS)/patroni
+	$(CONSUMERS)/patroni/bin/pip install --quiet --disable-pip-version-check --requirement etcd/consumers/requirements.txt
+	python3 -B etcd/consumers/try_patroni.py $(ETCD_PROGRAM) $(CONSUMERS)/patroni/bin $(POSTGRES_BIN)
 
 # A program that compiles with a released version must compile with this one. `--release-type minor` demands that whatever the
 # version number is. The features `bench`, `fuzz` and `sim` are not part of the API, so they are not compared.

@@ -11,6 +11,8 @@ mod kit;
 mod leases;
 mod numbers;
 mod permissions;
+#[path = "../../src/tooling/ports.rs"]
+mod ports;
 mod queue;
 mod roles;
 mod shards;

@@ -448,16 +448,11 @@ async fn dropping_the_future_at_any_moment_or_closing_the_session_frees_the_shar
 #[ignore = "a measurement, which `make shards` runs"]
 async fn ten_thousand_shards_settle_on_a_hundred_processes() {
     let folder = tempfile::tempdir().unwrap();
-    let builder = |name: &str| Node::builder(folder.path().join(name)).listen("127.0.0.1:0");
-    let mut nodes = vec![builder("a").solo().await.unwrap()];
-    let address = |node: &Node| node.local_address().unwrap().to_string();
-    for name in ["b", "c"] {
-        let node = builder(name).join([address(&nodes[0])]).await.unwrap();
-        while nodes[0].client().promote_member(node.id()).await.is_err() {
-            sleep(MOMENT).await;
-        }
-        nodes.push(node);
-    }
+    let addresses = crate::ports::free_addresses(3);
+    let start =
+        |it: &String| Node::builder(folder.path().join(it)).listen(it).form(addresses.clone());
+    let nodes = futures::future::try_join_all(addresses.iter().map(start)).await.unwrap();
+    nodes[0].ready().await.unwrap();
     for (name, first_count) in [("together", 100), ("after one", 1), ("after fifty", 50)] {
         let (owners, mut tasks) = (Owners::default(), tokio::task::JoinSet::new());
         let before = nodes[0].status();
@@ -465,7 +460,7 @@ async fn ten_thousand_shards_settle_on_a_hundred_processes() {
             while process == first_count && owners.seen().working.len() < 10_000 {
                 sleep(MOMENT).await;
             }
-            let client = Client::connect([address(&nodes[process % 3])]).await.unwrap();
+            let client = Client::connect([addresses[process % 3].clone()]).await.unwrap();
             let (shards, owners) =
                 (client.session(10 * SECOND).await.unwrap().shards(name, 10_000), owners.clone());
             tasks.spawn(async move {

@@ -24,6 +24,7 @@ use crate::types::{Changes, Compare, KeyRange, Op, OpResult, Revision};
 use bytes::Bytes;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
 use futures::{FutureExt, StreamExt, select_biased};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::Arc;
@@ -71,7 +72,7 @@ impl<'a> ShardClaims<'a> {
         mut assigned: watch::Receiver<BTreeSet<u32>>,
         mut work: WorkChannels,
     ) -> Result<()> {
-        let mut deletions = self.watch_after(self.own.created()).await?;
+        let mut deletions = self.watch_from(self.own.created()).await?;
         let (mut is_draining, mut pauses) = (false, RetryPauses::new());
         while !(is_draining && self.running.is_empty() && self.to_release.is_empty()) {
             let changed =
@@ -87,7 +88,13 @@ impl<'a> ShardClaims<'a> {
             let is_idle = self.to_claim.is_empty() && self.to_release.is_empty();
             let input = if is_idle { Some(next.await) } else { next.now_or_never() };
             match input {
-                Some(Input::Assigned) => self.assign(assigned.borrow_and_update().clone()),
+                Some(Input::Assigned) => {
+                    let before = self.span();
+                    self.assign(assigned.borrow_and_update().clone());
+                    if self.span() != before {
+                        deletions = self.watch_from(deletions.position()).await?;
+                    }
+                }
                 Some(Input::Drain) => {
                     is_draining = true;
                     self.assign(BTreeSet::new());
@@ -151,22 +158,31 @@ impl<'a> ShardClaims<'a> {
         }
     }
 
-    /// Watches only deletions. With puts too, each process would get an event for each claim of each other process.
-    async fn watch_after(&self, revision: Revision) -> Result<Watch> {
+    /// The owner keys from the lowest to the highest shard that is assigned or runs. It grows only in `assign`.
+    fn span(&self) -> KeyRange {
+        let all = self.assigned.iter().chain(self.running.keys());
+        let key = |index: u32| self.keys.owners.clone() + &owner_prefix(index);
+        match all.clone().min().zip(all.max()) {
+            Some((first, last)) => (key(*first)..key(last + 1)).into(),
+            None => KeyRange::key(&self.keys.owners),
+        }
+    }
+
+    /// Watches only the deletions in the span. Otherwise each process would get events for each move of each shard.
+    async fn watch_from(&self, revision: Revision) -> Result<Watch> {
         let watch = || {
-            let watch = self.session().client().watch(KeyRange::prefix(&self.keys.owners));
-            watch.from(revision.next()).deletes_only().into_future()
+            self.session().client().watch(self.span()).from(revision).deletes_only().into_future()
         };
         until_answered(self.session(), watch).await
     }
 
     /// Makes up for the deletions that a failed watch has missed, and returns a new watch.
     async fn read_again(&mut self) -> Result<Watch> {
-        let owners = RangeCopy::read(self.session(), KeyRange::prefix(&self.keys.owners)).await?;
+        let owners = RangeCopy::read(self.session(), self.span()).await?;
         let deleted = self.running.values().filter(|it| owners.require(&it.key).is_err());
         deleted.for_each(|shard| shard.key.set_lost());
         self.assigned.clone().into_iter().for_each(|index| self.may_be_free(index));
-        self.watch_after(owners.revision()).await
+        self.watch_from(owners.revision().next()).await
     }
 
     /// Claims one batch of shards, and starts the work for those that had no owner.
@@ -203,6 +219,8 @@ impl<'a> ShardClaims<'a> {
 
     /// Deletes one batch of owner keys. After an error, the destructors of the shards delete them in the background.
     async fn release(&mut self) {
+        // Adjacent shards tend to go to one process, which can then claim them in one transaction.
+        self.to_release.sort_by_key(|it| Reverse(it.0.index()));
         let batch = self.to_release.split_off(self.to_release.len().saturating_sub(BATCH_MAX));
         let txn = self.session().client().txn();
         if batch.iter().fold(txn, |txn, it| txn.then(Op::delete(it.0.key.key()))).await.is_ok() {

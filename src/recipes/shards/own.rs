@@ -19,7 +19,7 @@ use futures::future::{select, try_join};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, select_biased};
 use std::collections::BTreeSet;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::iter;
 use std::pin::pin;
 use std::sync::Arc;
@@ -174,7 +174,9 @@ impl Shards {
                     // The work comes last. If it is always ready, it uses up tokio's budget for this task, and the
                     // futures after it would make no progress.
                     select_biased! {
-                        shard = to_start.select_next_some() => working.push(self.supervise(shard, draining, work)),
+                        shard = to_start.select_next_some() => {
+                            working.push(within_budget(Box::pin(self.supervise(shard, draining, work))));
+                        }
                         result = taking_part => break result.flatten(),
                         first = working.select_next_some() => {
                             // Pass on all shards whose work has ended, so that one transaction releases them.
@@ -284,6 +286,19 @@ impl Shards {
         // If an operator has deleted the count meanwhile, this error makes the caller join again.
         own.ok_or(Reason::SessionLost)?.watched()
     }
+}
+
+/// Makes a `FuturesUnordered` yield once tokio's budget for the task is used up. It would otherwise poll all its woken
+/// futures in vain, so that waking thousands of them takes quadratic time. It yields when its futures wake themselves.
+async fn within_budget<F: Future + Unpin>(mut future: F) -> F::Output {
+    poll_fn(|context| {
+        let poll = future.poll_unpin(context);
+        if poll.is_pending() && !tokio::task::coop::has_budget_remaining() {
+            context.waker().wake_by_ref();
+        }
+        poll
+    })
+    .await
 }
 
 impl Draining {

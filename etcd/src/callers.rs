@@ -33,6 +33,8 @@ pub(crate) enum Rule {
     EachWatch,
     /// This permission.
     Needs(Permission),
+    /// The role `root`, because the call can give a certificate all rights of a member.
+    Root,
 }
 
 /// The token in the headers of a gRPC or JSON request.
@@ -66,7 +68,7 @@ impl Callers {
         let is_anonymous = token.is_none() && self.certificate.is_none();
         let is_unchecked = match rule {
             Rule::Open => true,
-            Rule::Needs(_) => false,
+            Rule::Needs(_) | Rule::Root => false,
             _ => is_anonymous && !self.anonymous.shared.authenticator.is_enabled(),
         };
         match is_unchecked {
@@ -90,6 +92,8 @@ impl Callers {
             Rule::Open | Rule::EachWatch => {}
             Rule::AnyUser | Rule::ByClient => connection.require_user().await?,
             Rule::Needs(permission) => connection.require(permission.clone()).await?,
+            // Only root may read the whole policy.
+            Rule::Root => drop(connection.client.auth().policy().await.map_err(to_status)?),
         }
         Ok(connection)
     }

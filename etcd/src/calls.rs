@@ -2,7 +2,7 @@
 //! encoded protobuf messages to [`Call::run`].
 
 use crate::callers::Callers;
-use crate::callers::Rule::{self, AnyUser, ByClient, EachWatch, Needs, Open};
+use crate::callers::Rule::{self, AnyUser, ByClient, EachWatch, Needs, Open, Root};
 use crate::codec::{Messages, decode, encode};
 use crate::connection::{Connection, Leader, Shared};
 use crate::errors::{no_leader, no_request, stopped};
@@ -94,8 +94,8 @@ static CALLS: &[Call] = &[
     unary!("/etcdserverpb.Lease/LeaseTimeToLive", ["lease/timetolive", "kv/lease/timetolive"], ByClient, lease::time_to_live),
     unary!("/etcdserverpb.Lease/LeaseLeases", ["lease/leases", "kv/lease/leases"], ByClient, lease::list),
     unary!("/etcdserverpb.Cluster/MemberList", ["cluster/member/list"], AnyUser, cluster::list),
-    unary!("/etcdserverpb.Cluster/MemberAdd", ["cluster/member/add"], Needs(Operate), cluster::add),
-    unary!("/etcdserverpb.Cluster/MemberUpdate", ["cluster/member/update"], Needs(Operate), cluster::update),
+    unary!("/etcdserverpb.Cluster/MemberAdd", ["cluster/member/add"], Root, cluster::add),
+    unary!("/etcdserverpb.Cluster/MemberUpdate", ["cluster/member/update"], Root, cluster::update),
     unary!("/etcdserverpb.Cluster/MemberPromote", ["cluster/member/promote"], Needs(Operate), cluster::promote),
     unary!("/etcdserverpb.Cluster/MemberRemove", ["cluster/member/remove"], Needs(Operate), cluster::remove),
     unary!("/etcdserverpb.Maintenance/Alarm", ["maintenance/alarm"], AnyUser, maintenance::alarm),

@@ -39,7 +39,7 @@ fn case(json_path: &str) -> (Caller, &'static str, &'static str) {
         "lease/timetolive" => (WithRights, r#"{"ID": 7, "keys": true}"#, ""),
         "lease/leases" => (WithRights, "{}", ""),
         "cluster/member/list" | "maintenance/alarm" | "maintenance/status" => (WithoutRights, "{}", ""),
-        "cluster/member/add" | "cluster/member/update" => (WithRights, "{}", "URLs are invalid"),
+        "cluster/member/add" | "cluster/member/update" => (Root, "{}", "URLs are invalid"),
         "cluster/member/promote" | "cluster/member/remove" => (WithRights, r#"{"ID": 99}"#, "member not found"),
         "maintenance/defragment" | "maintenance/hash" | "maintenance/snapshot" => (WithRights, "{}", ""),
         "maintenance/hashkv" => (Root, "{}", ""),

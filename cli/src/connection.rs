@@ -45,7 +45,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// The given endpoints, or the default. An empty value is refused: a script that has lost its addresses must not
+    /// The given endpoints, or the default. An empty value is refused: a script whose variable is empty must not
     /// write to another group.
     pub(crate) fn endpoints(&self) -> Result<Vec<String>, Failure> {
         if self.endpoints.is_empty() {

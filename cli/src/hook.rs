@@ -3,10 +3,9 @@
 use crate::failure::{Exit, Failure};
 use quorate::Revision;
 use std::ffi::{OsStr, OsString};
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{self, ErrorKind, Seek, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::process::Stdio;
-use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 /// Linux refuses to start a program with a variable of twice this size.
@@ -19,6 +18,14 @@ pub(crate) struct Change<'a> {
     pub(crate) value: &'a [u8],
 }
 
+/// Unlike a pipe, a file gives the command the whole value even if a signal ends `watch`.
+fn file_with(value: &[u8]) -> io::Result<File> {
+    let mut file = tempfile::tempfile()?;
+    file.write_all(value)?;
+    file.rewind()?;
+    Ok(file)
+}
+
 /// Waits for the end of the command.
 pub(crate) async fn run(
     program: &OsStr,
@@ -27,7 +34,7 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let Change { revision, kind, key, value } = change;
     let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::piped());
+    command.args(arguments);
     command.env("QUORATE_WATCH_REVISION", revision.to_string()).env("QUORATE_WATCH_TYPE", kind);
     for (name, bytes) in [("QUORATE_WATCH_KEY", key), ("QUORATE_WATCH_VALUE", value)] {
         match bytes.len() <= VARIABLE_BYTES_MAX && !bytes.contains(&0) {
@@ -38,7 +45,11 @@ pub(crate) async fn run(
     let failure = |exit, text: String| {
         Failure::new(exit, text).hint(format!("--from {revision} continues with this change"))
     };
-    let mut child = command.spawn().map_err(|error| {
+    let input = file_with(value).map_err(|error| {
+        let text = format!("cannot write the value into a temporary file: {error}");
+        failure(Exit::Failed, text).hint("TMPDIR chooses the folder of that file")
+    })?;
+    let mut child = command.stdin(input).spawn().map_err(|error| {
         let exit = if error.kind() == ErrorKind::NotFound {
             Exit::NoSuchCommand
         } else {
@@ -46,12 +57,7 @@ pub(crate) async fn run(
         };
         failure(exit, format!("cannot run {program:?}: {error}"))
     })?;
-    let mut input = child.stdin.take().expect("the input is a pipe");
-    let status = tokio::select! {
-        status = child.wait() => status?,
-        // The command does not have to read the value.
-        _ = async move { input.write_all(value).await } => child.wait().await?,
-    };
+    let status = child.wait().await?;
     if status.success() {
         Ok(())
     } else {

@@ -29,7 +29,7 @@ pub(crate) struct Args {
     file: PathBuf,
     /// Only check the file. This needs no group
     #[arg(long)]
-    dry_run: bool,
+    pub(crate) dry_run: bool,
 }
 
 /// Other fields are refused: a `ttl` would be lost, and the JSON of etcdctl has base64 in `key`.
@@ -55,6 +55,11 @@ pub(crate) async fn run(args: Args, connection: &Connection, out: Output) -> Res
     let copy = copy_of(&args.file)?;
     let count = check(&copy)
         .map_err(|it| it.context(input::name_of(&args.file)).hint("nothing was written"))?;
+    // A command that fails in front of the pipe leaves the input empty.
+    if count == 0 && input::is_standard_input(&args.file) {
+        return Err(Failure::usage("the standard input has no keys")
+            .hint("check the command that writes it, or name a file"));
+    }
     if count == 0 {
         out.note(
             "the input has no keys: if an export has made it, check that the export has succeeded",

@@ -392,8 +392,8 @@ pub(crate) struct Delete {
     extent: Extent,
     #[command(flatten)]
     condition: Condition,
-    /// Confirm that KEY and END are the bounds of a range, and not two keys
-    #[arg(long, requires = "end")]
+    /// Confirm that a whole range is deleted, with END or --from-key
+    #[arg(long, requires = "extent")]
     range: bool,
     /// Allow an empty KEY, which can delete every key, also those of locks and elections
     #[arg(long, requires = "extent")]
@@ -406,6 +406,11 @@ pub(crate) async fn delete(
     out: Output,
 ) -> Result<(), Failure> {
     let range = args.key.range(&args.extent)?;
+    if args.extent.from_key && !args.range {
+        return Err(Failure::usage(
+            "all keys from KEY on would be deleted, whatever their prefix: add --range if you mean that",
+        ));
+    }
     if args.extent.end.is_some() && !args.range {
         return Err(Failure::usage(
             "all keys from the first key up to the second would be deleted: add --range if you mean that",
@@ -519,6 +524,9 @@ pub(crate) async fn compact(
     connection: &Connection,
     out: Output,
 ) -> Result<(), Failure> {
+    if revision == 0 {
+        return Err(Failure::usage("revisions begin at 1: `quorate status` shows the current one"));
+    }
     connection.connect().await?.compact(revision.into()).await?;
     out.either(
         format!("the history before revision {revision} is removed"),

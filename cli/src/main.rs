@@ -167,9 +167,19 @@ impl Command {
         let has_no_client = match &self {
             Self::Serve(_) | Self::Completions(_) => true,
             Self::Inspect(_) | Self::Restore(_) | Self::Recover(_) => true,
+            Self::Import(args) => args.dry_run,
             Self::Etcdctl(spelling) => !spelling.has_client(),
             _ => false,
         };
+        // These cannot be undone, so they must not reach a group that happens to run at the default endpoint.
+        if matches!(
+            self,
+            Self::Remove(_)
+                | Self::Refound(_)
+                | Self::Etcdctl(etcdctl::Spelling::Member(etcdctl::Member::Remove(_)))
+        ) {
+            connection.given_endpoints()?;
+        }
         let has_keeper = matches!(self, Self::Lock(_) | Self::Elect(_));
         // Ask for a password before a progress bar can draw over the prompt. A keeper asks by itself.
         if !has_no_client && !has_keeper && connection.endpoints().is_ok() {

@@ -122,10 +122,27 @@ fn word(text: &str, is_end: fn(char) -> bool) -> Result<(String, &str), Failure>
     found.ok_or_else(|| Failure::usage("a quote is not closed, or an escape is not one of JSON"))
 }
 
+/// Refuses an unquoted `--` at the start of a key or a value, because that is a misplaced or unknown flag.
+fn refuse_flag(text: &str) -> Result<(), Failure> {
+    match text.split_whitespace().next() {
+        Some(word) if word.starts_with("--") => Err(Failure::usage(format!(
+            "a key or a value is missing before {word}: add it, or use quotes if this is one"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 fn words(mut text: &str) -> Result<Vec<String>, Failure> {
     let mut words = Vec::new();
     while !text.trim_start().is_empty() {
+        let flags_from = if words.first().is_some_and(|it| it == "put") { 3 } else { 2 };
+        if words.len() < flags_from {
+            refuse_flag(text)?;
+        }
         let (first, rest) = word(text, char::is_whitespace)?;
+        if rest.starts_with(|it: char| !it.is_whitespace()) {
+            return Err(Failure::usage("a space has to follow a closing quote"));
+        }
         words.push(first);
         text = rest;
     }
@@ -135,6 +152,7 @@ fn words(mut text: &str) -> Result<Vec<String>, Failure> {
 async fn condition(text: &str, client: &Client) -> Result<Compare, Failure> {
     let wrong = || Failure::usage(CONDITION);
     let (target, rest) = text.split_once('(').ok_or_else(wrong)?;
+    refuse_flag(rest)?;
     let (key, rest) = word(rest, |it| it == ')')?;
     let rest = rest.trim_start().strip_prefix(')').ok_or_else(wrong)?.trim_start();
     let (sign, rest) = rest.split_at(rest.find(|it| !"=!<>".contains(it)).ok_or_else(wrong)?);
@@ -174,15 +192,12 @@ async fn operation(text: &str, client: &Client) -> Result<Op, Failure> {
         words = vec!["put", key, value, flag, id];
     }
     Ok(match words[..] {
-        ["put", _, flag] if flag.starts_with("--lease=") => {
-            return Err(Failure::usage("the value is missing"));
-        }
         ["put", key, value] => Op::put(key, value.to_owned()),
         ["put", key, value, "--lease", id] => {
             Op::put(key, value.to_owned()).lease(lease(id, client).await?)
         }
-        // A shell variable that is not set leaves the prefix out, or makes it empty.
-        [_, "--prefix"] | ["delete" | "del", "", "--prefix"] => {
+        // A shell variable that is not set makes the prefix empty.
+        ["delete" | "del", "", "--prefix"] => {
             return Err(Failure::usage("the prefix is empty: name the keys"));
         }
         ["get", key] => Op::range(KeyRange::key(key)),

@@ -52,8 +52,7 @@ const NEEDS_SECRET: (StatusCode, &str) =
 pub(super) enum Gate {
     /// None. The command has no identity, so it shows only what every local user can ask the group for.
     Open,
-    /// Those for keys, and for the state of a group with authentication. The command has only a certificate, which a group
-    /// without authentication needs too, and scripts read the page of such a group at its plain address.
+    /// The command has only a certificate. Keys always need the secret. The state needs it only while authentication is on.
     WithAuthentication(String),
     /// All. The command has a password or a token.
     Always(String),

@@ -7,6 +7,10 @@ use serde_json::Value;
 fn wrong_flags_are_named_with_the_next_step() {
     let fails = |args: &[&str], words| drop(run(&mut quorate(args)).exits(2, words));
     fails(&["status", "--endpoints", ""], "QUORATE_ENDPOINTS");
+    // Even without the check, `--key` alone stops these before they connect to the default endpoint.
+    fails(&["remove", "3", "--key", "unused"], "no endpoint is given");
+    fails(&["member", "remove", "3", "--key", "unused"], "no endpoint is given");
+    fails(&["refound", "--key", "unused"], "no endpoint is given");
     fails(&["status", "--endpoints", "localhost"], "has no port");
     fails(&["status", "--timeout", "5"], "5s or 5ms");
     fails(&["status", "--timeout", "2m"], "at most 60s");

@@ -50,7 +50,10 @@ fn txn_takes_one_branch_and_names_a_wrong_line() {
     assert_eq!(txn(script).exits(11, "").json()["results"][0]["entries"][0]["value"], "x\ny");
     for (script, words) in [
         ("", "is empty"),
-        ("\nput a --lease=5", "line 2: the value is missing"),
+        ("\nput a --lease=5", "line 2: a key or a value is missing"),
+        ("\nput a --ignore-value", "missing before --ignore-value"),
+        ("\ndel --prefix", "missing before --prefix"),
+        ("\nput 'a'b", "line 2: a space has to follow"),
         ("put a 1", "line 1: a condition is"),
         ("mod(a) >= 1", "line 1: a condition is"),
         ("\nput a 1\nput b two words", "line 3: an operation is"),
@@ -62,6 +65,8 @@ fn txn_takes_one_branch_and_names_a_wrong_line() {
         txn(script).exits(2, words);
     }
     assert_eq!(value(&group, "a"), "x\ny");
+    txn("\nput a '--lease=5'").ok();
+    assert_eq!(value(&group, "a"), "--lease=5");
 }
 
 #[test]
@@ -78,9 +83,12 @@ fn ranges_have_bounds_an_order_and_a_limit_and_compact_ends_their_history() {
     ask(&group, "get d b").exits(2, "END has to come after KEY");
     ask(&group, "delete a c").exits(2, "--range");
     group.run(&["delete", "", "c", "--range"]).exits(2, "--all");
-    group.run(&["delete", "", "--from-key"]).exits(2, "--all");
+    group.run(&["delete", "", "--from-key", "--range"]).exits(2, "--all");
+    ask(&group, "delete a --from-key").exits(2, "--range");
     assert_eq!(ask(&group, "delete a c --range").ok().stdout, "deleted 2 keys\n");
+    assert_eq!(ask(&group, "delete d --from-key --range").ok().stdout, "deleted 1 key\n");
 
+    ask(&group, "compact 0").exits(2, "revisions begin at 1");
     ask(&group, "compact 1000000").exits(8, "");
     ask(&group, &format!("compact {last}")).ok();
     ask(&group, &format!("get c --revision {first}")).exits(8, "");
@@ -124,6 +132,16 @@ fn watch_runs_its_command_for_each_change_until_that_fails() {
     let without_reading = format!("[ $QUORATE_WATCH_REVISION != {} ]", first + 2);
     watch(&["sh", "-c", &without_reading]).exits(1, &format!("--from {}", first + 2));
     watch(&[&group.path("missing")]).exits(127, "cannot run");
+
+    let after_signal = "[ $QUORATE_WATCH_KEY = a2 ] || exit 0; kill -TERM $PPID; wc -c";
+    assert_eq!(watch(&["sh", "-c", after_signal]).stdout, "200000\n");
+
+    let page = include_str!("../../../docs/cli.md");
+    let example = page.lines().find_map(|it| it.strip_prefix("quorate watch config/proxy -- "));
+    let script = format!("{} && [ $QUORATE_WATCH_TYPE = put ]", example.unwrap());
+    let mut documented = command(&group, &format!("watch a1 --from {first} -- sh -c"));
+    Running::start(documented.arg(script).current_dir(group.path(""))).finish().exits(1, "--from");
+    assert_eq!(std::fs::read_to_string(group.path("proxy.conf")).unwrap(), "x $y");
 
     ask(&group, "put -- -a hyphen").ok();
     Running::start(&mut command(&group, &format!("watch --from {first} -- -a")))

@@ -76,7 +76,9 @@ fn a_bad_line_is_named_before_any_write_and_a_denied_import_says_how_far_it_came
         import(&group, lines(200) + "\n" + bad).exits(2, "line 202: ").exits(2, words);
     }
     import(&group, b"{\"key\":\"\xfc\"}").exits(2, "line 1: it is not UTF-8");
-    import(&group, "").exits(0, "the input has no keys");
+    import(&group, "").exits(2, "the standard input has no keys");
+    std::fs::write(group.path("empty"), "").unwrap();
+    ask(&group, "import @empty --dry-run --user bob").exits(0, "the input has no keys");
     ask(&group, "import @missing").exits(2, "cannot read the keys");
     assert_eq!(ask(&group, "get a --from-key --count").ok().stdout, "0\n");
 

@@ -49,7 +49,8 @@ const STOP_TIME: Duration = Duration::from_secs(5);
 /// How many bytes of a call a client may send before the server has read them.
 const CALL_WINDOW_BYTES: u32 = 256 << 10;
 /// The same for a connection. h2 counts each unread frame as 256 bytes, and closes the connection if they fill half of
-/// this window. So this allows 131,072 unread requests, and the window of one call holds at most 52,428.
+/// this window. That is 32 MiB / 256 = 131,072 frames. A gRPC request has at least its prefix of 5 bytes, so one call
+/// with a frame for each request stays below that: its window holds at most 256 KiB / 5 = 52,428 requests.
 const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 /// The pause after `accept` has failed, for example because the process has no file descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -56,13 +56,25 @@ pub(crate) async fn run(flags: &Flags) -> Result<(), Failure> {
         let numbers: Vec<_> = text.split('.').map(|part| part.parse::<u16>().ok()).collect();
         matches!(numbers[..], [Some(_), Some(_), Some(_)]).then(|| text.to_owned())
     })?;
-    let NodeSettings { builder, members, joins, peer_url, peer_hosts } =
+    let NodeSettings { builder, members, joins, has_data, peer_url, peer_hosts } =
         NodeSettings::new(flags, &client_urls)?;
-    client_urls.extend(Url::list(flags, "listen-client-http-urls")?);
-    check_certificates_apply(flags, &client_urls, &peer_url)?;
+    let http_urls = Url::list(flags, "listen-client-http-urls")?;
+    check_certificates_apply(flags, &[&client_urls[..], &http_urls].concat(), &peer_url)?;
     // Check the ports and certificates first, so that a wrong flag leaves no data folder behind.
     let allows_plaintext = flags.switch("plaintext")?;
-    let clients = bind(flags, &client_urls, allows_plaintext).await?;
+    let mut clients = bind(flags, &client_urls, allows_plaintext).await?;
+    for url in http_urls {
+        match bind(flags, std::slice::from_ref(&url), allows_plaintext).await {
+            // Earlier versions ignored this setting, and an upgrade must not stop the member.
+            Err(Failure::Usage(cause)) if has_data && !url.is_tls => {
+                tracing::warn!(%url, cause, "skipping a URL of --listen-client-http-urls");
+            }
+            bound => {
+                clients.extend(bound?);
+                client_urls.push(url);
+            }
+        }
+    }
     let probes = bind(flags, &Url::list(flags, "listen-metrics-urls")?, true).await?;
 
     let recorder = MemberMetrics::default();

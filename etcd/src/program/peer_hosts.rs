@@ -18,8 +18,9 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const MEMBER_NAME: &str = "member.quorate.internal";
-/// The file in the data folder that has the members' addresses, one a line. A node that repairs its state needs the other
-/// members before it has started, and so before it can name them. After the start, the file has no effect.
+/// The file in the data folder that has the members' addresses, one a line. A node with damaged data fetches a copy from
+/// another member during its start. It cannot read the list of members from that data, so it trusts the hosts in this
+/// file until it has started.
 const FILE: &str = "PEERS";
 /// The policy cannot be watched, so a member reads it at this interval.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -72,6 +73,7 @@ impl PeerHosts {
         // A removed member stays in `members`, because it has to connect to learn of its removal.
         let (mut members, mut admitted) = (BTreeSet::new(), Vec::new());
         let mut saved = BTreeSet::new();
+        let mut has_caught_up = false;
         loop {
             let present = addresses(node.status());
             members.extend(present.iter().cloned());
@@ -86,6 +88,12 @@ impl PeerHosts {
             }
             if !node.health().has_leader {
                 members.extend(hosts.ask_others(node.status()).await);
+            } else if !has_caught_up
+                && matches!(timeout(ANSWER_TIME, node.ready()).await, Ok(Ok(_)))
+            {
+                // Until now, the node may have listed members that were removed while it was down.
+                members.clear();
+                has_caught_up = true;
             }
         }
     }
@@ -103,6 +111,8 @@ impl PeerHosts {
     }
 
     fn accept<'a>(&self, addresses: impl Iterator<Item = &'a str>) {
+        // The seeds are trusted as the flag spells them. The address of `localhost` would add the name 127.0.0.1.
+        let addresses = addresses.filter(|it| !self.seeds.iter().any(|seed| seed == it));
         let hosts =
             addresses.filter_map(|it| Some(it.rsplit_once(':')?.0.trim_matches(['[', ']'])));
         let hosts = hosts.filter(|host| ServerName::try_from(*host).is_ok());

@@ -16,6 +16,8 @@ pub(crate) struct NodeSettings {
     /// The addresses of all members in `--initial-cluster`, for a founder. A node that joins has only those of the others.
     pub(crate) members: Vec<String>,
     pub(crate) joins: bool,
+    /// Whether the member has run with this data folder before.
+    pub(crate) has_data: bool,
     pub(crate) peer_url: Url,
     /// `None` without TLS among the members.
     pub(crate) peer_hosts: Option<PeerHosts>,
@@ -57,7 +59,10 @@ impl NodeSettings {
                  use another --data-dir"
             )));
         }
-        check_first_start(flags, &data_dir)?;
+        // An operator who moves the log renames `raft` to `raft.move`.
+        let has_data =
+            ["raft", "raft.move"].iter().any(|it| Path::new(&data_dir).join(it).exists());
+        check_first_start(flags, has_data)?;
         let cluster = initial_cluster(flags)?;
         let listed = cluster.iter().find(|(other, _)| *other == name).map(|(_, url)| url.clone());
         let joins = flags.parsed("initial-cluster-state", "new or existing", |state| {
@@ -124,7 +129,14 @@ impl NodeSettings {
                 "to join a group, --initial-cluster must name one of its other members".to_owned(),
             ));
         }
-        Ok(Self { builder: with_history(flags, builder)?, members, joins, peer_url, peer_hosts })
+        Ok(Self {
+            builder: with_history(flags, builder)?,
+            members,
+            joins,
+            has_data,
+            peer_url,
+            peer_hosts,
+        })
     }
 }
 
@@ -154,8 +166,8 @@ fn named_builder(
 }
 
 /// Fails for a new member with settings that would not do what they say. A member with data only logs them.
-fn check_first_start(flags: &Flags, data_dir: &str) -> Result<(), Failure> {
-    if !flags.refused_if_new.is_empty() && !Path::new(data_dir).join("raft").exists() {
+fn check_first_start(flags: &Flags, has_data: bool) -> Result<(), Failure> {
+    if !flags.refused_if_new.is_empty() && !has_data {
         return Err(Failure::Usage(flags.refused_if_new.join("\n")));
     }
     for refusal in &flags.refused_if_new {

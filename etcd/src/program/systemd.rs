@@ -11,7 +11,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Sends `READY=1` to the socket in `NOTIFY_SOCKET`, once the member has caught up with a leader.
 pub(crate) async fn report_ready(node: &Node) -> Infallible {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|it| !it.is_empty()) {
-        // The other members may refuse this one for a while. The node logs that.
+        // `ready` fails while the other members refuse this one, for example until they trust its host. The node logs the
+        // cause, so this loop only tries again.
         while node.ready().await.is_err() {
             tokio::time::sleep(RETRY_PAUSE).await;
         }

@@ -117,6 +117,28 @@ impl<'a> Roll<'a> {
         }
     }
 
+    /// Fails if `member add` has printed `id` for one member, and another node has taken it.
+    fn check_unambiguous(&self, id: u64) -> Result<(), Status> {
+        match self.unstarted().find(|it| it.id == id && self.has_joined(id)) {
+            Some(added) => Err(Status::failed_precondition(format!(
+                "quorate: another node has taken the id {id:x}, and the member that was added at {} now has the id {:x}: \
+                 start or remove that member first, and check `member list`",
+                added.address,
+                self.listed_id(added)
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Stores a withdrawn admission again, unless the group has one with its id.
+    async fn restore(&self, admission: Option<Admission>) {
+        if let Some(admission) = admission
+            && let Err(error) = self.connection.shared.admissions.add(&admission).await
+        {
+            tracing::warn!(%error, member = admission.id, "a failed call has withdrawn an admission: check `member list`");
+        }
+    }
+
     async fn admit(&mut self, admission: Admission) -> Result<(), Status> {
         if !self.connection.shared.admissions.add(&admission).await.map_err(to_status)? {
             return Err(Status::failed_precondition(
@@ -231,8 +253,12 @@ pub(crate) async fn update(
             )));
         }
         roll.withdraw(id).await?;
-        if new.is_open(&roll.status) {
-            roll.admit(new).await?;
+        if new.is_open(&roll.status)
+            && let Err(error) = roll.admit(new).await
+        {
+            // Both admissions have the same id, so this changes nothing if the new one was stored after all.
+            roll.restore(old).await;
+            return Err(error);
         }
     }
     Ok(MemberUpdateResponse {
@@ -246,6 +272,7 @@ pub(crate) async fn promote(
     request: MemberPromoteRequest,
 ) -> Result<MemberPromoteResponse, Status> {
     let (roll, _) = Roll::current(connection).await?;
+    roll.check_unambiguous(request.id)?;
     let mut members = roll.members();
     let member =
         members.iter_mut().find(|member| member.id == request.id).ok_or_else(member_not_found)?;
@@ -271,13 +298,20 @@ pub(crate) async fn remove(
 ) -> Result<MemberRemoveResponse, Status> {
     // The removal comes last, because the member that answers may be the one that is removed.
     let mut roll = Roll::for_change(connection).await?;
+    roll.check_unambiguous(request.id)?;
     let mut members = roll.members();
     members.remove(
         members.iter().position(|member| member.id == request.id).ok_or_else(member_not_found)?,
     );
+    let admission = roll.admission(request.id).cloned();
     roll.withdraw(request.id).await?;
-    if roll.has_joined(request.id) {
-        connection.client.remove_member(request.id).await.map_err(to_status)?;
+    if roll.has_joined(request.id)
+        && let Err(error) = connection.client.remove_member(request.id).await
+    {
+        if !error.may_have_applied() {
+            roll.restore(admission).await;
+        }
+        return Err(to_status(error));
     }
     Ok(MemberRemoveResponse { header: connection.header(roll.status.revision), members })
 }

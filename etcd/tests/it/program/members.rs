@@ -145,6 +145,12 @@ async fn an_unstarted_member_is_updated_and_removed_and_bad_requests_change_noth
     );
     assert_refused(update(&etcd, 99, &b.peer).await, "member not found");
 
+    // The group refuses to remove its only voter, whose move must then stay admitted.
+    update(&etcd, 1, &d.peer).await.unwrap();
+    etcd.remove(MemberRemoveRequest { id: 1 }).await.unwrap_err();
+    assert_eq!(listed(&etcd).await[0].peer_ur_ls, [&*d.peer]);
+    update(&etcd, 1, &a.peer).await.unwrap();
+
     let (one, other) = tokio::join!(add(&etcd, &b.peer, false), add(&etcd, &c.peer, false));
     assert_ne!(one.is_ok(), other.is_ok());
     let id = one.or(other).unwrap();
@@ -157,6 +163,9 @@ async fn an_unstarted_member_is_updated_and_removed_and_bad_requests_change_noth
     let members = listed(&etcd).await;
     assert_eq!((members[1].id, members[1].is_learner), (id, true));
     assert_eq!(members[2].peer_ur_ls, [&*d.peer]);
+    let new_id = format!("now has the id {:x}", members[2].id);
+    assert_refused(etcd.remove(MemberRemoveRequest { id }).await, &new_id);
+    assert_refused(etcd.promote(MemberPromoteRequest { id }).await, &new_id);
     etcd.remove(MemberRemoveRequest { id: members[2].id }).await.unwrap();
     assert_eq!(listed(&etcd).await.iter().map(|it| it.id).collect::<Vec<_>>(), [1, id]);
 }
@@ -194,13 +203,15 @@ async fn a_member_that_was_down_trusts_a_leader_whose_host_was_added_meanwhile()
 }
 
 #[tokio::test]
-async fn an_operator_adds_a_voter_to_embedded_members_under_authentication() {
+async fn only_root_adds_a_voter_to_embedded_members_under_authentication() {
     let [one, other] = [0; 2].map(|_| tempfile::tempdir().unwrap());
     let [seed, address] = [0; 2].map(|_| format!("127.0.0.1:{}", free_port()));
     let first = Embedded::serve(Node::builder(&one).listen(&seed).solo().await.unwrap(), one).await;
     let role = AccessRole::new("operators").allow(Permission::Operate);
     first.protect(Policy::default().role(role).user(User::new("operator").role("operators"))).await;
     let etcd = first.client().await.log_in("operator").await;
+    assert_refused(add(&etcd, &format!("http://{address}"), false).await, "permission denied");
+    let etcd = first.client().await.log_in("root").await;
     let id = add(&etcd, &format!("http://{address}"), false).await.unwrap();
     let joined = Node::builder(&other).listen(&address).join([seed]).await.unwrap();
     let _second = Embedded::serve(joined, other).await;

@@ -40,7 +40,8 @@ async fn a_file_for_etcd_starts_and_the_log_says_what_has_no_effect() {
 async fn settings_that_a_new_member_refuses_do_not_stop_a_member_with_data() {
     let (folder, ports) = (tempfile::tempdir().unwrap(), (free_port(), free_port()));
     let yaml = format!(
-        "name: 01\ndiscovery-token: t\nlisten-client-urls: http://127.0.0.1:{}\nlisten-peer-urls: http://127.0.0.1:{}\n",
+        "name: 01\ndiscovery-token: t\nlisten-client-http-urls: http://0.0.0.0:0\n\
+         listen-client-urls: http://127.0.0.1:{}\nlisten-peer-urls: http://127.0.0.1:{}\n",
         ports.0, ports.1
     );
     std::fs::write(folder.path().join("etcd.yml"), yaml).unwrap();
@@ -59,6 +60,7 @@ async fn settings_that_a_new_member_refuses_do_not_stop_a_member_with_data() {
     member.ready().await;
     assert_eq!(Etcd::connect(member.port).await.list("k").await.len(), 1);
     assert!(names_both(&member.log()));
+    assert!(member.log().contains("skipping a URL of --listen-client-http-urls"));
 }
 
 #[cfg(target_os = "linux")]

@@ -124,8 +124,11 @@ async fn a_lease_of_60_s_expires_within_65_s_although_the_leader_falls_silent_ev
     }
     pause(&group).await;
     assert!(exists().await, "after 59 s");
-    group.run_for((granted + seconds(62)).saturating_sub(group.elapsed())).await;
-    assert!(!exists().await, "after 62 s");
+    // Only 15 heartbeats of an election count against the lease. Each election that takes longer delays its end by 2 s.
+    while exists().await && group.elapsed() <= granted + seconds(65) {
+        group.run_for(Duration::from_millis(100)).await;
+    }
+    assert_within(group.elapsed() - granted, 59, 65);
     group.run_until(|| key.deleted.get().is_some()).await;
     assert!(*key.deleted.get().unwrap() - key.renewed >= MINUTE);
 }

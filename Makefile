@@ -50,7 +50,8 @@ test-groups:
 
 ## Measure how soon 10,000 shards settle on 100 clients, and how soon those of a killed member work again
 shards:
-	cargo test --locked --test recipes -- --include-ignored --nocapture --test-threads 1 ten_thousand_shards shards_of_each_killed
+	cargo test --locked --profile sim --features sim --test recipes -- --ignored --nocapture ten_thousand_shards
+	cargo test --locked --test recipes -- --nocapture shards_of_each_killed
 
 ## Build and run a small service that depends on the packaged crate, and on its git repository
 package:

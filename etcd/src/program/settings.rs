@@ -59,7 +59,7 @@ impl NodeSettings {
                  use another --data-dir"
             )));
         }
-        // An operator who moves the log renames `raft` to `raft.move`.
+        // To move the log, an operator renames `raft` to `raft.move`.
         let has_data =
             ["raft", "raft.move"].iter().any(|it| Path::new(&data_dir).join(it).exists());
         check_first_start(flags, has_data)?;

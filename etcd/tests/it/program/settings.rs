@@ -61,6 +61,15 @@ async fn settings_that_a_new_member_refuses_do_not_stop_a_member_with_data() {
     assert_eq!(Etcd::connect(member.port).await.list("k").await.len(), 1);
     assert!(names_both(&member.log()));
     assert!(member.log().contains("skipping a URL of --listen-client-http-urls"));
+    drop(member);
+
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    for url in ["nonsense".to_owned(), format!("http://{}", taken.local_addr().unwrap())] {
+        let flag = format!("--listen-client-http-urls={url}");
+        let member = Process::start(PROGRAM, folder.path(), "1", ports, &[flag]);
+        member.ready().await;
+        assert!(member.log().contains("skipping a URL of --listen-client-http-urls"));
+    }
 }
 
 #[cfg(target_os = "linux")]

@@ -69,6 +69,10 @@ impl Etcd {
         Ok(Self { shared: Arc::new(Connection { channel, watches, renewals }) })
     }
 
+    pub(crate) fn channel(&self) -> &Channel {
+        &self.shared.channel
+    }
+
     async fn call<Q: Call>(&self, request: Q) -> Result<Q::Answer> {
         Ok(rpc::call(&self.shared.channel, request).await?)
     }

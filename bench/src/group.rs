@@ -445,6 +445,11 @@ impl Group {
         (mean(proc::threads), mean(proc::descriptors))
     }
 
+    /// The number of open files and sockets of each running member.
+    pub(crate) fn descriptors(&self) -> Vec<u64> {
+        self.pids().into_iter().map(proc::descriptors).collect()
+    }
+
     /// The processor time of all members so far.
     pub(crate) fn processor_ns(&self) -> u64 {
         self.pids().into_iter().map(proc::processor_ns).sum()

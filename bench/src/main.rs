@@ -14,6 +14,7 @@ mod chart;
 mod common;
 mod compare;
 mod etcd;
+mod fleet;
 mod group;
 #[cfg(feature = "hiqlite")]
 mod hiqlite;
@@ -47,6 +48,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 use store::Result;
+use tokio::runtime::Builder;
 
 #[derive(Parser)]
 #[command(version, about = "Compares quorate with its peers: the same work in the same run")]
@@ -65,6 +67,8 @@ enum Command {
     Soak(soak::Options),
     /// Measure puts during a compaction and while a follower gets a snapshot, and fail if they become much slower.
     Calm(calm::Options),
+    /// Hold thousands of clients with a session and a watch each, beside etcd, and fail if quorate loses a session.
+    Fleet(fleet::Options),
     /// Run workloads on this build of quorate and on another one, taking turns, and print the ratios.
     Pair(pair::Options),
     /// Run one workload steadily, for a profiler.
@@ -146,6 +150,8 @@ fn main() -> ExitCode {
         Command::Scale(options) => in_runtime(scale::run(options)),
         Command::Soak(options) => in_runtime(soak::soak(options)),
         Command::Calm(options) => in_runtime(calm::calm(options)),
+        // The clients are tasks of this process, so they get all processors.
+        Command::Fleet(options) => run(Builder::new_multi_thread(), fleet::fleet(options)),
         Command::Pair(options) => in_runtime(pair::pair(options)),
         Command::Profile(options) => in_runtime(profile(options)),
         Command::Limit { data } => limits(&data),
@@ -163,8 +169,11 @@ fn main() -> ExitCode {
 }
 
 fn in_runtime(work: impl Future<Output = Result>) -> Result {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
+    run(Builder::new_current_thread(), work)
+}
+
+fn run(mut runtime: Builder, work: impl Future<Output = Result>) -> Result {
+    runtime.enable_all().build()?.block_on(async {
         tokio::select! {
             done = work => done,
             // Dropping the future ends all processes that it has started.

@@ -104,6 +104,8 @@ pub(crate) struct ResponseHeader {
 pub(crate) struct KeyValue {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) key: Bytes,
+    #[prost(int64, tag = "3")]
+    pub(crate) mod_revision: i64,
     #[prost(bytes = "bytes", tag = "5")]
     pub(crate) value: Bytes,
 }
@@ -199,6 +201,9 @@ pub(crate) struct WatchCreateRequest {
     pub(crate) key: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) range_end: Bytes,
+    /// 0 means "from now on".
+    #[prost(int64, tag = "3")]
+    pub(crate) start_revision: i64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

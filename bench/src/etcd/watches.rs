@@ -45,7 +45,11 @@ pub(crate) struct Following {
 impl Shared<Watches> {
     pub(crate) async fn follow(&self, prefix: &Bytes) -> Begun {
         let (word, begun) = oneshot::channel();
-        let create = WatchCreateRequest { key: prefix.clone(), range_end: rpc::end_of(prefix) };
+        let create = WatchCreateRequest {
+            key: prefix.clone(),
+            range_end: rpc::end_of(prefix),
+            start_revision: 0,
+        };
         let request = WatchRequest { create: Some(create), cancel: None };
         self.ask(request, |watches| watches.pending.push_back(word));
         begun.await.unwrap_or_else(|_| Err(Status::unavailable("the connection is gone")))

@@ -26,6 +26,7 @@ mod key;
 pub(crate) mod key_set;
 mod layout;
 pub(crate) mod level;
+mod load;
 pub(crate) mod locate;
 pub(crate) mod member_leases;
 mod rules;
@@ -39,6 +40,7 @@ pub(crate) use command::{
 pub(crate) use command_rules::{check_command, check_range, check_txn};
 pub(crate) use encoded::{CommandKind, EncodedProposal};
 pub(crate) use key::check_key;
+pub(crate) use load::MemberLoad;
 pub(crate) use rules::check;
 
 use crate::error::{Error, Reason};
@@ -126,6 +128,8 @@ pub(crate) enum Request {
     Refound,
     /// Log in, read the policy, or handle a password or a token.
     Auth(Box<AuthRequest>),
+    /// Ask how many clients the receiving member has. Members before version 0.1.2 refuse this request as unknown.
+    Load,
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -169,6 +173,7 @@ pub(crate) enum Response {
     Autopilot(Option<Box<AutopilotStatus>>),
     Refound,
     Auth(Box<AuthResponse>),
+    Load(Box<MemberLoad>),
     EndSessions,
     RenewSessions {
         renewed: Vec<Result<Duration, Reason>>,
@@ -425,6 +430,7 @@ impl Request {
             Self::Locate(_) => "locate",
             Self::Autopilot { .. } => "autopilot",
             Self::Refound => "refound",
+            Self::Load => "load",
             Self::Auth(_) => "auth",
         }
     }

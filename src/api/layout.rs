@@ -202,6 +202,7 @@ impl Request {
             Self::Autopilot { .. } => 21,
             Self::Refound => 22,
             Self::Auth(_) => 23,
+            Self::Load => 24,
         }
     }
 
@@ -244,7 +245,12 @@ impl Request {
                 keys.write(out);
                 forwarded.write(out);
             }
-            Self::ReadIndex | Self::Status | Self::Events | Self::GroupName | Self::Refound => {}
+            Self::ReadIndex
+            | Self::Status
+            | Self::Events
+            | Self::GroupName
+            | Self::Refound
+            | Self::Load => {}
             Self::Locate(locate) => locate.write(out),
             Self::Auth(request) => request.write(out),
             Self::MoveLeader { to, forwarded } => (*to, *forwarded).write(out),
@@ -311,6 +317,7 @@ impl Request {
             21 => Self::Autopilot { forwarded: bool::read(input)? },
             22 => Self::Refound,
             23 => Self::Auth(Layout::read(input)?),
+            24 => Self::Load,
             _ => return Err(Malformed),
         };
         if input.remaining() == 0 { Ok(request) } else { Err(Malformed) }
@@ -324,7 +331,7 @@ layout!(enum Response {
     12 => Queries(outcomes), 13 => EndSessions, 14 => RenewSessions { renewed, term },
     15 => StaleWatch(response), 16 => MoveLeader, 17 => Events(events), 18 => BackupChunk(chunk),
     19 => BackupEnd(info), 20 => Profiles(profiles), 21 => GroupName(name), 22 => Located(located),
-    23 => Autopilot(status), 24 => Refound, 25 => Auth(response),
+    23 => Autopilot(status), 24 => Refound, 25 => Auth(response), 26 => Load(load),
 });
 
 /// An error is encoded as the flag `may_have_applied`, followed by the reason.

@@ -51,6 +51,7 @@ pub(crate) fn check(request: &Request) -> Result<(), Reason> {
         | Request::GroupName
         | Request::Autopilot { .. }
         | Request::Refound
+        | Request::Load
         | Request::Backup { .. }
         | Request::MoveLeader { .. }
         | Request::Bootstrap(_)

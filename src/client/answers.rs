@@ -36,6 +36,7 @@ pub(crate) fn unexpected(response: &Response) -> Error {
         Response::GroupName(_) => "answer: unexpected name of the group",
         Response::Located(_) => "answer: unexpected presence of a node",
         Response::Autopilot(_) => "answer: unexpected status of the autopilot",
+        Response::Load(_) => "answer: unexpected number of clients",
         Response::Refound => "answer: unexpected confirmation of a refounding",
         Response::Auth(_) => "answer: unexpected answer about users and roles",
         Response::Profiles(_) => "answer: unexpected profiles of members",

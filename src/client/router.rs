@@ -11,9 +11,8 @@
 //! endpoint. The client starts with the endpoint that answered first during `connect`, probably the nearest. Only
 //! a client that writes often sends its small writes elsewhere: to the leader ([`direct_writes`]).
 //!
-//! A member that is cut off from the others still answers, but it can neither carry out writes nor learn of changes. So
-//! a background task regularly checks whether the current endpoint *has a quorum*: whether it can serve a linearizable
-//! read. If it cannot, and another endpoint can, the client switches. If no endpoint can, switching would not help.
+//! A background task regularly checks the current endpoint ([`refresh`]). The client leaves a member that is cut off
+//! from the others, or that has many more clients than another member ([`spreading`]).
 //!
 //! If the current endpoint is gone, another task at once looks for a member that answers ([`search`]).
 //!
@@ -30,26 +29,31 @@
 mod direct_writes;
 mod endpoints;
 mod failures;
+mod refresh;
 mod search;
 mod search_state;
+mod spreading;
 
 pub(super) use self::failures::describe_failures;
 pub(crate) use self::search_state::Lookup;
 
 use self::direct_writes::{DirectWrites, Route};
-use self::endpoints::{AVOIDED_FOR, Endpoints, KnownEndpoint, Leaderless, REFRESH_TIMEOUT};
+use self::endpoints::{
+    AVOIDED_FOR, Endpoints, KnownEndpoint, Leaderless, REFRESH_EVERY, REFRESH_PAUSE,
+    REFRESH_TIMEOUT,
+};
 use self::failures::{is_endpoint_failure, may_need_more_time};
 use self::search_state::Search;
 use super::backoff::{jitter, random};
 use super::outage::{Diagnosis, unreached};
-use crate::api::{Call, Query, Request, Response};
+use crate::api::{Call, Request, Response};
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
-use crate::types::{Consistency, Credentials, Status, TxnOp};
+use crate::types::{Credentials, Status};
 use crate::wire::{
     Endpoint as WireEndpoint, RenewalConnections, RpcClient, Security, Service, propose_blocking,
 };
-use futures::future::{ready, select_ok};
+use futures::future::ready;
 use futures::stream::{FuturesUnordered, StreamExt};
 use futures::{FutureExt, select_biased};
 use std::pin::pin;
@@ -65,12 +69,6 @@ use tokio::time::{Instant, timeout};
 const FAIR_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum number of endpoints that the router takes from one list of members.
 const MEMBERS_MAX: usize = 64;
-/// The approximate interval at which the background task refreshes the member list. A failed request also triggers it.
-const REFRESH_EVERY: Duration = Duration::from_secs(10);
-/// How long the background task waits if no endpoint has a quorum.
-const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
-/// The background task's minimum pause between two checks, even if requests fail. Jitter cuts it by up to half.
-const REFRESH_PAUSE: Duration = Duration::from_secs(1);
 
 /// A service that sends each request to the current endpoint. Clones share the endpoints.
 #[derive(Clone, Debug)]
@@ -93,7 +91,7 @@ struct Inner {
     failed: Arc<Notify>,
     direct_writes: Arc<DirectWrites>,
     search: Arc<Search>,
-    /// The tasks that run [`refresh`], [`Inner::run_searches`], [`find_routes`] and [`notice_proxy`].
+    /// The tasks that run [`Inner::refresh`], [`Inner::run_searches`], [`find_routes`] and [`notice_proxy`].
     task: Mutex<JoinSet<()>>,
 }
 
@@ -136,7 +134,7 @@ impl Router {
             // A member of a group that is being founded does not know the members yet. Ask again soon.
             router.0.failed.notify_one();
         }
-        let refresh = refresh(Arc::downgrade(&router.0), Arc::clone(&router.0.failed));
+        let refresh = Inner::refresh(Arc::downgrade(&router.0), Arc::clone(&router.0.failed));
         router.0.task.lock().ignore_poison().spawn_on(refresh, runtime);
         let search = Inner::run_searches(Arc::downgrade(&router.0), Arc::clone(&router.0.search));
         router.0.task.lock().ignore_poison().spawn_on(search, runtime);
@@ -526,76 +524,6 @@ impl Inner {
     }
 }
 
-/// Runs in the background while the router exists. Asks the current endpoint for the members, and checks whether it has
-/// a quorum.
-async fn refresh(router: Weak<Inner>, failed: Arc<Notify>) {
-    loop {
-        tokio::time::sleep(jitter(REFRESH_PAUSE)).await;
-        let _ = timeout(jitter(REFRESH_EVERY), failed.notified()).await;
-        let Some(inner) = router.upgrade() else { return };
-        let (address, stub) = inner.current();
-        // The task must not keep the router alive while it waits.
-        drop(inner);
-        let status = || stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT });
-        let answer = status().await;
-        let Some(inner) = router.upgrade() else { return };
-        match answer {
-            Ok(Response::Status(status)) => {
-                inner.update_members(&status, false);
-                inner.clear_failure(&address);
-            }
-            // Record the failure here. `Router::send` may never see it, if the application drops its requests before
-            // they fail.
-            Err(error) if is_endpoint_failure(&error) => {
-                inner.mark_failed(&address, &error);
-                continue;
-            }
-            _ => {}
-        }
-        drop(inner);
-        let quorum = check_quorum(&stub).await;
-        // Request the status again: only a list of members read after the quorum check is known to be up to date.
-        let current = if quorum.is_ok() { status().await.ok() } else { None };
-        let Some(inner) = router.upgrade() else { return };
-        let error = match quorum {
-            Ok(()) => {
-                if let Some(Response::Status(status)) = &current {
-                    inner.update_members(status, true);
-                }
-                let watch_endpoint = inner.watch_endpoint.borrow().clone();
-                let before = inner.known(&watch_endpoint).filter(|_| watch_endpoint != address);
-                drop(inner);
-                // If the router has switched but the watches have not moved yet, `before` is the old endpoint, which
-                // the watches still use. Leave them there if that endpoint has a quorum again: its failure was then
-                // probably an outage of the whole group.
-                if let Some((_, stub)) = before
-                    && is_usable(&check_quorum(&stub).await)
-                {
-                    continue;
-                }
-                let Some(inner) = router.upgrade() else { return };
-                inner.move_watches_to(&address);
-                continue;
-            }
-            quorum if is_usable(&quorum) => continue,
-            Err(error) => error,
-        };
-        let others = inner.others(&address);
-        drop(inner);
-        let Some(other) = first_with_quorum(others).await else {
-            tokio::time::sleep(jitter(OUTAGE_PAUSE)).await;
-            continue;
-        };
-        // Check the current endpoint again before leaving it. Its first check may have failed only because the whole
-        // group was unavailable for a moment.
-        if !is_usable(&check_quorum(&stub).await)
-            && let Some(inner) = router.upgrade()
-        {
-            inner.switch(&address, &other, &error);
-        }
-    }
-}
-
 /// Runs the background task of [`DirectWrites`], without keeping the router alive.
 async fn find_routes(router: Weak<Inner>, writes: Arc<DirectWrites>) {
     let service = |stub: RpcClient| {
@@ -629,28 +557,6 @@ async fn notice_proxy(router: Weak<Inner>) {
         }
         tokio::time::sleep(jitter(pause)).await;
     }
-}
-
-/// Whether the client can keep using an endpoint, given the result of its quorum check. That is the case if the check
-/// succeeded, or failed only because the member was overloaded.
-fn is_usable(quorum: &Result<(), Error>) -> bool {
-    quorum.as_ref().err().is_none_or(|error| *error.reason() == Reason::TooManyRequests)
-}
-
-async fn first_with_quorum(endpoints: Vec<KnownEndpoint>) -> Option<String> {
-    let asked = endpoints
-        .into_iter()
-        .map(|it| async move { check_quorum(&it.stub).await.map(|()| it.address) }.boxed());
-    // Add a future that fails at once, because `select_ok` panics if the list is empty.
-    let or_none = asked.chain([ready(Err(Reason::NoLeader.into())).boxed()]);
-    select_ok(or_none).await.ok().map(|(address, _)| address)
-}
-
-/// Checks whether a member has a quorum, by sending it an empty linearizable read.
-async fn check_quorum(stub: &RpcClient) -> Result<(), Error> {
-    let (txn, consistency) = (TxnOp::default(), Consistency::Linearizable);
-    let request = Request::Query(Query { txn, consistency, revision_min: None });
-    stub.call(Call { request, timeout: REFRESH_TIMEOUT }).await.map(drop)
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use crate::raft::levels::group_level::LevelOption;
 use crate::raft::replication::network::SNAPSHOT_RATE;
 use crate::types::MemberProfile;
 use crate::wire::Security;
+use crate::wire::limits::CLIENT_CONNECTIONS_MAX;
 use futures::future::BoxFuture;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -90,6 +91,7 @@ pub struct NodeBuilder {
     pub(super) history: History,
     pub(super) retention: Retention,
     pub(super) snapshot_rate: u64,
+    pub(super) max_client_connections: u64,
     pub(super) map_bytes: u64,
     pub(super) patience: Duration,
     pub(super) level: LevelOption,
@@ -127,6 +129,7 @@ impl NodeBuilder {
             history: History::default(),
             retention: Retention::default(),
             snapshot_rate: SNAPSHOT_RATE.get(),
+            max_client_connections: CLIENT_CONNECTIONS_MAX as u64,
             map_bytes: map_size::DEFAULT,
             patience: PATIENCE,
             level: LevelOption::default(),
@@ -271,6 +274,19 @@ impl NodeBuilder {
     /// ```
     pub fn snapshot_rate(mut self, bytes_per_second: u64) -> Self {
         self.snapshot_rate = bytes_per_second;
+        self
+    }
+
+    /// How many connections of remote clients this member accepts: 16,384 by default, and at least 16. The member turns
+    /// further clients away, and they try another member. Each connection takes a file descriptor of this process, so
+    /// `ulimit -n` limits them too. See [Limits](crate::_docs::limits).
+    ///
+    /// ```
+    /// let builder = quorate::Node::builder("data").max_client_connections(50_000);
+    /// # let _ = builder;
+    /// ```
+    pub fn max_client_connections(mut self, connections: u64) -> Self {
+        self.max_client_connections = connections;
         self
     }
 

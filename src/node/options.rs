@@ -123,6 +123,8 @@ pub struct NodeOptions {
     pub snapshot_every: Option<u64>,
     /// The maximum rate of snapshots, in bytes per second: [`NodeBuilder::snapshot_rate`].
     pub snapshot_rate: Option<u64>,
+    /// How many connections of clients the member accepts: [`NodeBuilder::max_client_connections`].
+    pub max_client_connections: Option<u64>,
     /// How long history is kept: [`NodeBuilder::keep_history`]. At most one of the three `keep_` options may be set.
     pub keep_history: Option<Duration>,
     /// How many revisions are kept: [`NodeBuilder::keep_revisions`].

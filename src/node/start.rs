@@ -25,7 +25,8 @@ use crate::raft::member::{MemberParts, RaftMember};
 use crate::raft::replication::rate_limit::RATE_MIN;
 use crate::raft::requests::gateway::Gateway;
 use crate::raft::state::State;
-use crate::wire::{self, Endpoint, Listener, RpcClient};
+use crate::wire::limits::{CLIENT_CONNECTIONS_MIN, ServerLimits};
+use crate::wire::{self, ClientSlots, Endpoint, Listener, RpcClient};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::path::Path;
@@ -66,6 +67,12 @@ impl NodeBuilder {
         if self.map_bytes < map_size::MIN || self.retention.snapshot_every == 0 {
             let detail = "a map has at least 16 MiB, and snapshot_every is at least 1";
             return Err(Reason::BadOption { detail: detail.to_owned() }.into());
+        }
+        if self.max_client_connections < CLIENT_CONNECTIONS_MIN {
+            let detail = format!(
+                "max_client_connections is at least {CLIENT_CONNECTIONS_MIN}: nodes that found or join a group connect as clients"
+            );
+            return Err(Reason::BadOption { detail }.into());
         }
         self.checked_snapshot_rate().map(drop)
     }
@@ -163,7 +170,9 @@ impl NodeBuilder {
             records.check_base(base)?;
         }
         let handler = NodeHandler::new(records.incarnation);
-        let server = listener.map(|it| wire::serve(it, Arc::new(handler.clone())));
+        let rpc_connections = usize::try_from(self.max_client_connections).unwrap_or(usize::MAX);
+        let limits = ServerLimits { rpc_connections, ..ServerLimits::default() };
+        let server = listener.map(|it| wire::serve_with(it, Arc::new(handler.clone()), limits));
         let (solo, forms) = (matches!(start, Start::Solo), matches!(start, Start::Form(_)));
         let (mut seeds, mut roster, addresses) = (Vec::new(), None, Addresses::default());
         // With port 0 the system has chosen the port.
@@ -257,6 +266,7 @@ impl NodeBuilder {
             quota: self.quota.within(state.map_bytes()?)?,
             history: self.history,
             retention: self.retention,
+            client_slots: server.as_ref().map_or(ClientSlots::new(0), |it| it.clients.clone()),
             snapshot_rate: self.checked_snapshot_rate()?,
             log,
             state,

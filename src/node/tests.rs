@@ -361,6 +361,7 @@ async fn old_history_is_compacted_automatically() {
     let folder = tempfile::tempdir().unwrap();
     let builder = || Node::builder(folder.path());
     for senseless in [
+        builder().max_client_connections(15),
         builder().snapshot_rate(0),
         builder().snapshot_rate((1 << 20) - 1),
         builder().keep_revisions(0),

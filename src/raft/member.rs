@@ -37,6 +37,7 @@ use super::log::LogStore;
 use super::membership::tasks::{leave, reconcile};
 use super::observation::connection_log::ConnectionLog;
 use super::observation::event_log::EventLog;
+use super::observation::load::Loads;
 use super::observation::monitor::Monitor;
 use super::observation::profiles::Profiles;
 use super::observation::slow_requests::SlowRequests;
@@ -58,7 +59,7 @@ use super::state::state_machine::{Raft, StateMachine};
 use crate::error::{Error, Fault, Reason};
 use crate::logging::{Library, quietly};
 use crate::types::MemberProfile;
-use crate::wire::{Security, Traffic};
+use crate::wire::{ClientSlots, Security, Traffic};
 use futures::{FutureExt, select_biased};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
@@ -112,6 +113,7 @@ pub(crate) struct MemberParts {
     pub(crate) detects_exits: bool,
     pub(crate) exits: ProcessExits,
     pub(crate) traffic: Traffic,
+    pub(crate) client_slots: ClientSlots,
     /// The folder of the log, if it is not in the data folder.
     pub(crate) log_dir: Option<PathBuf>,
     /// A request that takes at least this long is logged as slow.
@@ -215,6 +217,7 @@ impl RaftMember {
             auth: AuthContext::new(parts.listens && local.security.allows_plain()),
             observation: Observation {
                 vitals: Vitals::new(),
+                loads: Arc::new(Loads::new(parts.client_slots)),
                 events: EventLog::new(),
                 slow_requests: SlowRequests::new(slow_request),
                 connection_log: connection_log.clone(),
@@ -240,6 +243,7 @@ impl RaftMember {
         if !profiles.own.is_empty() {
             tasks.spawn(introductions::introduce(local(), profiles));
         }
+        tasks.spawn(Arc::clone(&context.observation.loads).ask_others(local()));
         tasks.spawn(early_elections::elect_early(local(), exits));
         tasks.spawn(expiry::manage_leases(local()));
         tasks.spawn(expiry::expire(local()));

@@ -30,8 +30,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// The free space that is reserved in the incoming buffer before each read.
+/// The free space that is reserved in the incoming buffer before each read. A new buffer begins with
+/// `FIRST_READ_BYTES`, because thousands of connections may only ever carry small frames.
 const READ_BYTES: usize = 16 * 1024;
+const FIRST_READ_BYTES: usize = 512;
+/// A connection that has not written for this long frees its buffers when it next writes. Otherwise one large event
+/// would leave a large buffer in the connection of each watching client.
+const UNUSED: Duration = Duration::from_secs(1);
 /// [`Connection::poll_ready`] waits while the outgoing buffer holds at least this many bytes.
 const HIGH_WATER_BYTES: usize = 256 * 1024;
 /// The largest capacity that an empty buffer keeps. A larger buffer is freed.
@@ -180,10 +185,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Adds a frame to the outgoing buffer. Call it only after [`Self::poll_ready`], or if the buffer is empty.
     pub(super) fn push(&mut self, frame: &Frame) {
         if self.outgoing.is_empty() {
+            let written = self.writing.last_reset;
             self.writing.reset();
+            if self.writing.last_reset - written >= UNUSED {
+                self.free_grown_buffers();
+            }
         }
         self.reading.reset();
         frame.encode(&mut self.outgoing);
+    }
+
+    fn free_grown_buffers(&mut self) {
+        for buffer in [&mut self.incoming, &mut self.outgoing] {
+            // `capacity` would not count the part of the allocation that was already consumed.
+            if buffer.is_empty() && buffer.try_reclaim(2 * FIRST_READ_BYTES) {
+                *buffer = BytesMut::new();
+            }
+        }
     }
 
     /// Waits until the outgoing buffer has space for another frame.
@@ -231,7 +249,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         // Reserve a little at a time, and not the length in the frame's header. Otherwise a peer could make this side
         // allocate a large buffer by sending only a header.
-        self.incoming.reserve(READ_BYTES);
+        if !self.incoming.try_reclaim(READ_BYTES) {
+            self.incoming.reserve(if self.incoming.is_empty() {
+                FIRST_READ_BYTES
+            } else {
+                READ_BYTES
+            });
+        }
         let read = pin!(self.stream.read_buf(&mut self.incoming));
         match ready!(read.poll(cx)) {
             // Over TLS the stream ended without a `close_notify` alert. Treat this as a normal end: `poll_next` detects
@@ -350,6 +374,19 @@ mod tests {
         let start = Instant::now();
         assert!(matches!(connection.send(&frame(4096)).await, Err(ConnectionError::Stalled)));
         assert_eq!(start.elapsed().as_secs(), 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_with_rare_small_frames_keeps_no_large_buffer() {
+        let (mut connection, mut far) = pair(1 << 20);
+        far.write_all(&encoded(&frame(100_000))).await.unwrap();
+        let large = connection.next().await.unwrap();
+        connection.send(&large).await.unwrap();
+        tokio::time::advance(UNUSED).await;
+        connection.send(&frame(10)).await.unwrap();
+        far.write_all(&encoded(&frame(10))).await.unwrap();
+        assert_eq!(connection.next().await.unwrap(), frame(10));
+        assert!(!connection.incoming.try_reclaim(1024) && !connection.outgoing.try_reclaim(1024));
     }
 
     #[tokio::test]

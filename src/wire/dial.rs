@@ -35,7 +35,10 @@ impl Dialer {
         caller: Endpoint,
         expected: u64,
     ) -> Result<(Socket, Endpoint), Error> {
-        let candidates = tcp::candidates(&self.address, &self.security).await?;
+        let mut candidates = tcp::candidates(&self.address, &self.security).await?;
+        if caller.node == 0 {
+            begin_at_random(&mut candidates);
+        }
         let (socket, reply) = self.find_member(candidates, kind, caller).await?;
         reply.status.check(&self.address, caller, expected, reply.callee)?;
         if caller.levels.common(reply.callee.levels).is_none() {
@@ -93,6 +96,15 @@ impl Dialer {
     /// Builds the `Unreachable` error for a request that could not be sent before its deadline.
     pub(super) fn timed_out(&self) -> Error {
         self.unreachable(&io::Error::from(io::ErrorKind::TimedOut))
+    }
+}
+
+/// Rotates the leading addresses of one IP version. The resolver may give all clients the addresses of a name in the
+/// same order, and they would all use one member.
+fn begin_at_random(candidates: &mut [SocketAddr]) {
+    let mut by_version = candidates.chunk_by_mut(|one, next| one.is_ipv4() == next.is_ipv4());
+    if let Some(preferred @ [_, _, ..]) = by_version.next() {
+        preferred.rotate_left(getrandom::u32().unwrap_or(0) as usize % preferred.len());
     }
 }
 
@@ -188,6 +200,16 @@ mod tests {
             }
         });
         address
+    }
+
+    #[test]
+    fn a_client_begins_at_any_address_of_the_preferred_ip_version() {
+        let resolved = ["127.0.0.1:1", "127.0.0.2:1", "[::1]:1"].map(|it| it.parse().unwrap());
+        let firsts = [resolved; 100].map(|mut candidates| {
+            begin_at_random(&mut candidates);
+            candidates[0]
+        });
+        assert_eq!(resolved.map(|address| firsts.contains(&address)), [true, true, false]);
     }
 
     #[tokio::test]

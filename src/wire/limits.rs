@@ -40,7 +40,9 @@ pub(super) const CLIENT_IDLE: Duration = Duration::from_secs(5 * 60);
 pub(super) const STALL: Duration = Duration::from_secs(10);
 
 /// The default of [`ServerLimits::rpc_connections`].
-pub(super) const CLIENT_CONNECTIONS_MAX: usize = 1024;
+pub(crate) const CLIENT_CONNECTIONS_MAX: usize = 16_384;
+/// The lowest limit that an application may set. Nodes without a member id connect as clients.
+pub(crate) const CLIENT_CONNECTIONS_MIN: u64 = 16;
 
 /// The limits of a server.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +62,7 @@ pub(crate) struct ServerLimits {
     pub(crate) handshakes: usize,
     /// The limit of concurrent handshakes while the process is [short of file descriptors](super::shortage).
     pub(crate) scarce_handshakes: usize,
-    /// The limit of Rpc connections from clients. A client opens up to two, plus one to the leader if it writes often.
+    /// The limit of Rpc connections from clients. A client opens one or two, plus one to the leader if it writes often.
     pub(crate) rpc_connections: usize,
     /// The limit of Rpc connections from members, which forward requests to the leader. This limit is separate, so that
     /// clients cannot use up the connections that members need.

@@ -93,6 +93,7 @@ pub(crate) fn serve_with(
 ) -> Server {
     let (phase, shutdown) = watch::channel(ShutdownPhase::Serving);
     let slots = |count: usize| Arc::new(Semaphore::new(count));
+    let clients = ClientSlots::new(limits.rpc_connections);
     let context = ServerContext {
         handler,
         security: listener.security,
@@ -100,7 +101,7 @@ pub(crate) fn serve_with(
         scarce_handshakes: slots(limits.scarce_handshakes),
         spares: Spares::default(),
         refusing: Mutex::new(LoggedCondition::new(Duration::ZERO)),
-        rpc: slots(limits.rpc_connections),
+        clients: clients.clone(),
         members: slots(limits.member_connections),
         raft: slots(limits.raft_connections),
         snapshot: slots(limits.snapshot_connections),
@@ -110,7 +111,29 @@ pub(crate) fn serve_with(
     context.spares.refill();
     let mut tasks = JoinSet::new();
     tasks.spawn(accept_connections(listener.port, Arc::new(context)));
-    Server { phase, tasks, local_address: listener.local_address }
+    Server { phase, tasks, local_address: listener.local_address, clients }
+}
+
+/// The slots for the connections of clients. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientSlots {
+    free: Arc<Semaphore>,
+    all: usize,
+}
+
+impl ClientSlots {
+    pub(crate) fn new(all: usize) -> Self {
+        let all = all.min(Semaphore::MAX_PERMITS);
+        Self { free: Arc::new(Semaphore::new(all)), all }
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.all - self.free.available_permits()
+    }
+
+    pub(crate) fn has_room(&self) -> bool {
+        self.used() < self.all
+    }
 }
 
 /// A running server. Dropping it ends all its tasks and closes its sockets, without notice to its callers.
@@ -120,6 +143,7 @@ pub(crate) struct Server {
     /// The accepting task, which owns all other tasks.
     tasks: JoinSet<()>,
     local_address: SocketAddr,
+    pub(crate) clients: ClientSlots,
 }
 
 impl Server {
@@ -151,7 +175,7 @@ struct ServerContext {
     spares: Spares,
     /// Rate-limits the log warning that the server is refusing clients.
     refusing: Mutex<LoggedCondition>,
-    rpc: Arc<Semaphore>,
+    clients: ClientSlots,
     members: Arc<Semaphore>,
     raft: Arc<Semaphore>,
     snapshot: Arc<Semaphore>,
@@ -338,17 +362,20 @@ impl ServerContext {
     }
 
     fn client_slot(&self, is_scarce: bool) -> Option<OwnedSemaphorePermit> {
-        let slot = if is_scarce { None } else { self.rpc.clone().try_acquire_owned().ok() };
+        let slot =
+            if is_scarce { None } else { self.clients.free.clone().try_acquire_owned().ok() };
         let mut refusing = self.refusing.lock().ignore_poison();
         if slot.is_some() {
             if let Some(lasted) = refusing.ends() {
                 tracing::warn!(?lasted, "clients are admitted again");
             }
         } else if refusing.holds().is_some() {
-            let connections = self.limits.rpc_connections - self.rpc.available_permits();
+            let connections = self.clients.used();
             let cause = match is_scarce {
                 true => "the process is close to its limit of open files: raise ulimit -n",
-                false => "the member has reached its limit of connections",
+                false => {
+                    "the member has reached its limit of connections: raise max_client_connections"
+                }
             };
             tracing::warn!(connections, cause, "clients are turned away");
         }

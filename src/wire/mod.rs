@@ -14,8 +14,8 @@
 //!         └─────┴──────┴───────┴────────┴─────┴────────┴──────────────────────────────────────┘
 //! ```
 //!
-//! Each kind of traffic has a connection of its own, so that a snapshot never delays a heartbeat, and a large answer to
-//! a watch never delays a small call. A client makes many calls at once, which are answered in any order; tarpc matches
+//! Each kind of traffic has a connection of its own, so that a snapshot never delays a heartbeat. Only a quiet client
+//! sends calls beside its watches. A client makes many calls at once, which are answered in any order; tarpc matches
 //! requests with answers. Calls between members are handled and answered in order, and do not need tarpc.
 //!
 //! | file | what it is |
@@ -83,7 +83,7 @@ pub(crate) use dial::{identify, show_life};
 #[cfg(feature = "bench")]
 pub(crate) use frame::{framed, unframed};
 pub(crate) use handler::{Handler, Service, SilentEnd, Traffic, Welcome};
-pub(crate) use listener::{Listener, Server, bind, serve};
+pub(crate) use listener::{ClientSlots, Listener, Server, bind, serve, serve_with};
 pub(crate) use login::read_credentials;
 pub(crate) use peer::PeerClient;
 pub(crate) use preamble::{

@@ -35,7 +35,6 @@
 //! - A refused caller gets a status with the reason, unless its bytes are not a preamble.
 //! - If a newer callee sends a status that the caller does not know, the caller fails with `Reason::Unrecognized`.
 
-use super::limits::CLIENT_CONNECTIONS_MAX;
 use crate::api::level::{Level, Levels};
 use crate::codec::layout::{Input, Layout, Malformed, layout};
 use crate::error::{Error, Reason};
@@ -307,8 +306,8 @@ impl PreambleStatus {
 fn too_many_connections(address: &str, caller: Endpoint) -> Reason {
     let detail = match caller.node {
         0 => format!(
-            "{address}: the member has reached its limit of connections, which is {CLIENT_CONNECTIONS_MAX} from clients, \
-             or fewer if its process is short of open files (ulimit -n): use another member, or fewer clients"
+            "{address}: the member has reached its limit of connections from clients: raise its max_client_connections \
+             or its limit of open files (ulimit -n), as its log says, or add a learner"
         ),
         _ => {
             format!("{address}: the member has reached its limit of connections from other members")

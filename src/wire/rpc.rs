@@ -1,21 +1,21 @@
 //! Calls from a client to a server. Calls run concurrently, are answered in any order, and each has a deadline.
 //!
 //! ```text
-//!  RpcClient ─┬─ small requests ─▶ RequestBatches ─▶ CallSender ─┬─ calls   ═══ connection ═══▶ serve_rpc ─▶ Handler::service
-//!             └─ all others ────────────────────────▶            └─ follows ═══ connection ═══▶ serve_rpc ─▶ Handler::service
+//!  RpcClient ─┬─ small requests ─▶ RequestBatches ─▶ CallSender ─┬═══ connection ═══▶ serve_rpc ─▶ Handler::service
+//!             └─ all others ────────────────────────▶            └═══ connection ═══▶ serve_rpc ─▶ Handler::service
 //! ```
 //!
 //! | file | what it is |
 //! |---|---|
 //! | [`batches`] | which small requests share a call, and how they are merged |
 //! | [`sender`] | sends one request, and classifies its failure |
+//! | [`sharing`] | which of the two connections carries a call |
 //! | [`lazy_connection`] | connects on demand, and reconnects after a failure |
 //! | [`renewals`] | watches the connections that carry session renewals, and reports when one closes |
 //! | [`server`] | answers the calls of one connection |
 //!
-//! tarpc matches requests with answers, and tracks deadlines and cancellations, on both sides. A client has two
-//! connections to its server. Most requests use `calls`. Watches use `follows`, because their large answers would delay
-//! small calls. Lease renewals also use `follows`, because a large request on `calls` could delay them.
+//! tarpc matches requests with answers, and tracks deadlines and cancellations, on both sides. A client with few
+//! calls has one connection to its server. It opens a second one if calls, watches and renewals could delay each other.
 //!
 //! The error of a failed call says what is known about the request. If it was never sent, the error is
 //! [`Reason::Unreachable`](crate::error::Reason) or the server's refusal in the handshake, and the request has not been
@@ -26,6 +26,7 @@ mod lazy_connection;
 mod renewals;
 mod sender;
 mod server;
+mod sharing;
 
 pub(crate) use renewals::{ConnectionChange, PING_EVERY, RENEW_WITHIN, RenewalConnections};
 pub(super) use server::serve_rpc;
@@ -120,7 +121,12 @@ impl RpcClient {
         self.0.batches.observe(response);
     }
 
-    /// Ends all pending watch calls, and closes `follows`, the connection that carries them. The member then frees its
+    /// Whether only watches and renewals are in flight, and no recent answer was large.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.0.sender.is_quiet()
+    }
+
+    /// Ends all pending watch calls, and closes the connection that carries them. The member then frees its
     /// state for these watches.
     pub(crate) fn close_follows(&self) {
         self.0.sender.close_follows();

@@ -26,8 +26,9 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpSocket;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// How many connections the kernel queues before they are accepted.
-const BACKLOG: u32 = 1024;
+/// How many connections the kernel queues before they are accepted. The clients of a failed member arrive all at once,
+/// and each one that does not fit waits a second for its next attempt. Linux lowers this to `net.core.somaxconn`.
+const BACKLOG: u32 = 16_384;
 
 /// The kernel sends a TCP keepalive probe to a caller that has been silent for this time, and repeats the probe every
 /// `KEEPALIVE_INTERVAL`.

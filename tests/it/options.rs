@@ -45,6 +45,7 @@ fn every_option() -> [Value; 4] {
             "key": "a.key", "member_names": ["a", "b"], "anonymous_clients": true, "tls_optional": true,
             "heartbeat": "150ms",
             "patience": "2m", "slow_request": "never", "detect_exits": true, "quota": "3GiB", "map_size": "64GB",
+            "max_client_connections": 2000,
             "snapshot_every": 500, "snapshot_rate": "20MiB", "keep_history": "7d", "hold_format_level": true,
             "display_name": "North", "client_addresses": ["https://a:2379", "http://[::1]:2379"],
         }),
@@ -91,6 +92,7 @@ fn every_option_configures_the_node_builder_like_its_builder_method() {
             .map_size(64_000_000_000)
             .snapshot_every(500)
             .snapshot_rate(20 << 20)
+            .max_client_connections(2000)
             .keep_history(Duration::from_secs(7 * 86_400))
             .hold_format_level(),
         Node::builder("data").plaintext().keep_revisions(9),
@@ -190,6 +192,7 @@ fn the_error_for_an_invalid_value_names_the_option_the_value_and_the_accepted_va
         ("quota", "99999999TiB", "like 512MiB"),
         ("quota", "8B", "at least 1048576 bytes"),
         ("map_size", "1MiB", "the minimum is 16777216 bytes"),
+        ("max_client_connections", "0", "the minimum is 16"),
         ("snapshot_rate", "1KiB", "the minimum is 1048576 bytes a second"),
         ("snapshot_every", "0", "the minimum is 1"),
         ("snapshot_every", "20k", "a whole number"),

@@ -58,6 +58,7 @@ const FLAGS: [(&str, &[Flag]); 4] = [
         ("map_size", "SIZE", "The address space for the state"),
         ("snapshot_every", "ENTRIES", "Compact the log after this many entries"),
         ("snapshot_rate", "RATE", "The maximum rate at which snapshots are sent"),
+        ("max_client_connections", "COUNT", "How many connections of clients the member accepts"),
         ("keep_history", "TIME", "Keep the history for this time"),
         ("keep_revisions", "NUMBER", "Keep this many revisions instead"),
         ("keep_all_history", SWITCH, "Keep all history instead"),

@@ -9,6 +9,10 @@ use std::fmt;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// The approximate interval at which the background task checks the current endpoint. A failed request also triggers it.
+pub(super) const REFRESH_EVERY: Duration = Duration::from_secs(10);
+/// The background task's minimum pause between two checks, even if requests fail. Jitter cuts it by up to half.
+pub(super) const REFRESH_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout of status requests and quorum checks of the background task.
 pub(super) const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the router avoids a failed endpoint, provided that other endpoints are available.

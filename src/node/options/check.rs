@@ -8,6 +8,7 @@ use crate::error::{Error, Result};
 use crate::node::map_size;
 use crate::raft::config::{History, Quota, Timing};
 use crate::raft::replication::rate_limit::RATE_MIN;
+use crate::wire::limits::CLIENT_CONNECTIONS_MIN;
 
 /// Sets of options of which at most one may be set.
 const EXCLUSIVE: [&[&str]; 2] =
@@ -70,6 +71,7 @@ impl NodeOptions {
         let minimums = [
             ("map_size", self.map_size, map_size::MIN, " bytes"),
             ("snapshot_rate", self.snapshot_rate, RATE_MIN, " bytes a second"),
+            ("max_client_connections", self.max_client_connections, CLIENT_CONNECTIONS_MIN, ""),
             ("snapshot_every", self.snapshot_every, 1, ""),
         ];
         for (field, value, least, unit) in minimums {

@@ -73,6 +73,7 @@ fields! {
     map_size: size, write_size;
     snapshot_every: count, write_count;
     snapshot_rate: rate, write_size;
+    max_client_connections: count, write_count;
     keep_history: duration, write_finite_duration;
     keep_revisions: count, write_count;
     keep_all_history: switch, write_flag;

@@ -49,6 +49,7 @@ impl NodeOptions {
             .with(self.map_size, NodeBuilder::map_size)
             .with(self.snapshot_every, NodeBuilder::snapshot_every)
             .with(self.snapshot_rate, NodeBuilder::snapshot_rate)
+            .with(self.max_client_connections, NodeBuilder::max_client_connections)
             .with(self.keep_history, NodeBuilder::keep_history)
             .with(self.keep_revisions, NodeBuilder::keep_revisions)
             .with_if(self.keep_all_history, NodeBuilder::keep_all_history)

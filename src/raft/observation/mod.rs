@@ -9,6 +9,7 @@
 //! | [`record`] | counts each request, measures its duration, and traces it |
 //! | [`slow_requests`] | decides which requests are logged as slow |
 //! | [`trace`] | carries the tracing span of a write from thread to thread |
+//! | [`load`] | the numbers of clients at this member and at the others |
 //! | [`meters`] | the metrics |
 //! | [`connection_log`] | logs outages of the connections to other members |
 //! | [`profiles`], [`introductions`] | the names and client addresses of the members, and the task that exchanges them |
@@ -16,6 +17,7 @@
 pub(super) mod connection_log;
 pub(crate) mod event_log;
 pub(super) mod introductions;
+pub(super) mod load;
 pub(crate) mod meters;
 pub(super) mod monitor;
 pub(super) mod profiles;
@@ -31,6 +33,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct Observation {
     pub(crate) vitals: vitals::Vitals,
+    pub(crate) loads: Arc<load::Loads>,
     pub(crate) events: event_log::EventLog,
     pub(crate) slow_requests: slow_requests::SlowRequests,
     pub(crate) connection_log: connection_log::ConnectionLog,

@@ -275,6 +275,7 @@ impl Monitor {
             (Gauged::StateInUse, status.bytes_in_use),
             (Gauged::Quota, status.quota),
             (Gauged::LogSize, self.log.bytes()),
+            (Gauged::ClientConnections, self.context.observation.loads.slots.used() as u64),
             (Gauged::Watches, watches.all),
             (Gauged::WatchesBehind, watches.behind),
             (Gauged::WatchLag, watches.lag),

@@ -250,6 +250,11 @@ impl Gateway {
             }),
             Request::ReadIndex => Box::pin(async move { self.read_index(deadline).await }),
             Request::Status => ready(Ok(Response::Status(Box::new(self.context.status())))).boxed(),
+            Request::Load => {
+                let context = &self.context;
+                let load = context.observation.loads.report(context, context.health().is_ready);
+                ready(Ok(Response::Load(Box::new(load)))).boxed()
+            }
             Request::Bootstrap(question) => {
                 ready(self.context.bootstrap.answer(&question).map(Response::Bootstrap)).boxed()
             }

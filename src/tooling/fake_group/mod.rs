@@ -380,6 +380,7 @@ impl Fake {
             | Request::Locate(_)
             | Request::Autopilot { .. }
             | Request::Refound
+            | Request::Load
             | Request::Auth(_)
             | Request::Introduce(_)
             | Request::Backup { .. }

@@ -2,6 +2,7 @@
 
 use super::lazy_connection::{LazyConnection, OpenChannel, RemoteServer};
 use super::renewals::RenewalConnections;
+use super::sharing::Sharing;
 use crate::api::{Call, Request, Response};
 use crate::codec::layout::Layout;
 use crate::error::{Error, LoginRefusal, Reason};
@@ -38,9 +39,8 @@ const ATTEMPTS: usize = 2;
 pub(super) struct CallSender {
     server: Arc<RemoteServer>,
     runtime: Handle,
-    calls: LazyConnection,
-    /// The connection for watches and lease renewals. All other requests use `calls`.
-    follows: LazyConnection,
+    connections: [LazyConnection; 2],
+    sharing: Sharing,
     /// Tracks the connections over which sessions are renewed. `None` if this client does not track them.
     renewals: Option<RenewalConnections>,
     is_probing: AtomicBool,
@@ -56,9 +56,9 @@ impl CallSender {
     ) -> Self {
         let dialer = Dialer { address, security };
         let server = Arc::new(RemoteServer { dialer, caller, credentials, group: OnceLock::new() });
-        let calls = LazyConnection::new(server.clone(), None);
-        let follows = LazyConnection::new(server.clone(), renewals.clone());
-        Self { server, runtime, calls, follows, renewals, is_probing: AtomicBool::new(false) }
+        let connections = [(); 2].map(|()| LazyConnection::new(server.clone(), renewals.clone()));
+        let sharing = Sharing::new(caller.node == 0);
+        Self { server, runtime, connections, sharing, renewals, is_probing: AtomicBool::new(false) }
     }
 
     /// From now on, accepts only servers of this group.
@@ -73,7 +73,11 @@ impl CallSender {
 
     /// Ends all pending watch calls, and closes their connection. The next watch opens a new one.
     pub(super) fn close_follows(&self) {
-        self.follows.renew();
+        self.sharing.follows().into_iter().for_each(|follows| self.connections[follows].renew());
+    }
+
+    pub(super) fn is_quiet(&self) -> bool {
+        self.sharing.is_quiet()
     }
 
     pub(super) fn runtime(&self) -> &Handle {
@@ -87,7 +91,7 @@ impl CallSender {
 
     /// Opens the connection for lease renewals if `renews` is set, or else the connection for ordinary calls.
     pub(super) async fn connect(&self, renews: bool) -> Result<(), Error> {
-        let connection = if renews { &self.follows } else { &self.calls };
+        let connection = &self.connections[self.sharing.for_batch(renews)];
         connection.channel(&self.runtime).await.map(drop)
     }
 
@@ -105,7 +109,8 @@ impl CallSender {
                 reason = cancelled.fuse() => reason,
             }
         });
-        let connection = self.connection_for(&call.request);
+        let mut placed = self.sharing.begin(&call.request);
+        let connection = &self.connections[placed.connection];
         for attempt in 1..=ATTEMPTS {
             let mut payload = encode(&call.request)?;
             let open = pin!(connection.channel(&self.runtime));
@@ -123,6 +128,7 @@ impl CallSender {
             let received = open.received();
             let (unsent, guard) = Unsent::new(Bytes::from(payload));
             let outgoing = OutgoingCall { method, unsent };
+            placed.sent();
             // To keep this function's future small, pin each inner future here and pass a reference to its wrapper. A
             // future passed by value would be stored twice: once here, and once in the wrapper.
             let answer = open.channel.call(context_for(left), outgoing);
@@ -134,6 +140,12 @@ impl CallSender {
                 Ok(answer) => Ok(answer),
                 Err(reason) => Err(reason),
             };
+            match &answer {
+                Ok(Ok(answer)) => placed.answered(answer.len()),
+                // The connection has ended, so no answer is on its way.
+                Ok(Err(_)) => placed.answered(0),
+                Err(_) => {}
+            }
             let is_unsent = !matches!(answer, Ok(Ok(_))) && guard.cancel();
             let failure = match answer {
                 Ok(Ok(answer)) => match self.decode(answer, &call.request) {
@@ -218,23 +230,12 @@ impl CallSender {
             if is_sent && open.received() == received && open.retire() {
                 let address = &sender.server.dialer.address;
                 tracing::debug!(address, "nothing arrives on a connection any more");
-                // Replace the watch connection too. It has probably broken as well, and watches would notice that late.
-                sender.follows.renew();
+                // Replace the other connection too. It has probably broken as well, and watches would notice that late.
+                sender.connections.iter().for_each(LazyConnection::renew);
             }
             sender.is_probing.store(false, Ordering::Release);
         };
         connection.spawn(probe, &self.runtime);
-    }
-
-    /// Chooses the connection for a request. Lease renewals use the watch connection, because a large request on
-    /// `calls` could delay them until the lease expires.
-    fn connection_for(&self, request: &Request) -> &LazyConnection {
-        match request {
-            Request::Watch(_) | Request::KeepAlive { .. } | Request::RenewSessions(_) => {
-                &self.follows
-            }
-            _ => &self.calls,
-        }
     }
 
     /// Creates a timer on the client's own tokio runtime, because the caller's executor may have no timers.

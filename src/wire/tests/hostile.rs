@@ -189,7 +189,7 @@ async fn members_can_still_connect_when_clients_have_reached_their_connection_li
     send_text(&first, "x").await.unwrap();
     let second = kit.client();
     let refused = reason_of(send_text(&second, "x").await);
-    let names_the_limit = |detail: &str| detail.contains("limit of connections, which is 1024");
+    let names_the_limit = |detail: &str| detail.contains("raise its max_client_connections");
     assert!(
         matches!(&refused, Reason::Unreachable { detail } if names_the_limit(detail)),
         "{refused}"

@@ -104,6 +104,7 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
         (Request::Leases { only: None, keys: false, forwarded }, Served::AnnOrMonitor),
         (Request::Status, Served::All),
         (Request::GroupName, Served::All),
+        (Request::Load, Served::All),
         (Request::Members { forwarded }, Served::All),
         (Request::Events, Served::Role("monitor")),
         (Request::Autopilot { forwarded }, Served::Role("monitor")),
@@ -186,7 +187,7 @@ fn the_table_has_every_request_and_every_command() {
         assert!(!is_request || methods.contains(&number.into()), "request {number} is missing");
         assert!(!is_command || commands.contains(&number), "command {number} is missing");
     }
-    assert_eq!((methods.len(), commands.len()), (23, 14));
+    assert_eq!((methods.len(), commands.len()), (24, 14));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -64,6 +64,7 @@ described! {
         StateInUse = "quorate_state_size_in_use_bytes": "The part of the state's file that counts against the quota",
         Quota = "quorate_quota_bytes": "The quota of this member",
         LogSize = "quorate_log_size_bytes": "The size of the log on the disk",
+        ClientConnections = "quorate_client_connections": "Open connections of remote clients",
         Watches = "quorate_watches": "Watches at this member; equal watches of one client count once",
         WatchesBehind = "quorate_watches_behind": "Watches with changes that their client has not fetched yet",
         WatchLag = "quorate_watch_lag_revisions": "By how many revisions the slowest of these watches is behind",

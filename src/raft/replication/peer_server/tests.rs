@@ -54,6 +54,7 @@ async fn member(folder: &Path, snapshot_rate: NonZeroU64) -> RaftMember {
         history: History::All,
         retention,
         snapshot_rate,
+        client_slots: crate::wire::ClientSlots::new(0),
         log,
         state,
         bootstrap,

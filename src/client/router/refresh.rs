@@ -1,0 +1,142 @@
+//! The background task that checks the current endpoint, and keeps the list of members up to date.
+//!
+//! A member that is cut off from the others still answers, but it can neither carry out writes nor learn of changes. So
+//! a *full check* tests whether the endpoint *has a quorum*: whether it can serve a linearizable read. If it cannot,
+//! and another endpoint can, the client switches. If no endpoint can, switching would not help.
+//!
+//! Full checks of thousands of idle clients would keep the group busy. So after a full check has passed, the task only
+//! asks the endpoint for its load, until a request fails, the endpoint is not ready, or the members change.
+
+use super::Inner;
+use super::endpoints::{KnownEndpoint, REFRESH_EVERY, REFRESH_PAUSE, REFRESH_TIMEOUT};
+use super::failures::is_endpoint_failure;
+use super::spreading::Spreading;
+use crate::api::{Call, Query, Request, Response};
+use crate::client::backoff::jitter;
+use crate::error::{Error, Reason};
+use crate::types::{Consistency, NodeId, TxnOp};
+use crate::wire::RpcClient;
+use futures::FutureExt;
+use futures::future::{ready, select_ok};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+/// How long the task waits if no endpoint has a quorum.
+const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
+
+impl Inner {
+    /// Runs while the router exists, and does not keep it alive. `failed` is notified when a request has failed.
+    pub(super) async fn refresh(router: Weak<Self>, failed: Arc<Notify>) {
+        let (mut checked_members, mut spreading) = (None, Spreading::new());
+        loop {
+            sleep(jitter(REFRESH_PAUSE)).await;
+            let has_failed = timeout(jitter(REFRESH_EVERY), failed.notified()).await.is_ok();
+            let Some((address, stub)) = router.upgrade().map(|it| it.current()) else { return };
+            if let Some(members) = checked_members.as_ref().filter(|_| !has_failed) {
+                match stub.call(Call { request: Request::Load, timeout: REFRESH_TIMEOUT }).await {
+                    Ok(Response::Load(load))
+                        if load.is_ready && !load.relays && load.members == *members =>
+                    {
+                        spreading.consider(&router, &address, &load).await;
+                        continue;
+                    }
+                    // A member of an older version refuses the request for good, and gets the full check.
+                    Err(error) if error.is_retryable() => {
+                        router.upgrade().inspect(|inner| inner.mark_failed(&address, &error));
+                        continue;
+                    }
+                    _ => {}
+                }
+            }
+            checked_members = check_fully(&router, &address, &stub).await;
+        }
+    }
+}
+
+/// Updates the members, and leaves the endpoint if it has no quorum. Returns the members if the endpoint has a quorum
+/// and serves the watches too.
+async fn check_fully(
+    router: &Weak<Inner>,
+    address: &str,
+    stub: &RpcClient,
+) -> Option<Vec<(NodeId, String)>> {
+    let status = || stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT });
+    match status().await {
+        Ok(Response::Status(status)) => {
+            router.upgrade()?.update_members(&status, false);
+            router.upgrade()?.clear_failure(address);
+        }
+        // Record the failure here. `Router::send` may never see it, if the application drops its requests before they
+        // fail.
+        Err(error) if is_endpoint_failure(&error) => {
+            router.upgrade()?.mark_failed(address, &error);
+            return None;
+        }
+        _ => {}
+    }
+    match check_quorum(stub).await {
+        Ok(()) => {}
+        quorum if is_usable(&quorum) => return None,
+        Err(error) => {
+            leave(router, address, stub, &error).await;
+            return None;
+        }
+    }
+    // Request the status again: only a list of members read after the quorum check is known to be up to date.
+    let mut members = None;
+    if let Ok(Response::Status(status)) = status().await {
+        router.upgrade()?.update_members(&status, true);
+        members = Some(status.members);
+    }
+    let watch_endpoint = router.upgrade()?.watch_endpoint.borrow().clone();
+    let before = router.upgrade()?.known(&watch_endpoint).filter(|_| watch_endpoint != address);
+    // If the router has switched but the watches have not moved yet, `before` is the old endpoint, which the watches
+    // still use. If that endpoint has a quorum again, its failure was probably an outage of the whole group. Then leave
+    // the watches there.
+    if let Some((_, stub)) = before
+        && is_usable(&check_quorum(&stub).await)
+    {
+        return None;
+    }
+    router.upgrade()?.move_watches_to(address);
+    members
+}
+
+/// Switches from an endpoint whose quorum check has failed with `error`, if another endpoint has a quorum.
+async fn leave(router: &Weak<Inner>, address: &str, stub: &RpcClient, error: &Error) {
+    let Some(others) = router.upgrade().map(|inner| inner.others(address)) else { return };
+    let Some(other) = first_with_quorum(others).await else {
+        return sleep(jitter(OUTAGE_PAUSE)).await;
+    };
+    // Check the current endpoint again before leaving it. Its first check may have failed only because the whole group
+    // was unavailable for a moment.
+    if !is_usable(&check_quorum(stub).await)
+        && let Some(inner) = router.upgrade()
+    {
+        inner.switch(address, &other, error);
+    }
+}
+
+/// Whether the client can keep using an endpoint, given the result of its quorum check. That is the case if the check
+/// succeeded, or failed only because the member was overloaded.
+fn is_usable(quorum: &Result<(), Error>) -> bool {
+    quorum.as_ref().err().is_none_or(|error| *error.reason() == Reason::TooManyRequests)
+}
+
+async fn first_with_quorum(endpoints: Vec<KnownEndpoint>) -> Option<String> {
+    let asked = endpoints
+        .into_iter()
+        .map(|it| async move { check_quorum(&it.stub).await.map(|()| it.address) }.boxed());
+    // Add a future that fails at once, because `select_ok` panics if the list is empty.
+    let or_none = asked.chain([ready(Err(Reason::NoLeader.into())).boxed()]);
+    select_ok(or_none).await.ok().map(|(address, _)| address)
+}
+
+/// Checks whether a member has a quorum, by sending it an empty linearizable read.
+async fn check_quorum(stub: &RpcClient) -> Result<(), Error> {
+    let (txn, consistency) = (TxnOp::default(), Consistency::Linearizable);
+    let request = Request::Query(Query { txn, consistency, revision_min: None });
+    stub.call(Call { request, timeout: REFRESH_TIMEOUT }).await.map(drop)
+}

@@ -1,0 +1,71 @@
+//! Tells clients how many connections this member and the others have, so that the clients can spread over the members.
+//!
+//! A member with many clients asks the other members for their numbers. The clients decide whether to move
+//! (`client/router/spreading`).
+
+use crate::api::{Call, MemberLoad, Request, Response};
+use crate::poison::IgnorePoison;
+use crate::raft::local_member::LocalMember;
+use crate::types::NodeId;
+use crate::wire::ClientSlots;
+use futures::future::join_all;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A member with fewer connections keeps its clients: they have chosen it as the nearest, and cost it little. The
+/// number is low in a simulation, which has few clients.
+const CROWD: usize = if cfg!(feature = "sim") { 3 } else { 64 };
+/// The pause between two rounds of asking the other members, and the timeout of a round.
+const PERIOD: Duration = Duration::from_secs(1);
+/// A member that answers later than this is far away or busy, and gets no clients from this member.
+const NEAR: Duration = Duration::from_millis(20);
+
+/// The connections of this member's clients, and those of the other members.
+#[derive(Debug)]
+pub(crate) struct Loads {
+    pub(crate) slots: ClientSlots,
+    others: Mutex<Vec<(NodeId, u64)>>,
+}
+
+impl Loads {
+    pub(crate) fn new(slots: ClientSlots) -> Self {
+        Self { slots, others: Mutex::default() }
+    }
+
+    pub(crate) fn report(&self, local: &LocalMember, is_ready: bool) -> MemberLoad {
+        MemberLoad {
+            connections: self.slots.used() as u64,
+            has_room: self.slots.has_room(),
+            is_ready,
+            relays: !local.leader.relayed_for().is_zero(),
+            members: members(local),
+            others: self.others.lock().ignore_poison().clone(),
+        }
+    }
+
+    /// The task that asks the other members, learners included.
+    pub(crate) async fn ask_others(self: Arc<Self>, local: Arc<LocalMember>) {
+        loop {
+            sleep(PERIOD).await;
+            let mut members = members(&local);
+            let is_crowded = self.slots.used() >= CROWD;
+            members.retain(|(id, _)| is_crowded && id.get() != local.identity.node);
+            let answers = join_all(members.iter().map(|member| ask(&local, member))).await;
+            *self.others.lock().ignore_poison() = answers.into_iter().flatten().collect();
+        }
+    }
+}
+
+fn members(local: &LocalMember) -> Vec<(NodeId, String)> {
+    local.membership().nodes().map(|(id, peer)| ((*id).into(), peer.address.clone())).collect()
+}
+
+/// Returns the id of a member with its number of connections, if it can take more clients.
+async fn ask(local: &LocalMember, (id, address): &(NodeId, String)) -> Option<(NodeId, u64)> {
+    let (call, asked) = (Call { request: Request::Load, timeout: PERIOD }, Instant::now());
+    let Ok(Response::Load(load)) = local.leader.client_of(address).call(call).await else {
+        return None;
+    };
+    (load.is_ready && load.has_room && asked.elapsed() <= NEAR).then_some((*id, load.connections))
+}

@@ -1,0 +1,184 @@
+//! Decides which of two connections to a server carries a call, so that a client with few calls needs only one.
+//!
+//! Watches and lease renewals always use the same connection. *Ordinary* calls, which are all others, could delay a
+//! renewal until the lease expires, and large answers to a watch could delay them. So an ordinary call shares that
+//! connection only if the call is [light](is_light) and the client is *quiet*: no other ordinary call is in flight, and
+//! no message was large or abandoned for [`LOUD_FOR`].
+//!
+//! Invariants
+//! - A client without watches and renewals uses only the first connection.
+//! - A renewal waits for at most one ordinary call, whose answer has at most one value.
+
+use crate::api::{EncodedProposal, Request};
+use crate::poison::IgnorePoison;
+use crate::types::TxnOp;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A message above this size is large. It would occupy a link of 1 Mbit/s for an eighth of a second.
+const LARGE_BYTES: usize = 16 * 1024;
+/// For how long a large or abandoned message keeps ordinary calls off the connection of the watches and renewals.
+const LOUD_FOR: Duration = Duration::from_secs(60);
+
+/// Chooses between the connections 0 and 1 of a client.
+#[derive(Debug)]
+pub(super) struct Sharing {
+    /// False for a member, which forwards the calls of many clients, and so always keeps the two kinds apart.
+    may_share: bool,
+    usage: Mutex<ConnectionUsage>,
+}
+
+#[derive(Debug, Default)]
+struct ConnectionUsage {
+    /// The connection of the watches and renewals. The first of them chooses it.
+    follows: Option<usize>,
+    ordinary_calls: usize,
+    loud_until: Option<Instant>,
+}
+
+impl ConnectionUsage {
+    fn is_quiet(&self) -> bool {
+        self.ordinary_calls == 0 && self.loud_until.is_none_or(|until| until <= Instant::now())
+    }
+
+    fn follows(&mut self) -> usize {
+        let unused = usize::from(!self.is_quiet());
+        *self.follows.get_or_insert(unused)
+    }
+
+    fn ordinary(&self) -> usize {
+        usize::from(self.follows == Some(0))
+    }
+}
+
+impl Sharing {
+    pub(super) fn new(may_share: bool) -> Self {
+        let usage = ConnectionUsage { follows: (!may_share).then_some(1), ..Default::default() };
+        Self { may_share, usage: Mutex::new(usage) }
+    }
+
+    fn usage(&self) -> MutexGuard<'_, ConnectionUsage> {
+        self.usage.lock().ignore_poison()
+    }
+
+    pub(super) fn is_quiet(&self) -> bool {
+        self.usage().is_quiet()
+    }
+
+    /// The connection of the watches and renewals, if there were any.
+    pub(super) fn follows(&self) -> Option<usize> {
+        self.usage().follows
+    }
+
+    /// The connection for a batch of renewals if `renews` is set, and otherwise for a batch of ordinary calls.
+    pub(super) fn for_batch(&self, renews: bool) -> usize {
+        if renews { self.usage().follows() } else { self.usage().ordinary() }
+    }
+
+    /// Chooses the connection for a request. The call is in flight until the result is dropped.
+    pub(super) fn begin(&self, request: &Request) -> PlacedCall<'_> {
+        use Request::{KeepAlive, RenewSessions, Watch};
+        let is_ordinary = !matches!(request, Watch(_) | KeepAlive { .. } | RenewSessions(_));
+        let mut usage = self.usage();
+        let connection = match usage.follows {
+            _ if !is_ordinary => usage.follows(),
+            Some(follows) if self.may_share && usage.is_quiet() && is_light(request) => follows,
+            _ => usage.ordinary(),
+        };
+        usage.ordinary_calls += usize::from(is_ordinary);
+        PlacedCall { sharing: self, connection, is_ordinary, is_loud: false }
+    }
+}
+
+/// A call in flight, with the connection that was chosen for it.
+pub(super) struct PlacedCall<'a> {
+    sharing: &'a Sharing,
+    pub(super) connection: usize,
+    is_ordinary: bool,
+    is_loud: bool,
+}
+
+impl PlacedCall<'_> {
+    /// Records that the request is sent. If the caller abandons an ordinary call, a large answer may still arrive.
+    pub(super) fn sent(&mut self) {
+        self.is_loud = self.is_ordinary;
+    }
+
+    pub(super) fn answered(&mut self, bytes: usize) {
+        self.is_loud = bytes > LARGE_BYTES;
+    }
+}
+
+impl Drop for PlacedCall<'_> {
+    fn drop(&mut self) {
+        let mut usage = self.sharing.usage();
+        usage.ordinary_calls -= usize::from(self.is_ordinary);
+        if self.is_loud {
+            usage.loud_until = Some(Instant::now() + LOUD_FOR);
+        }
+    }
+}
+
+/// Whether the request is small, and its answer has at most one value.
+fn is_light(request: &Request) -> bool {
+    match request {
+        Request::Status | Request::Load => true,
+        Request::Query(query) => request.is_small() || query.txn == TxnOp::default(),
+        Request::Propose { proposals, .. } => {
+            request.small_bytes() <= LARGE_BYTES
+                && proposals.iter().all(EncodedProposal::has_small_answer)
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::Command;
+    use crate::types::Op;
+
+    const RENEWAL: &Request = &Request::KeepAlive { leases: Vec::new(), forwarded: false };
+
+    fn put(bytes: usize) -> Request {
+        let put = Command::Txn(TxnOp::single(Op::put("key", vec![0; bytes]).0));
+        Request::Propose { proposals: vec![put.into()], forwarded: false }
+    }
+
+    #[test]
+    fn only_one_light_call_at_a_time_shares_the_connection_of_the_renewals() {
+        let sharing = Sharing::new(true);
+        let renewal = sharing.begin(RENEWAL);
+        assert_eq!(sharing.begin(&put(LARGE_BYTES)).connection, 1);
+        let calls = [renewal, sharing.begin(&put(1)), sharing.begin(&put(1))];
+        assert_eq!(calls.map(|call| call.connection), [0, 0, 1]);
+        assert_eq!(sharing.begin(&put(1)).connection, 0);
+    }
+
+    #[test]
+    fn the_first_renewal_avoids_a_connection_with_calls_in_flight() {
+        let sharing = Sharing::new(true);
+        let large = put(LARGE_BYTES);
+        let calls = [&large, &large, RENEWAL, &large].map(|request| sharing.begin(request));
+        assert_eq!(calls.map(|call| call.connection), [0, 0, 1, 0]);
+        assert_eq!(sharing.begin(RENEWAL).connection, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_answer_or_an_abandoned_call_ends_the_sharing_for_a_minute() {
+        let sharing = Sharing::new(true);
+        sharing.begin(RENEWAL).answered(LARGE_BYTES + 1);
+        assert_eq!(sharing.begin(&Request::Status).connection, 1);
+        tokio::time::advance(LOUD_FOR).await;
+        assert_eq!(sharing.begin(&Request::Status).connection, 0);
+        sharing.begin(&Request::Status).sent();
+        assert_eq!(sharing.begin(&Request::Status).connection, 1);
+    }
+
+    #[test]
+    fn a_member_never_shares() {
+        let sharing = Sharing::new(false);
+        assert_eq!([RENEWAL, &put(1)].map(|request| sharing.begin(request).connection), [1, 0]);
+    }
+}

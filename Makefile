@@ -10,7 +10,7 @@ TIMED ?=
 .PHONY: verify help thorough package platforms deploy-files etcd-messages etcd-messages-check \
 	etcd-clients etcd-clients-install etcd-clients-try etcd-program etcd-kubernetes etcd-patroni \
 	semver sim sim-auth sim-build sim-long network network-worst takeover replicas power crash fix audit bugs fuzz \
-	shards test-groups upgrade upgrade-build upgrade-run
+	shards size fleet test-groups upgrade upgrade-build upgrade-run
 
 # The workspace without the library. If one command selects all these crates, cargo builds their dependencies only once.
 OTHER_CRATES = -p quorate-bench -p quorate-cli -p quorate-etcd -p quorate-example-balance -p quorate-example-service \
@@ -56,6 +56,14 @@ shards:
 ## Build and run a small service that depends on the packaged crate, and on its git repository
 package:
 	.ci/package
+
+## Measure what quorate adds to the size and the build time of a program; with BESIDE, also at that commit
+size:
+	tests/size/run $(BESIDE)
+
+## Hold 10,000 clients for ten minutes, and through a kill of each member
+fleet:
+	cargo run --locked --release -p quorate-bench -- fleet --clients 10000 --idle 600 --peers none
 
 ## Compile with the oldest supported Rust, and for Windows and macOS (needs rustup or micromamba)
 platforms:

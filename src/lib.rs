@@ -48,6 +48,7 @@ pub mod auth;
 pub mod bench;
 pub mod client;
 mod codec;
+mod erased;
 mod error;
 mod fault;
 #[cfg(all(feature = "node", any(test, feature = "fuzz")))]

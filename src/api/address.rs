@@ -16,6 +16,7 @@
 //! - An error message quotes the address, but leaves out the user name, password and path of a URL, which may be
 //!   secret.
 
+use crate::erased::sort_by;
 use crate::error::Reason;
 use std::borrow::Cow;
 use std::fmt;
@@ -135,15 +136,15 @@ pub(crate) fn canonical_list<A: AsRef<str>>(list: &[A]) -> Vec<String> {
 pub(crate) fn sort<T>(items: &mut Vec<T>, address: impl Fn(&T) -> &str) {
     let found = canonical_list(&items.iter().map(address).collect::<Vec<_>>());
     let mut sorted: Vec<(String, T)> = found.into_iter().zip(items.drain(..)).collect();
-    sorted.sort_by(|(one, _), (other, _)| one.cmp(other));
+    sort_by(&mut sorted, |(one, _), (other, _)| one.cmp(other));
     items.extend(sorted.into_iter().map(|(_, item)| item));
 }
 
 /// Whether both lists have the same addresses, in any order.
 pub(crate) fn is_same_list<A: AsRef<str>, B: AsRef<str>>(one: &[A], other: &[B]) -> bool {
     let (mut one, mut other) = (canonical_list(one), canonical_list(other));
-    one.sort();
-    other.sort();
+    sort_by(&mut one, Ord::cmp);
+    sort_by(&mut other, Ord::cmp);
     one == other
 }
 

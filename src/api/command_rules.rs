@@ -3,6 +3,7 @@
 use super::command::Command;
 use super::key::check_key;
 use super::level::Level;
+use crate::erased::Gather;
 use crate::error::Reason;
 use crate::types::{KeyRange, Op, OpKind, Operand, PutOp, RangeOp, TxnOp, limits};
 use bytes::Bytes;
@@ -215,12 +216,12 @@ fn changed_keys(ops: &[Op]) -> Result<ChangedKeys<'_>, Reason> {
 
 impl<'a> ChangedKeys<'a> {
     fn put(key: &'a Bytes) -> Self {
-        Self { puts: BTreeSet::from([&key[..]]), deletes: Spans::default() }
+        Self { puts: [&key[..]].gather(), deletes: Spans::default() }
     }
 
     fn delete(range: &'a KeyRange) -> Self {
         let span = (&range.start[..], range.end.as_deref());
-        Self { puts: BTreeSet::new(), deletes: Spans(BTreeMap::from([span])) }
+        Self { puts: BTreeSet::new(), deletes: Spans([span].gather()) }
     }
 
     fn disjoint(&mut self, other: &Self) -> Result<&mut Self, Reason> {

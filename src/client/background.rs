@@ -5,9 +5,9 @@
 
 use super::Client;
 use super::runtime::ForkSafe;
+use crate::erased::Tasks;
 use crate::error::{Error, ErrorKind, Reason};
 use std::time::{Duration, SystemTime};
-use tokio::task::JoinSet;
 
 /// Owns a task of [`Client::spawn`], and aborts the task when it is dropped. In a forked child, dropping it does nothing.
 ///
@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 #[derive(Debug)]
 #[must_use = "the task is aborted when this is dropped"]
 pub struct Task {
-    _owner: ForkSafe<JoinSet<()>>,
+    _owner: ForkSafe<Tasks>,
 }
 
 impl Client {
@@ -36,7 +36,7 @@ impl Client {
     /// # }
     /// ```
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> Task {
-        let mut tasks = JoinSet::new();
+        let mut tasks = Tasks::default();
         if !self.is_forked() {
             tasks.spawn_on(work, self.sender().tokio());
         }

@@ -14,6 +14,7 @@
 
 use super::answers::{malformed, with_total_wait};
 use super::sender::{Freshness, RequestSender};
+use crate::erased::sort_by_key;
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::{
     Consistency, KeyValue, OpKind, OpResult, Page, RangeOp, Revision, Shows, SortBy, TxnOp,
@@ -190,7 +191,7 @@ impl Order {
     }
 
     fn sort<K: Ord>(&self, entries: &mut [KeyValue], key: impl Fn(&KeyValue) -> K) {
-        entries.sort_by_key(key);
+        sort_by_key(entries, key);
         if self.descending {
             entries.reverse();
         }

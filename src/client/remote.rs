@@ -10,6 +10,7 @@ use super::router::{Lookup, Router, describe_failures};
 use super::runtime::RuntimeHandle;
 use super::sender::{Service, TIMEOUT_DEFAULT};
 use crate::api::{Call, Request, Response, address};
+use crate::erased::boxed;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{Credentials, CredentialsKind, Status, limits};
@@ -317,6 +318,7 @@ impl ClientBuilder {
 
 /// Connects a replica to the members of `group`. The router forgets `endpoints` once they are not members, because the
 /// addresses of replicas pass to other processes. If no member answers, the router asks `lookup` for addresses.
+#[boxed]
 pub(crate) async fn connect_router(
     endpoints: Vec<String>,
     group: u128,
@@ -360,6 +362,7 @@ fn checked(typed: &[String]) -> Result<Vec<String>> {
 const OTHERS: Duration = Duration::from_secs(1);
 
 /// Asks an endpoint for its status, and retries until the timeout: the endpoint may still be starting.
+#[boxed]
 async fn ask(
     address: String,
     stub: RpcClient,

@@ -25,6 +25,7 @@
 use super::backoff::Backoff;
 use super::runtime::{RuntimeHandle, yield_now};
 use crate::api::{Applied, RequestOrigin};
+use crate::erased::Tasks;
 use crate::error::{Error, Reason, Result};
 use crate::poison::IgnorePoison;
 use crate::types::limits;
@@ -36,7 +37,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// If the group refuses a registration because it remembers too many clients, the client registers again after this
@@ -53,7 +53,7 @@ const BLOCKED_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct RequestIds {
     sequences: Arc<Mutex<Sequences>>,
     client_id: Arc<watch::Sender<ClientId>>,
-    registration: Mutex<JoinSet<()>>,
+    registration: Mutex<Tasks>,
     waiters: Arc<Waiters>,
     /// Why the latest registration failed, if it did.
     last_error: Arc<Mutex<Option<Error>>>,

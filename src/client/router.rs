@@ -47,6 +47,7 @@ use self::search_state::Search;
 use super::backoff::{jitter, random};
 use super::outage::{Diagnosis, unreached};
 use crate::api::{Call, Request, Response};
+use crate::erased::{Gather, Tasks, boxed};
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::types::{Credentials, Status};
@@ -61,7 +62,6 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 /// An unanswered request counts as a failure of the endpoint only if its timeout was at least this long. The exception
@@ -92,7 +92,7 @@ struct Inner {
     direct_writes: Arc<DirectWrites>,
     search: Arc<Search>,
     /// The tasks that run [`Inner::refresh`], [`Inner::run_searches`], [`find_routes`] and [`notice_proxy`].
-    task: Mutex<JoinSet<()>>,
+    task: Mutex<Tasks>,
 }
 
 impl Router {
@@ -201,10 +201,8 @@ impl Router {
                 let (address, stub) = self.0.current();
                 let mut dropped = DroppedCall(Some(Arc::clone(&self.0.failed)));
                 let answer = match search {
-                    Some(found) => {
-                        Box::pin(self.call_during_search(&address, &stub, call, found)).await
-                    }
-                    None if is_renewal => Box::pin(self.renew(&address, &stub, call)).await,
+                    Some(found) => self.call_during_search(&address, &stub, call, found).await,
+                    None if is_renewal => self.renew(&address, &stub, call).await,
                     None => stub.call(call).await,
                 };
                 dropped.0 = None;
@@ -249,6 +247,7 @@ impl Router {
     }
 
     /// Sends a call to an endpoint that may be silent. Cancels the call if the search finds another endpoint.
+    #[boxed]
     async fn call_during_search(
         &self,
         address: &str,
@@ -279,6 +278,7 @@ impl Router {
 
     /// Sends a lease renewal. If half of its timeout passes without an answer, marks the endpoint as failed, so that
     /// the next renewal goes to another member. Then keeps waiting for the answer.
+    #[boxed]
     async fn renew(&self, address: &str, stub: &RpcClient, call: Call) -> Result<Response, Error> {
         let waited = renewal_patience(call.timeout);
         let mut answer = pin!(stub.call(call));
@@ -477,7 +477,7 @@ impl Inner {
     fn update_members(&self, status: &Status, is_current: bool) {
         if let Some(renewals) = &self.renewals {
             let members = status.members.iter().map(|(id, address)| (id.get(), address.clone()));
-            renewals.set_members(members.collect());
+            renewals.set_members(members.gather());
         }
         // The address of a member that does not listen is empty.
         let members = status.members.iter().filter(|(_, address)| !address.is_empty());

@@ -36,6 +36,7 @@
 
 use super::backoff::random;
 use crate::api::member_leases::{MemberLeases, ProcessLeases};
+use crate::erased::{Tasks, boxed};
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::types::LeaseId;
@@ -51,7 +52,6 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 /// The range of the first id that a client chooses for a plain lease. It lies above the ids that a group counts from 1,
@@ -73,7 +73,7 @@ pub(crate) struct RuntimeHandle {
     sessions: Arc<SharedSessions>,
     /// Owns an idle task that holds the `EndSignal`. When the runtime ends, it drops the task, and the signal sets
     /// `ended`.
-    _end_task: Arc<ForkSafe<JoinSet<()>>>,
+    _end_task: Arc<ForkSafe<Tasks>>,
 }
 
 /// The state that the sessions of all clients with the same `RuntimeHandle` share.
@@ -221,7 +221,7 @@ impl RuntimeHandle {
         // Create the signal outside of the task. A runtime that has already ended drops the task without running it,
         // and the signal must be dropped in that case too.
         let signal = EndSignal(ended.clone());
-        let mut task = JoinSet::new();
+        let mut task = Tasks::default();
         let wait = async move {
             let _signal = signal;
             pending().await
@@ -291,6 +291,7 @@ impl RuntimeHandle {
 
     /// For a node's shutdown: tells the background tasks to mark all sessions as lost and to revoke their leases.
     /// Completes when the group has confirmed all cleanups, including these, or after `patience` without progress.
+    #[boxed]
     pub(crate) async fn end_sessions(&self, patience: Duration) {
         self.was_shut_down.store(true, Ordering::SeqCst);
         self.sessions.are_over.send_replace(true);
@@ -300,6 +301,7 @@ impl RuntimeHandle {
     }
 
     /// Completes when no cleanup is pending: no lease revocation or key deletion that a destructor has requested.
+    #[boxed]
     pub(crate) async fn cleanups_done(&self) {
         // Cannot fail: `self` holds the sender.
         let _ = self.cleanups.subscribe().wait_for(|cleanups| *cleanups == 0).await;
@@ -366,6 +368,7 @@ impl RuntimeHandle {
     }
 
     /// Sleeps for `duration`, or until the runtime ends.
+    #[boxed]
     pub(crate) async fn sleep(&self, duration: Duration) {
         if self.has_ended() {
             return;
@@ -374,6 +377,7 @@ impl RuntimeHandle {
     }
 
     /// Sleeps until `deadline`, or until the runtime ends.
+    #[boxed]
     pub(crate) async fn sleep_until(&self, deadline: Instant) {
         if self.has_ended() {
             return;

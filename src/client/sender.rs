@@ -43,6 +43,7 @@ use super::request_ids::{RequestId, RequestIds};
 use super::runtime::RuntimeHandle;
 use crate::api::auth::Caller;
 use crate::api::{self, Applied, Call, Command, EncodedProposal, Request, RequestOrigin, Response};
+use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, Reason, Result};
 use crate::types::{Consistency, OpKind, PutOp, Revision, TxnOp, TxnOutcome, limits};
 use crate::wire::{BatchLimits, Batcher};
@@ -130,6 +131,7 @@ impl SharedWrites {
     }
 
     /// Stops batching, and waits until all queued writes have reached the service.
+    #[boxed]
     pub(crate) async fn drain(&self) {
         if let Some(batcher) = &self.batcher {
             batcher.drain().await;
@@ -335,12 +337,12 @@ impl RequestSender {
             return Err(self.closed());
         }
         let _permit = match self.permits {
-            Some(_) => Box::pin(self.permit(write.deadline)).await?,
+            Some(_) => self.permit(write.deadline).await?,
             None => None,
         };
         self.retry_budget.deposit();
         write.id = match self.writes.request_ids.try_next(write.deadline) {
-            None => Box::pin(self.request_id(write.deadline, total)).await?,
+            None => self.request_id(write.deadline, total).await?,
             id => id,
         };
         let origin = write.id.as_ref().map(|id| id.origin(false));
@@ -373,10 +375,11 @@ impl RequestSender {
                 None => {}
             }
         }
-        Box::pin(self.propose_alone(write, failed)).await
+        self.propose_alone(write, failed).await
     }
 
     /// Sends a write unbatched, and retries until it is answered. `failed` is the error of an earlier batched attempt.
+    #[boxed]
     async fn propose_alone(
         &self,
         write: PendingWrite,
@@ -456,6 +459,7 @@ impl RequestSender {
     }
 
     /// Waits for an id for a write; `None` if the group refuses to register this client.
+    #[boxed]
     async fn request_id(&self, deadline: Instant, total: Duration) -> Result<Option<RequestId>> {
         let (ids, late) = (&self.writes.request_ids, Reason::DeadlinePassed { waited: total });
         let next = ids.next(&self.runtime, deadline, || self.without_request_ids().register());
@@ -478,6 +482,7 @@ impl RequestSender {
 
     /// Asks the group for a client id. If the request is sent twice, the group gives two ids, and later forgets the
     /// unused one.
+    #[boxed]
     async fn register(self) -> Result<Applied> {
         let timeout = ATTEMPT_MIN * ATTEMPT_PART;
         let registered =
@@ -490,6 +495,7 @@ impl RequestSender {
     ///
     /// Also returns when the answered attempt was sent. If the command grants a lease, the group starts to count the
     /// time to live after that instant.
+    #[boxed]
     pub(super) async fn propose_idempotent(
         &self,
         proposal: EncodedProposal,
@@ -526,6 +532,7 @@ impl RequestSender {
     }
 
     /// Sends several proposals in one call. Returns their outcomes in the same order.
+    #[boxed]
     pub(crate) async fn propose_all(
         &self,
         proposals: Vec<EncodedProposal>,
@@ -548,6 +555,7 @@ impl RequestSender {
     }
 
     /// Sends a request once, and waits for its answer until the timeout.
+    #[boxed]
     pub(crate) async fn call(
         &self,
         request: Request,
@@ -617,6 +625,7 @@ impl RequestSender {
     }
 
     /// Waits for a permit if the number of requests in flight is limited.
+    #[boxed]
     async fn permit(&self, deadline: Instant) -> Result<Option<OwnedSemaphorePermit>> {
         let Some(permits) = self.permits.clone() else { return Ok(None) };
         let permit = async { tokio::time::timeout_at(deadline, permits.acquire_owned()).await };

@@ -29,6 +29,7 @@
 
 #![expect(clippy::host_endian_bytes, reason = "LMDB's files are in the byte order of the host")]
 
+use crate::erased::sort_by_key;
 use rustix::io::Errno;
 use std::cmp::Ordering;
 use std::fs::File;
@@ -420,7 +421,7 @@ fn nodes(at: u64, page: &[u8], kind: u16) -> Result<Vec<Node<'_>>, Finding> {
         nodes.push(node);
         ranges.push(start..start + length);
     }
-    ranges.sort_by_key(|range| range.start);
+    sort_by_key(&mut ranges, |range| range.start);
     match ranges.windows(2).all(|pair| pair[0].end <= pair[1].start) {
         true => Ok(nodes),
         false => wrong(at, "its nodes overlap"),

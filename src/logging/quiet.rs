@@ -19,10 +19,11 @@
 //! - This module queries the application's filter only after it has registered [`SILENCE`], the discarding subscriber.
 //!   [`Library::is_wanted`] explains why.
 
+use futures::future::BoxFuture;
 use std::cell::RefCell;
-use std::future::{Future, poll_fn};
-use std::pin::pin;
+use std::pin::Pin;
 use std::sync::LazyLock;
+use std::task::{Context, Poll};
 use tracing::dispatcher::{self, DefaultGuard, Dispatch};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
@@ -137,20 +138,33 @@ pub(crate) fn quiet<T>(library: Library, work: impl FnOnce() -> T) -> T {
 }
 
 /// Polls a future of `library` and discards its log records, unless the application has enabled DEBUG for `library`.
-///
-/// The returned future takes twice the memory of `future`. If that matters, pass a pinned reference instead.
-pub(crate) async fn quietly<F: Future>(library: Library, future: F) -> F::Output {
-    let mut future = pin!(future);
-    poll_fn(|cx| quiet(library, || future.as_mut().poll(cx))).await
+#[inline(always)] // see `Tasks::spawn`
+pub(crate) fn quietly<'a, T>(
+    library: Library,
+    future: impl Future<Output = T> + Send + 'a,
+) -> ScopedFuture<'a, T> {
+    ScopedFuture { silenced: Some(library), future: Box::pin(future) }
 }
 
 /// Polls `future` with the application's subscriber restored. Use it where openraft or tarpc calls back into quorate,
 /// so that quorate's records reach the application's log.
-pub(crate) async fn audible<F: Future>(future: F) -> F::Output {
-    let mut future = pin!(future);
-    poll_fn(|cx| {
-        let _scope = Scope::audible();
-        future.as_mut().poll(cx)
-    })
-    .await
+#[inline(always)]
+pub(crate) fn audible<'a, T>(future: impl Future<Output = T> + Send + 'a) -> ScopedFuture<'a, T> {
+    ScopedFuture { silenced: None, future: Box::pin(future) }
+}
+
+/// The future of [`quietly`] and [`audible`]. It is boxed, because the futures of these libraries are large.
+#[must_use = "a future does nothing unless it is polled"]
+pub(crate) struct ScopedFuture<'a, T> {
+    silenced: Option<Library>,
+    future: BoxFuture<'a, T>,
+}
+
+impl<T> Future for ScopedFuture<'_, T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
+        let _scope = self.silenced.map_or_else(Scope::audible, Scope::silent);
+        self.future.as_mut().poll(cx)
+    }
 }

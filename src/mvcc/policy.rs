@@ -5,6 +5,7 @@ use super::records::{COUNT_MAX, HASHED_POLICY, MetaRow, Table, TableRow};
 use crate::api::auth::{Caller, PasswordHash, Proof};
 use crate::api::canonical_certificate_name;
 use crate::codec::layout::{Layout, layout};
+use crate::erased::sort_by;
 use crate::error::{LoginRefusal, Reason};
 use crate::types::{Access, AccessRole, Issuer, KeyRange, Permission, Policy, Subject, User};
 use bytes::Bytes;
@@ -271,7 +272,7 @@ impl RoleGrants {
             let kinds = ["lock", "election", "election-priority", "shards", "job"];
             keys.extend(kinds.map(|it| (KeyRange::prefix(format!("quorate/{it}/")), Access::Read)));
         }
-        keys.sort_by(|(one, _), (other, _)| one.start.cmp(&other.start));
+        sort_by(&mut keys, |(one, _), (other, _)| one.start.cmp(&other.start));
         let read = keys.iter().filter(|(_, access)| access.reads());
         let write = keys.iter().filter(|(_, access)| access.writes());
         Self {

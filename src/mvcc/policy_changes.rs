@@ -4,6 +4,7 @@ use super::policy::{PolicyRow, PolicyState, StoredUser};
 use crate::api::auth::{PasswordHash, PolicyChange};
 use crate::api::canonical_certificate_name;
 use crate::codec::layout::Layout;
+use crate::erased::{Gather, sort_by};
 use crate::error::{LoginRefusal, PolicyRefusal, Reason};
 use crate::types::{AccessRole, Permission, Policy, ROOT, User, limits};
 use std::collections::BTreeMap;
@@ -135,16 +136,16 @@ impl PolicyRow {
         self.anonymous_role.clone_from(&policy.anonymous_role);
         self.token_idle_seconds = policy.token_idle_seconds;
         self.roles = policy.roles.iter().map(without_repeats).collect();
-        self.roles.sort_by(|one, other| one.name.cmp(&other.name));
+        sort_by(&mut self.roles, |one, other| one.name.cmp(&other.name));
         self.issuers.clone_from(&policy.issuers);
-        self.issuers.sort_by(|one, other| one.name.cmp(&other.name));
+        sort_by(&mut self.issuers, |one, other| one.name.cmp(&other.name));
         let old = std::mem::take(&mut self.users);
-        let old: BTreeMap<_, _> = old.iter().map(|it| (&it.user.name, it)).collect();
+        let old: BTreeMap<_, _> = old.iter().map(|it| (&it.user.name, it)).gather();
         for user in &policy.users {
             let stored = self.stored(user, old.get(&user.name).copied())?;
             self.users.push(stored);
         }
-        self.users.sort_by(|one, other| one.user.name.cmp(&other.user.name));
+        sort_by(&mut self.users, |one, other| one.user.name.cmp(&other.user.name));
         Ok(())
     }
 
@@ -186,7 +187,7 @@ impl StoredUser {
 }
 
 fn sorted<T: Ord>(mut all: Vec<T>) -> Vec<T> {
-    all.sort();
+    sort_by(&mut all, Ord::cmp);
     all.dedup();
     all
 }

@@ -8,6 +8,7 @@ use super::head::Head;
 use super::records::{COUNT_MAX, HASHED_TOKEN, MetaRow, Table, TableRow};
 use crate::api::auth::{Caller, TOKEN_TICKS, TokenDigest};
 use crate::codec::layout::{Input, Layout, Malformed, layout};
+use crate::erased::Gather;
 use crate::types::limits;
 use std::collections::BTreeMap;
 
@@ -40,11 +41,7 @@ impl Layout for TokenRow {
         let is_possible = ticks <= COUNT_MAX
             && all.is_sorted_by(|one, next| one.0 < next.0)
             && all.iter().all(|(_, token)| token.used_tick <= ticks);
-        if is_possible {
-            Ok(Self { ticks, all: all.into_iter().collect() })
-        } else {
-            Err(Malformed)
-        }
+        if is_possible { Ok(Self { ticks, all: all.into_iter().gather() }) } else { Err(Malformed) }
     }
 }
 

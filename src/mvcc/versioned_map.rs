@@ -21,6 +21,7 @@
 //! - An entry is stored before the index refers to it.
 
 use super::hash;
+use crate::erased::sort_by_key;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use std::num::NonZeroU32;
@@ -286,7 +287,7 @@ impl KeyOrder {
         while let Some(last) = runs.pop_if(|last| last.len() <= 2 * new.len()) {
             // The stable sort finds the two sorted parts, and merges them in linear time.
             new.extend_from_slice(&last);
-            new.sort_by_key(key);
+            sort_by_key(&mut new, key);
         }
         if !new.is_empty() {
             runs.push(new.into());

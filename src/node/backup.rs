@@ -90,12 +90,12 @@ impl Node {
     ) -> Result<BackupInfo> {
         let (shared, failed) = (Arc::clone(self.shared()), self.running().member.failed());
         let begun = async move { unless_failed(failed, shared.backup()).await };
-        let reading = self.runtime.run(begun).await?;
+        let reading = self.runtime.run(Box::pin(begun)).await?;
         let info = loop {
             // The caller's executor need not be tokio, so the read runs on the node's runtime.
             let (shared, reading) = (Arc::clone(self.shared()), Arc::clone(&reading));
             let read = run_blocking(move || shared.read_backup(&reading, CHUNK_BYTES));
-            match self.runtime.run(async { read.await? }).await? {
+            match self.runtime.run(Box::pin(async { read.await? })).await? {
                 Piece::Chunk(chunk) => self.written(patience, writer.write_all(&chunk)).await?,
                 Piece::End(info) => break info,
             }
@@ -111,10 +111,10 @@ impl Node {
         writing: impl Future<Output = io::Result<()>>,
     ) -> Result<()> {
         // Run the timer on the node's runtime, because the caller's executor may not support tokio's timers.
-        let late = self.runtime.run(async move {
+        let late = self.runtime.run(Box::pin(async move {
             sleep(patience).await;
             Ok(())
-        });
+        }));
         let written = select_biased! {
             written = writing.fuse() => written,
             ended = late.fuse() => {

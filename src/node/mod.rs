@@ -38,6 +38,7 @@ pub use options::NodeOptions;
 use crate::api::auth::Caller;
 use crate::client::runtime::RuntimeHandle;
 use crate::client::{Client, SharedWrites, outage};
+use crate::erased::{Tasks, boxed, run_as_task};
 use crate::error::{Error, Fault, Reason, Result};
 use crate::lmdb::{self, FolderLock};
 use crate::raft::bootstrap::identity::id_after;
@@ -63,7 +64,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// The default timeout for the calls of clients from `Node::client`.
@@ -116,7 +116,7 @@ struct RunningNode {
     lock: Arc<FolderLock>,
     /// The background tasks that end sessions when their process exits (see [`sessions`]), and a task that logs a
     /// warning if the node waits a long time for its first leader.
-    session_tasks: JoinSet<()>,
+    session_tasks: Tasks,
 }
 
 impl Node {
@@ -260,7 +260,7 @@ impl Node {
                 tokio::time::sleep(shared.timing.heartbeat / 4).await;
             }
         };
-        self.runtime.run(unless_failed(failed, ready)).await
+        self.runtime.run(Box::pin(unless_failed(failed, ready))).await
     }
 
     /// Completes when the node has failed, and returns the cause: its disk has failed, its data is damaged or was
@@ -329,8 +329,10 @@ impl Node {
             clients.end_sessions(patience).await;
             Ok(())
         };
-        let _ =
-            self.runtime.run(unless_failed(self.running().member.failed(), sessions_ended)).await;
+        let _ = self
+            .runtime
+            .run(Box::pin(unless_failed(self.running().member.failed(), sessions_ended)))
+            .await;
         let running = self.running.take().expect("a node runs until it is shut down");
         let _release = ReleaseState(Arc::clone(&running.member.context.state));
         let writes = Arc::clone(&self.writes);
@@ -339,7 +341,7 @@ impl Node {
             writes.drain().await;
             running.shutdown().await
         };
-        let done = self.runtime.run(shutdown).await;
+        let done = self.runtime.run(Box::pin(shutdown)).await;
         self.client_runtime.end();
         self.runtime.end().await;
         done
@@ -411,6 +413,7 @@ impl Drop for ReleaseState {
 }
 
 impl RunningNode {
+    #[boxed]
     async fn shutdown(self) -> Result<()> {
         let Self { member, server, handler, lock, session_tasks } = self;
         hand_over::before_shutdown(&member.context, &member.context.admission).await;
@@ -482,18 +485,13 @@ impl PrivateRuntime {
 
     /// Runs a future on this runtime. The caller may await it on any executor. If the caller stops waiting, the future
     /// is dropped.
-    async fn run<T: Send + 'static>(
-        &self,
-        future: impl Future<Output = Result<T>> + Send + 'static,
-    ) -> Result<T> {
-        let mut tasks = tokio::task::JoinSet::new();
-        tasks.spawn_on(future, &self.handle);
-        match tasks.join_next().await {
-            Some(Ok(done)) => done,
-            Some(Err(error)) if error.is_panic() => {
+    async fn run<T: Send + 'static>(&self, future: BoxFuture<'static, Result<T>>) -> Result<T> {
+        match run_as_task(future, &self.handle).await {
+            Ok(done) => done,
+            Err(error) if error.is_panic() => {
                 Err(Fault::assertion(lmdb::panic_text(&*error.into_panic())).into())
             }
-            Some(Err(_)) | None => Err(Reason::Closed.into()),
+            Err(_) => Err(Reason::Closed.into()),
         }
     }
 

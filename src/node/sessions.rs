@@ -17,6 +17,7 @@
 use super::{Node, PrivateRuntime};
 use crate::client::Client;
 use crate::client::runtime::RuntimeHandle;
+use crate::erased::Tasks;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::raft::context::MemberContext;
@@ -27,7 +28,6 @@ use futures::future::join_all;
 use futures::{FutureExt, select_biased};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// How long the leader may send nothing before it counts as silent, in half heartbeat intervals (3 means 1.5
@@ -59,7 +59,7 @@ impl PrivateRuntime {
             return;
         };
         let (done, is_done) = std::sync::mpsc::channel::<()>();
-        let (clients, mut task) = (clients.clone(), JoinSet::new());
+        let (clients, mut task) = (clients.clone(), Tasks::default());
         let end = async move {
             clients.end_sessions(DROP_WAIT_MAX).await;
             drop(done);
@@ -75,7 +75,7 @@ async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle)
     let (mut left, mut leadership) = (context.exits.left(), context.leader.changes());
     let heartbeat = context.timing.heartbeat;
     let limit = heartbeat * SILENT_HALVES / 2;
-    let mut connections = JoinSet::new();
+    let mut connections = Tasks::default();
     let (mut last, mut one_has_left) = (leadership.borrow().clone(), false);
     loop {
         let now = leadership.borrow_and_update().clone();
@@ -106,7 +106,7 @@ async fn show_life_in_doubt(context: Arc<MemberContext>, runtime: RuntimeHandle)
 }
 
 /// Connects to each other member, and keeps the connection open for two heartbeats.
-fn connect_to_all(context: &Arc<MemberContext>, connections: &mut JoinSet<()>) {
+fn connect_to_all(context: &Arc<MemberContext>, connections: &mut Tasks) {
     let (own, time) = (context.identity, context.timing.heartbeat * 2);
     let members = context.membership();
     for (_, peer) in members.nodes().filter(|(id, _)| **id != own.node) {

@@ -9,6 +9,7 @@ use crate::api::{Join, address};
 use crate::client::SharedWrites;
 use crate::client::runtime::RuntimeHandle;
 use crate::client::sender::Service;
+use crate::erased::{Gather, Tasks, boxed};
 use crate::error::{Error, Fault, Reason, Result};
 use crate::fault::{Point, point};
 use crate::lmdb::{self, FolderLock};
@@ -33,7 +34,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// How long a start waits for the lock of the folder. The threads of a node that has just ended may still hold it.
@@ -77,6 +77,7 @@ impl NodeBuilder {
         self.checked_snapshot_rate().map(drop)
     }
 
+    #[boxed]
     pub(super) async fn open(mut self, start: Start) -> Result<Opened<Node>> {
         self.check()?;
         let mut runtime = PrivateRuntime::start()?;
@@ -130,6 +131,7 @@ impl NodeBuilder {
     }
 
     /// Starts the node after its options were checked. Runs on the node's own runtime.
+    #[boxed]
     async fn run(mut self, start: Start, awaited: Awaited) -> Result<Opened<RunningNode>> {
         // The order matters. Lock the folder before anything in it is changed, and read the identity of the member
         // before any connection is answered.
@@ -303,7 +305,7 @@ impl NodeBuilder {
                 member.leads().await?;
             }
         }
-        let mut session_tasks = JoinSet::new();
+        let mut session_tasks = Tasks::default();
         session_tasks.spawn(report_until_ready(Arc::clone(&member.context)));
         Ok(Opened::Member(RunningNode { member, server, handler, lock, session_tasks }))
     }
@@ -375,6 +377,7 @@ impl NodeBuilder {
 
     /// Asks the members at the addresses `seeds` to add this node to the group, and stores the assigned member id. Fails
     /// if the group does not have the id `group`, if one is given.
+    #[boxed]
     async fn request_join(
         &self,
         records: &mut Records,
@@ -414,6 +417,7 @@ impl NodeBuilder {
     }
 
     /// Returns this member's identity. Reads it from the data folder, or founds the group if that has not happened yet.
+    #[boxed]
     async fn identify(
         &self,
         bootstrap: &BootstrapState,
@@ -435,7 +439,7 @@ impl NodeBuilder {
                 RpcClient::new(address.clone(), unknown, self.security.clone(), Handle::current());
             (address.clone(), client)
         };
-        let clients: BTreeMap<String, RpcClient> = bootstrap.others().map(client).collect();
+        let clients: BTreeMap<String, RpcClient> = bootstrap.others().map(client).gather();
         bootstrap.found(log, clients, self.patience, awaited).await.inspect(log_founded)
     }
 }
@@ -458,6 +462,7 @@ async fn store_entrance(replica: &ReplicaStart, log: &LogStore) -> Result<(), Fa
 }
 
 /// Locks a folder. Retries for `LOCK_PATIENCE`, because the threads of a node that has just ended may hold the lock.
+#[boxed]
 pub(super) async fn lock_folder(folder: &Path) -> Result<FolderLock> {
     let until = Instant::now() + LOCK_PATIENCE;
     loop {

@@ -8,6 +8,7 @@ mod group;
 mod integrity;
 mod large_values;
 mod levels;
+mod many_clients;
 #[cfg(feature = "metrics")]
 mod meters;
 mod operating;

@@ -7,6 +7,7 @@
 //!
 //! `StartReporter` needs a thread: a start blocks the node's runtime while it reads files, so a timer might not fire.
 
+use crate::erased::boxed;
 use crate::logging::{Awaited, IF_NO_MAJORITY, REMIND_EVERY};
 use crate::raft::context::MemberContext;
 use std::sync::Arc;
@@ -43,6 +44,7 @@ impl StartReporter {
 
 /// Logs what a started member is waiting for, until it has caught up with a leader for the first time. Later outages
 /// are logged elsewhere, with a rate limit.
+#[boxed]
 pub(super) async fn report_until_ready(context: Arc<MemberContext>) {
     let (mut pause, mut waited) = (SILENCE_MAX, Duration::ZERO);
     loop {

@@ -13,6 +13,7 @@
 use super::{Entry, EntryPayload, LogId, Membership, Peer, StoredMembership, Types, Vote};
 use crate::api::EncodedProposal;
 use crate::codec::layout::{Input, Layout, Malformed, layout, write_length};
+use crate::erased::Gather;
 use crate::mvcc::LogPosition;
 use bytes::Bytes;
 use openraft::raft::{
@@ -91,7 +92,7 @@ impl Layout for Membership {
         let members = Vec::<(u64, Peer)>::read(input)?;
         let configs: Vec<BTreeSet<u64>> =
             configs.into_iter().map(|ids| ids.into_iter().collect()).collect();
-        let members: BTreeMap<u64, Peer> = members.into_iter().collect();
+        let members: BTreeMap<u64, Peer> = members.into_iter().gather();
         if configs.is_empty() && members.is_empty() {
             return Ok(Self::default());
         }

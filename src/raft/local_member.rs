@@ -21,6 +21,7 @@ use super::{Membership, Peer, StoredMembership, ended};
 use crate::api::auth::Caller;
 use crate::api::member_leases::MemberLeases;
 use crate::api::{Command, EncodedProposal};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quietly};
 use crate::mvcc::StateVersion;
@@ -140,12 +141,14 @@ impl LocalMember {
     }
 
     /// Confirms the leader with a quorum, and waits until all entries that are committed now are applied here.
+    #[boxed]
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         self.applied(self.read_index.confirm().await?.index).await
     }
 
     /// Like [`Self::catch_up`], but returns `false` if no quorum confirms a leader soon. Fails if there is a quorum, and
     /// this member has not applied the committed entries by the deadline.
+    #[boxed]
     pub(crate) async fn catch_up_if_possible(&self, deadline: Instant) -> Result<bool, Error> {
         let started = Instant::now();
         let soon = (self.timing.heartbeat * 3).min(deadline.saturating_duration_since(started) / 2);
@@ -162,6 +165,7 @@ impl LocalMember {
     }
 
     /// Proposes a command for a background task of the leader. Errors are ignored, because the task checks again later.
+    #[boxed]
     pub(crate) async fn propose(&self, command: Command) {
         let mut proposal = EncodedProposal::from(command);
         let names_caller = self.state.version().is_ok_and(|it| it.policy().is_enabled());

@@ -56,6 +56,7 @@ use super::state::compaction::compact_in_steps;
 use super::state::defragmentation::defragment_when_needed;
 use super::state::flushes;
 use super::state::state_machine::{Raft, StateMachine};
+use crate::erased::{Gather, Tasks, boxed};
 use crate::error::{Error, Fault, Reason};
 use crate::logging::{Library, quietly};
 use crate::types::MemberProfile;
@@ -70,7 +71,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// If openraft's main task processes no message for this many heartbeats, it is probably waiting for the disk.
@@ -84,7 +84,7 @@ const LONG_READS_MAX: usize = 8;
 pub(crate) struct RaftMember {
     pub(crate) context: Arc<MemberContext>,
     log: LogStore,
-    tasks: JoinSet<()>,
+    tasks: Tasks,
 }
 
 /// The storage and the settings from which `RaftMember::start` builds a running member.
@@ -129,6 +129,7 @@ impl RaftMember {
     }
 
     /// Starts the member on the current runtime.
+    #[boxed]
     pub(crate) async fn start(parts: MemberParts) -> Result<Self, Error> {
         let MemberParts { identity, timing, quota, history, retention, snapshot_rate, .. } = parts;
         let MemberParts { log, state, bootstrap, security, level, detects_exits, exits, .. } =
@@ -160,8 +161,6 @@ impl RaftMember {
         let group_commit = network.group_commit();
         let machine = StateMachine::new(Arc::clone(&state), Some(log.clone()));
         let config = Arc::new(config(timing, retention));
-        // Box this large future, to keep the future that the application awaits small. Without the box, each enclosing
-        // future would reserve twice its size.
         let raft = Box::pin(Raft::new(identity.node, config, network, log.clone(), machine));
         let raft = quietly(Library::Openraft, panic.noted(raft)).await;
         let raft = raft.map_err(|fatal| {
@@ -224,7 +223,7 @@ impl RaftMember {
                 profiles: Arc::clone(&profiles),
             },
         });
-        let mut tasks = JoinSet::new();
+        let mut tasks = Tasks::default();
         let (leader, raft) = (Arc::clone(&local.leader), local.raft.clone());
         let stopped = Box::new(move || local.stopped());
         let read_index_context =
@@ -281,7 +280,7 @@ impl RaftMember {
         &self,
         members: impl Iterator<Item = (u64, super::Peer)>,
     ) -> Result<(), Error> {
-        let members: BTreeMap<_, _> = members.collect();
+        let members: BTreeMap<_, _> = members.gather();
         match quietly(Library::Openraft, self.context.raft.initialize(members)).await {
             // `NotAllowed` means that Raft was initialized before.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
@@ -293,6 +292,7 @@ impl RaftMember {
     }
 
     /// Waits until this member leads. Use this only in a group of one member, where no other member can be elected.
+    #[boxed]
     pub(crate) async fn leads(&self) -> Result<(), Error> {
         let (mut leadership, mut failed) = (self.context.leader.changes(), self.failed());
         let leads = select_biased! {
@@ -309,6 +309,7 @@ impl RaftMember {
 
     /// Ends openraft and all tasks. The data files stay open until their last reader is dropped. This function waits at
     /// most `grace` for each of three steps: the shutdown of openraft, the sync of the log, and the flush of the state.
+    #[boxed]
     pub(crate) async fn stop(mut self, grace: Duration) -> (LogStore, Arc<State>) {
         self.log.begin_closing();
         // The shutdown fails only if openraft has panicked, in which case openraft has ended already.

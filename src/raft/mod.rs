@@ -83,6 +83,7 @@ mod space;
 pub(crate) mod state;
 
 use crate::api::{Applied, EncodedProposal, Proposal};
+use crate::erased::spawn_blocking;
 use crate::error::{Error, Fault, Reason};
 use entry::SharedEntry;
 use observation::trace::{PortableSpan, WriteTrace};
@@ -219,7 +220,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     if crate::world::is_simulated() {
         return Ok(work());
     }
-    match tokio::task::spawn_blocking(work).await {
+    match spawn_blocking(work).await {
         Ok(done) => Ok(done),
         Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
         Err(_) => Err(Reason::Closed.into()),
@@ -232,7 +233,7 @@ pub(crate) fn drop_in_background<T: Send + 'static>(old: T) {
     if crate::world::is_simulated() {
         return drop(old);
     }
-    drop(tokio::task::spawn_blocking(move || drop(old)));
+    drop(spawn_blocking(move || drop(old)));
 }
 
 /// A random duration below `time`, so that the members do not all begin a task at once. Zero if the system's random

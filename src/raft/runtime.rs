@@ -8,6 +8,7 @@
 use crate::lmdb::panic_text;
 use crate::logging::{Library, quietly};
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -29,7 +30,7 @@ tokio::task_local! {
 
 impl Panic {
     /// Runs `start`, which starts openraft. A panic in any task that openraft spawns is recorded in `self`.
-    pub(crate) async fn noted<F: Future>(&self, start: F) -> F::Output {
+    pub(crate) async fn noted<T>(&self, start: BoxFuture<'_, T>) -> T {
         PANIC.scope(self.clone(), start).await
     }
 
@@ -61,22 +62,13 @@ impl AsyncRuntime for Runtime {
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
+    #[inline(always)] // see `Tasks::spawn`
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
     where
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        let panic = PANIC.try_with(Panic::clone).unwrap_or_default();
-        let noted = panic.clone();
-        let task = async move {
-            let ended = AssertUnwindSafe(future).catch_unwind().await;
-            ended.unwrap_or_else(|payload| {
-                let _ = panic.text.set(panic_text(&*payload));
-                panic.happened.notify_one();
-                resume_unwind(payload)
-            })
-        };
-        TokioRuntime::spawn(quietly(Library::Openraft, PANIC.scope(noted, task)))
+        spawn_noted(Box::pin(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -116,4 +108,20 @@ impl AsyncRuntime for Runtime {
     fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
         self.0.block_on(future)
     }
+}
+
+fn spawn_noted<T: Send + 'static>(
+    future: BoxFuture<'static, T>,
+) -> <Runtime as AsyncRuntime>::JoinHandle<T> {
+    let panic = PANIC.try_with(Panic::clone).unwrap_or_default();
+    let noted = panic.clone();
+    let task = async move {
+        let ended = AssertUnwindSafe(future).catch_unwind().await;
+        ended.unwrap_or_else(|payload| {
+            let _ = panic.text.set(panic_text(&*payload));
+            panic.happened.notify_one();
+            resume_unwind(payload)
+        })
+    };
+    TokioRuntime::spawn(quietly(Library::Openraft, PANIC.scope(noted, task)))
 }

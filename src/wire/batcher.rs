@@ -20,6 +20,7 @@
 //! - When the runtime ends, every waiting caller gets an answer.
 
 use super::unsent::{CancelGuard, Unsent};
+use crate::erased::Tasks;
 use crate::error::{Error, Result};
 use crate::poison::IgnorePoison;
 use futures::future::{BoxFuture, ready};
@@ -38,7 +39,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::coop::{Unconstrained, unconstrained};
-use tokio::task::{JoinSet, yield_now};
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The maximum total size in bytes of the requests in one call. A larger request gets a call of its own.
@@ -98,7 +99,7 @@ pub(crate) struct Batcher<S: BatchSender> {
     /// The number of requests that have begun and not ended, whether or not they are batched.
     in_flight: AtomicUsize,
     /// The background task that sends the batches. It is spawned when the first request is queued.
-    task: OnceLock<JoinSet<()>>,
+    task: OnceLock<Tasks>,
 }
 
 /// The state that the callers share with the background task.
@@ -198,7 +199,7 @@ impl<S: BatchSender> Batcher<S> {
     pub(crate) fn submit(&self, request: S::Request, deadline: Instant) -> Submitted<'_, S> {
         self.task.get_or_init(|| {
             // Create the guard outside of the task, because a runtime that has ended drops the task without running it.
-            let (shared, mut task) = (CloseOnDrop(Arc::clone(&self.shared)), JoinSet::new());
+            let (shared, mut task) = (CloseOnDrop(Arc::clone(&self.shared)), Tasks::default());
             task.spawn_on(send_batches(shared), &self.runtime);
             task
         });

@@ -11,6 +11,7 @@ use super::security::Security;
 use super::socket::Socket;
 use super::tcp;
 use crate::api::level::Levels;
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use std::io;
 use std::net::SocketAddr;
@@ -29,6 +30,7 @@ impl Dialer {
     ///
     /// # Cancel safety
     /// Dropping the future closes the socket.
+    #[boxed]
     pub(super) async fn open(
         &self,
         kind: ConnectionKind,
@@ -52,21 +54,25 @@ impl Dialer {
     }
 
     /// Makes the handshake with the first of the `candidates` that answers. Most replicas behind a name are not
-    /// members, so an `Rpc` connection goes on to the later candidates. If none is a member, returns a refusal.
+    /// members, so an `Rpc` connection goes on to the later candidates. If none admits the caller, returns a refusal.
     async fn find_member(
         &self,
         mut candidates: Vec<SocketAddr>,
         kind: ConnectionKind,
         caller: Endpoint,
     ) -> Result<(Socket, PreambleReply), Error> {
-        use PreambleStatus::{ShuttingDown, Starting, WrongGroup};
-        let is_elsewhere = |status| matches!(status, Starting | ShuttingDown | WrongGroup);
+        use PreambleStatus::{ShuttingDown, Starting, TooManyConnections, WrongGroup};
+        let is_elsewhere =
+            |status| matches!(status, Starting | ShuttingDown | TooManyConnections | WrongGroup);
         let mut best = self.handshake(&mut candidates, kind, caller).await?;
         while kind == ConnectionKind::Rpc && is_elsewhere(best.1.status) && !candidates.is_empty() {
             let left = candidates.len();
             match self.handshake(&mut candidates, kind, caller).await {
                 // `WrongGroup` is a permanent error, so it must not replace a refusal that the caller can retry.
                 Ok((_, reply)) if reply.status == WrongGroup => {}
+                // A full member is a better explanation than a replica that is not a member.
+                Ok((_, reply))
+                    if best.1.status == TooManyConnections && is_elsewhere(reply.status) => {}
                 Ok(later) => best = later,
                 // No remaining candidate has accepted a connection.
                 Err(_) if candidates.len() == left => break,
@@ -125,6 +131,7 @@ pub(crate) async fn show_life(
 ///
 /// # Cancel safety
 /// Dropping the future closes the socket.
+#[boxed]
 pub(crate) async fn identify(
     address: &str,
     security: &Security,
@@ -226,6 +233,9 @@ mod tests {
         let member = answering(PreambleStatus::Ok).await;
         let closed = crate::wire::ports::free_address().parse().unwrap();
         assert_eq!(status(&[foreign, starting, closed, leaving, member]).await, PreambleStatus::Ok);
+        let full = answering(PreambleStatus::TooManyConnections).await;
+        assert_eq!(status(&[full, member]).await, PreambleStatus::Ok);
+        assert_eq!(status(&[full, starting]).await, PreambleStatus::TooManyConnections);
         assert_eq!(status(&[starting, foreign, closed]).await, PreambleStatus::Starting);
     }
 }

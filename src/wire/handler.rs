@@ -3,6 +3,7 @@
 use super::preamble::{Endpoint, Hello, PeerKind, Preamble, PreambleStatus};
 use super::shown::Shown;
 use crate::api::{Call, Response};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -121,11 +122,13 @@ impl ShutdownSignal {
     }
 
     /// Waits until the server stops accepting new requests.
+    #[boxed]
     pub(super) async fn draining(self) {
         self.reached(ShutdownPhase::Draining).await;
     }
 
     /// Waits until the grace period of the shutdown is over. The calling task must then end at once.
+    #[boxed]
     pub(super) async fn stopping(self) {
         self.reached(ShutdownPhase::Stopping).await;
     }

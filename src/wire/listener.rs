@@ -38,6 +38,7 @@ use super::shown::Shown;
 use super::socket::{self, Socket, Stream};
 use super::tcp::{self, BoundPort};
 use crate::api::level::{Level, Levels};
+use crate::erased::{Tasks, boxed};
 use crate::error::{Error, Reason};
 use crate::logging::LoggedCondition;
 use crate::poison::IgnorePoison;
@@ -50,7 +51,6 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// The pause after a failed `accept`. It prevents a busy loop while the process has no free file descriptors.
@@ -65,6 +65,7 @@ pub(crate) struct Listener {
 }
 
 /// Listens on `address`. If its port is 0, the operating system chooses a free port.
+#[boxed]
 pub(crate) async fn bind(address: &str, security: Security) -> Result<Listener, Error> {
     let port = tcp::bind(address, &security).await?;
     let local_address = port.local_address().map_err(|error| Reason::BadAddress {
@@ -109,7 +110,7 @@ pub(crate) fn serve_with(
         shutdown: ShutdownSignal::new(shutdown),
     };
     context.spares.refill();
-    let mut tasks = JoinSet::new();
+    let mut tasks = Tasks::default();
     tasks.spawn(accept_connections(listener.port, Arc::new(context)));
     Server { phase, tasks, local_address: listener.local_address, clients }
 }
@@ -141,7 +142,7 @@ impl ClientSlots {
 pub(crate) struct Server {
     phase: watch::Sender<ShutdownPhase>,
     /// The accepting task, which owns all other tasks.
-    tasks: JoinSet<()>,
+    tasks: Tasks,
     local_address: SocketAddr,
     pub(crate) clients: ClientSlots,
 }
@@ -157,6 +158,7 @@ impl Server {
     ///
     /// # Cancel safety
     /// Dropping the future drops the server, which aborts all its tasks at once.
+    #[boxed]
     pub(crate) async fn shutdown(mut self, grace: Duration) {
         self.phase.send_replace(ShutdownPhase::Draining);
         if timeout(grace, self.tasks.join_next()).await.is_err() {
@@ -185,7 +187,7 @@ struct ServerContext {
 
 /// The accepting task: starts a task for each connection until the shutdown begins, and then waits for these tasks.
 async fn accept_connections(port: BoundPort, context: Arc<ServerContext>) {
-    let mut connections = JoinSet::new();
+    let mut connections = Tasks::default();
     let mut draining = pin!(context.shutdown.clone().draining());
     let mut failing = LoggedCondition::new(Duration::ZERO);
     loop {
@@ -260,6 +262,7 @@ struct Admitted {
 }
 
 /// Serves one connection: performs the handshake, and then handles calls until the connection ends.
+#[boxed]
 async fn serve_connection(socket: Stream, slots: HandshakeSlots, context: &ServerContext) {
     let is_scarce = slots.scarce.is_some();
     let answered = select_biased! {
@@ -317,6 +320,7 @@ fn log_end(error: &ConnectionError) {
 }
 
 /// Carries out the server's side of the handshake. Returns `None` if the server has sent the caller a refusal.
+#[boxed]
 async fn handshake(
     stream: Stream,
     is_scarce: bool,

@@ -2,12 +2,14 @@
 
 use super::shortage::spawn_blocking;
 use crate::api::auth::LoginRequest;
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::types::{Credentials, CredentialsKind, Secret, SecretSource, limits};
 use std::io::{self, Read};
 use std::path::Path;
 
 /// The request with which a client logs in. Reads the file of the secret, if there is one.
+#[boxed]
 pub(crate) async fn read_credentials(credentials: &Credentials) -> Result<LoginRequest, Error> {
     Ok(match &credentials.0 {
         CredentialsKind::Password { user, password } => {

@@ -39,6 +39,7 @@ use super::security::Security;
 use super::socket::Socket;
 use crate::api::level::Level;
 use crate::codec::layout::{Input, Layout, Malformed};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::types::limits::CALL_TIMEOUT_MAX;
@@ -184,6 +185,7 @@ impl PeerClient {
     }
 
     /// Connects before the first call. If connecting fails or is cancelled, the next call connects instead.
+    #[boxed]
     pub(crate) async fn connect_ahead(&mut self) {
         self.connection = self.connect().await.ok();
     }
@@ -207,6 +209,7 @@ impl PeerClient {
     ///
     /// # Cancel safety
     /// The future can be dropped at any time. The peer may have handled the request, or may still do so.
+    #[boxed]
     pub(crate) async fn call(
         &mut self,
         method: u16,
@@ -283,6 +286,7 @@ impl PeerClient {
 }
 
 /// Connects to a member, and exchanges preambles and hellos with it.
+#[boxed]
 async fn connect_and_greet(
     kind: PeerKind,
     dialer: Dialer,

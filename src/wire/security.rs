@@ -12,6 +12,7 @@ use super::shown::Shown;
 use super::socket::{Socket, Stream};
 #[cfg(feature = "tls")]
 use super::tls::Tls;
+use crate::erased::boxed;
 use crate::error::Error;
 #[cfg(feature = "tls")]
 use crate::error::Reason;
@@ -80,6 +81,7 @@ impl Security {
 
     /// Makes the TLS handshake of an outgoing connection, if TLS is set up. The peer must show a member's certificate.
     #[cfg_attr(not(feature = "tls"), expect(clippy::unused_async))]
+    #[boxed]
     pub(super) async fn connect(&self, stream: Stream, address: &str) -> Result<Socket, Error> {
         let _ = address;
         match self {
@@ -91,6 +93,7 @@ impl Security {
 
     /// Makes the TLS handshake of an incoming connection, if TLS is set up. Also returns what the caller has shown.
     #[cfg_attr(not(feature = "tls"), expect(clippy::unused_async))]
+    #[boxed]
     pub(super) async fn accept(&self, stream: Stream) -> std::io::Result<(Socket, Shown)> {
         match self {
             Self::Loopback | Self::Plaintext => Ok((Socket::Plain(stream), Shown::Plain)),

@@ -14,6 +14,7 @@
 //!
 //! Invariant: a local shortage is never reported as "connection refused", which would suggest that the peer has exited.
 
+use crate::erased;
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use std::io;
@@ -21,7 +22,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use tokio::net::TcpSocket;
-use tokio::task::JoinHandle;
+use tokio::task::JoinError;
 
 /// Clients may not use this many of the highest descriptors (at most a quarter of all). A full Raft log has 64 files.
 const KEPT_MAX: u64 = 128;
@@ -110,8 +111,8 @@ pub(crate) fn is_own_shortage(error: &Error) -> bool {
 /// That panic becomes an error here. A node's runtime always has such a thread, but a remote client's runtime may not.
 pub(super) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
-) -> io::Result<JoinHandle<T>> {
-    catch_unwind(AssertUnwindSafe(|| tokio::task::spawn_blocking(work)))
+) -> io::Result<impl Future<Output = Result<T, JoinError>>> {
+    catch_unwind(AssertUnwindSafe(|| erased::spawn_blocking(work)))
         .map_err(|_| io::Error::new(io::ErrorKind::WouldBlock, "no thread can be started"))
 }
 

@@ -13,6 +13,7 @@ use super::socket::{Listener, Socket, Stream};
 #[cfg(feature = "tls")]
 use super::tls;
 use crate::api::address::{self, Host};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use futures::future::select_all;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -52,11 +53,13 @@ pub(super) struct BoundPort(Vec<Listener>);
 ///
 /// # Cancel safety
 /// Dropping the future closes all sockets that it has opened.
+#[boxed]
 pub(super) async fn connect(address: &str, security: &Security) -> Result<Socket, Error> {
     connect_next(address, &mut candidates(address, security).await?, security).await
 }
 
 /// Resolves `address` to the IP addresses that [`connect_next`] may try.
+#[boxed]
 pub(super) async fn candidates(
     address: &str,
     security: &Security,
@@ -67,6 +70,7 @@ pub(super) async fn candidates(
 }
 
 /// Connects to the first of the `candidates` that answers, and leaves only the later ones in the list.
+#[boxed]
 pub(super) async fn connect_next(
     address: &str,
     candidates: &mut Vec<SocketAddr>,
@@ -79,7 +83,7 @@ pub(super) async fn connect_next(
     match security.connect(stream, address).await {
         // TLS is optional, and the peer has closed the connection instead of answering the handshake.
         Err(error) if security.allows_plain() && error.is_retryable() => {
-            let connected = Box::pin(connect_first([peer])).await;
+            let connected = connect_first(vec![peer]).await;
             connected.map(|(_, it)| Socket::Plain(it)).map_err(|it| not_connected(address, &it))
         }
         connected => connected,
@@ -93,6 +97,7 @@ fn not_connected(address: &str, error: &io::Error) -> Error {
     }
 }
 
+#[boxed]
 async fn connect_one(peer: SocketAddr) -> io::Result<Stream> {
     Stream::connect(peer).await.map_err(|error| shortage::cause_of_connect(error, peer))
 }
@@ -100,9 +105,8 @@ async fn connect_one(peer: SocketAddr) -> io::Result<Stream> {
 /// Connects to the first of the addresses that answers. If an attempt takes longer than [`CANDIDATE_HEAD_START`], the
 /// next address is tried in parallel. If the attempts ran strictly in turn, an address that drops all packets would use
 /// up the whole timeout of a Raft call. Also returns the position of the address that has answered.
-async fn connect_first(
-    candidates: impl IntoIterator<Item = SocketAddr>,
-) -> io::Result<(usize, Stream)> {
+#[boxed]
+async fn connect_first(candidates: Vec<SocketAddr>) -> io::Result<(usize, Stream)> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     let mut candidates = candidates.into_iter().enumerate().peekable();
     let mut attempts = FuturesUnordered::new();
@@ -141,6 +145,7 @@ async fn connect_first(
 ///
 /// # Cancel safety
 /// Dropping the future closes its socket.
+#[boxed]
 pub(crate) async fn refuses_connections(address: &str, security: &Security) -> bool {
     let Ok(resolved) = resolve(address).await else { return false };
     if check_resolved(address, &resolved, security).is_err() {
@@ -177,6 +182,7 @@ pub(crate) async fn refuses_connections(address: &str, security: &Security) -> b
 }
 
 /// Whether the two addresses are equal, or resolve to at least one common IP address and port.
+#[boxed]
 pub(super) async fn is_same_port(one: &str, other: &str) -> bool {
     if one == other {
         return true;
@@ -192,6 +198,7 @@ pub(super) async fn is_same_port(one: &str, other: &str) -> bool {
 ///
 /// # Errors
 /// If the address is not loopback, and connections would be in plain text without the application's consent.
+#[boxed]
 pub(super) async fn bind(address: &str, security: &Security) -> Result<BoundPort, Error> {
     let bad = |error: &io::Error| {
         Error::from(Reason::BadAddress { detail: format!("cannot listen on {address}: {error}") })
@@ -249,6 +256,7 @@ impl BoundPort {
     ///
     /// # Cancel safety
     /// No connection is lost if the future is dropped.
+    #[boxed]
     pub(super) async fn accept_with(&self, spares: &Spares) -> io::Result<Stream> {
         loop {
             match self.accept().await {
@@ -299,6 +307,7 @@ fn detect_dead_callers(port: &SockRef<'_>) -> io::Result<()> {
 }
 
 /// Resolves `host:port` to socket addresses. A plain IP address needs no lookup.
+#[boxed]
 pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     // Strip quotes and schemes first: older versions store addresses as the user typed them.
     let clean = address::parse_one(address);

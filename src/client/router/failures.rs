@@ -1,5 +1,6 @@
 //! Classifies request errors: whether the endpoint is at fault, and whether the failure is temporary or permanent.
 
+use crate::erased::sort_by_key;
 use crate::error::{Error, Reason};
 
 /// Whether the error may be specific to the endpoint that was asked, so that another endpoint may succeed.
@@ -58,7 +59,7 @@ pub(super) fn is_permanent(reason: &Reason) -> bool {
 /// Formats the failures of endpoints for use in an error message. Endpoints that have failed in the same way are listed
 /// together.
 pub(crate) fn describe_failures(mut failures: Vec<(&str, &Error)>) -> String {
-    failures.sort_by_key(|(address, _)| *address);
+    sort_by_key(&mut failures, |(address, _)| *address);
     let mut groups: Vec<(Vec<&str>, String)> = Vec::new();
     for (address, error) in failures {
         // The error may come from another request, so leave out its timeout and whether it may have been applied.

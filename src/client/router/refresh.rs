@@ -13,6 +13,7 @@ use super::failures::is_endpoint_failure;
 use super::spreading::Spreading;
 use crate::api::{Call, Query, Request, Response};
 use crate::client::backoff::jitter;
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::types::{Consistency, NodeId, TxnOp};
 use crate::wire::RpcClient;
@@ -28,6 +29,7 @@ const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
 
 impl Inner {
     /// Runs while the router exists, and does not keep it alive. `failed` is notified when a request has failed.
+    #[boxed]
     pub(super) async fn refresh(router: Weak<Self>, failed: Arc<Notify>) {
         let (mut checked_members, mut spreading) = (None, Spreading::new());
         loop {
@@ -57,6 +59,7 @@ impl Inner {
 
 /// Updates the members, and leaves the endpoint if it has no quorum. Returns the members if the endpoint has a quorum
 /// and serves the watches too.
+#[boxed]
 async fn check_fully(
     router: &Weak<Inner>,
     address: &str,

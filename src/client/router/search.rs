@@ -10,6 +10,7 @@ use super::failures::is_permanent;
 use super::search_state::Search;
 use crate::api::{Call, Request, Response};
 use crate::client::backoff::Backoff;
+use crate::erased::boxed;
 use crate::error::Reason;
 use crate::types::Status;
 use futures::future::ready;
@@ -34,6 +35,7 @@ type Found = (String, Box<Status>);
 
 impl Inner {
     /// Runs a search whenever one is wanted, without keeping the router alive.
+    #[boxed]
     pub(super) async fn run_searches(router: Weak<Self>, search: Arc<Search>) {
         let mut backoff = Backoff::outage();
         loop {
@@ -118,6 +120,7 @@ async fn first_to_answer<F: Future<Output = Option<Found>>>(
 }
 
 /// Requests the status over a temporary connection.
+#[boxed]
 async fn ask(router: &Weak<Inner>, address: String) -> Option<Found> {
     let stub = router.upgrade().filter(|it| !it.has_failed(&address))?.endpoint(&address).stub;
     let answer = stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT }).await;

@@ -15,6 +15,7 @@ use super::Inner;
 use super::endpoints::{KnownEndpoint, REFRESH_TIMEOUT};
 use crate::api::{Call, MemberLoad, Request, Response};
 use crate::client::backoff::{Backoff, random};
+use crate::erased::boxed;
 use crate::types::NodeId;
 use std::sync::Weak;
 use std::time::Duration;
@@ -36,6 +37,7 @@ impl Spreading {
     }
 
     /// Decides whether to leave the endpoint `from`, which has reported `load`, and does so.
+    #[boxed]
     pub(super) async fn consider(&mut self, router: &Weak<Inner>, from: &str, load: &MemberLoad) {
         let member = choose(load, random).filter(|_| self.next_attempt <= Instant::now());
         let Some(to) = member.and_then(|it| router.upgrade()?.endpoint_towards(from, it)) else {

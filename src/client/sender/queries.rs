@@ -5,6 +5,7 @@ use crate::api::{Query, Request, Response};
 use crate::client::answers::{is_transient, unexpected};
 use crate::client::backoff::Backoff;
 use crate::client::runtime::yield_now;
+use crate::erased::boxed;
 use crate::error::Result;
 use crate::fault::{Bug, bug};
 use crate::types::{Consistency, Revision, TxnOp, TxnOutcome};
@@ -92,6 +93,7 @@ impl RequestSender {
     }
 
     /// The current revision of the group, confirmed by a quorum.
+    #[boxed]
     pub(crate) async fn revision(&self, timeout: Option<Duration>) -> Result<Revision> {
         let outcome = self.query(TxnOp::default(), Freshness::default(), timeout).await?;
         Ok(outcome.revision)

@@ -38,6 +38,7 @@ use crate::client::backoff::Backoff;
 use crate::client::router::{Router, renewal_patience};
 use crate::client::runtime::{CountedSession, RuntimeHandle};
 use crate::client::sender::RequestSender;
+use crate::erased::Tasks;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::types::{LeaseId, Revision, limits};
 use crate::wire::{ConnectionChange, PING_EVERY, RENEW_WITHIN, RenewalConnections};
@@ -51,7 +52,6 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 /// A lease is renewed after a third of its time to live.
@@ -103,14 +103,14 @@ pub(crate) struct KeepAliveTask {
     runtime: RuntimeHandle,
     /// Sends the remaining cleanups after the runtime has ended. Set only for a remote client.
     last: Option<Arc<LastCleanups>>,
-    task: JoinSet<()>,
+    task: Tasks,
 }
 
 impl KeepAliveTask {
     /// Spawns the task on the runtime of `sender`. `router` is `Some` only for a remote client.
     pub(crate) fn start(sender: RequestSender, router: Option<Router>) -> Self {
         let (messages, received) = mpsc::unbounded_channel();
-        let mut task = JoinSet::new();
+        let mut task = Tasks::default();
         let tokio = sender.tokio().clone();
         let runtime = sender.runtime().clone();
         let counters = CleanupCounters { own: Arc::default(), all: runtime.cleanups().clone() };

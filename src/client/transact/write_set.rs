@@ -10,6 +10,7 @@
 //!
 //! Invariant: no two writes of the buffer have a key in common.
 
+use crate::erased::sort_by;
 use crate::types::{KeyRange, KeyValue, Op, OpKind, PutOp, Revision};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -71,7 +72,7 @@ impl WriteSet {
     pub(super) fn apply_to(&self, range: &KeyRange, mut entries: Vec<KeyValue>) -> Vec<KeyValue> {
         entries.retain(|kv| self.covering(&kv.key).is_none());
         entries.extend(self.starting_in(range).filter_map(|write| write.put.as_ref().map(entry)));
-        entries.sort_by(|one, other| one.key.cmp(&other.key));
+        sort_by(&mut entries, |one, other| one.key.cmp(&other.key));
         entries
     }
 

@@ -8,13 +8,13 @@ use super::staleness::Staleness;
 use crate::api::RANGE_BYTES_MAX;
 use crate::client::runtime::RuntimeHandle;
 use crate::client::sender::RequestSender;
+use crate::erased::Tasks;
 use crate::error::{Error, Reason, Result};
 use crate::types::{Changes, Revision};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 
 /// The maximum number of watches of a client. A member has the same limit for each client.
 const WATCHES_MAX: usize = 1 << 20;
@@ -37,7 +37,7 @@ pub(crate) struct WatchMultiplexer {
     pub(crate) staleness: Arc<Staleness>,
     runtime: RuntimeHandle,
     /// Owns the task. Dropping this field aborts the task.
-    _task: JoinSet<()>,
+    _task: Tasks,
 }
 
 impl WatchMultiplexer {
@@ -45,7 +45,7 @@ impl WatchMultiplexer {
         let (messages, received) = mpsc::unbounded_channel();
         let progress = Arc::new(Mutex::new(Progress { step: 0, revision: Revision::from(0) }));
         let open = Arc::<AtomicUsize>::default();
-        let mut task = JoinSet::new();
+        let mut task = Tasks::default();
         let (tokio, runtime) = (sender.tokio().clone(), sender.runtime().clone());
         let state = MultiplexerLoop::new(sender, received, open.clone(), progress.clone());
         let staleness = Arc::clone(&state.staleness);

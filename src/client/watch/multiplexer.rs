@@ -47,6 +47,7 @@ use crate::api::{
 use crate::client::answers::unexpected;
 use crate::client::backoff::{Backoff, jitter, random};
 use crate::client::sender::{RequestSender, TIMEOUT_DEFAULT};
+use crate::erased::{Gather, boxed, sort_by};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{Changes, Revision, limits};
@@ -186,6 +187,7 @@ impl MultiplexerLoop {
         }
     }
 
+    #[boxed]
     pub(super) async fn run(mut self) {
         while !self.messages.is_closed() {
             while let Ok(message) = self.messages.try_recv() {
@@ -312,7 +314,7 @@ impl MultiplexerLoop {
             let mut next = entry.buffer.cursor_position(progress);
             let shared = SharedCursor {
                 plan: entry.plan.clone(),
-                watches: BTreeSet::from([id]),
+                watches: [id].gather(),
                 next,
                 is_on_stream: false,
                 partial: entry.partial.take(),
@@ -609,7 +611,7 @@ impl MultiplexerLoop {
         }
         // Let the watch with the lowest position get its cursor first, so that the others can share that cursor. A
         // watch cannot share a cursor that is ahead of it.
-        joining.sort_unstable();
+        sort_by(&mut joining, Ord::cmp);
         self.joining.extend(joining.into_iter().map(|(_, id)| id));
     }
 }

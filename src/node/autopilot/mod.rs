@@ -263,7 +263,7 @@ impl Replica {
         let first = async {
             select_biased! { ended = ended.fuse() => ended, done = work.fuse() => done }
         };
-        self.0.runtime.run(first).await
+        self.0.runtime.run(Box::pin(first)).await
     }
 
     /// Ends the replica's sessions, hands its leadership and its vote to other replicas, and leaves the group. That

@@ -2,6 +2,7 @@
 
 use crate::api::address::{self, Host};
 use crate::api::locate::{ReplicaOptions, TEXT_BYTES_MAX};
+use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::node::builder::NodeBuilder;
 use crate::wire;
@@ -202,6 +203,7 @@ impl Autopilot {
     }
 
     /// Looks the replicas up. `listen` is the address on which this replica listens.
+    #[boxed]
     pub(super) async fn look_up(&self, listen: &str) -> Listed {
         let mut listed = Listed::default();
         let parts = async {

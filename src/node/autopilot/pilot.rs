@@ -12,6 +12,7 @@ use crate::api::locate::{GroupOrigin, Instruction, LastEntry, Located, Presence}
 use crate::api::{Call, Query, Request};
 use crate::client::runtime::RuntimeHandle;
 use crate::client::{Lookup, connect_router};
+use crate::erased::{Tasks, boxed};
 use crate::error::{Error, ErrorKind, Fault, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::logging::{Awaited, LoggedCondition};
@@ -37,7 +38,6 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tower::ServiceExt;
 
@@ -75,7 +75,7 @@ pub(super) struct Pilot {
     node: Option<Node>,
     vacancy: Option<Vacancy>,
     /// The task that passes the member's events on.
-    forwarding: JoinSet<()>,
+    forwarding: Tasks,
     /// The restored backup in the folder, if the replica is not a member.
     restored: Option<Base>,
     /// The addresses of the latest lookup.
@@ -116,7 +116,7 @@ impl Pilot {
             clients,
             node: None,
             vacancy: None,
-            forwarding: JoinSet::new(),
+            forwarding: Tasks::default(),
             restored: None,
             listed: Vec::new(),
             members: Vec::new(),
@@ -132,6 +132,7 @@ impl Pilot {
     }
 
     /// Runs the replica until it is shut down or fails, and releases its port and its folder.
+    #[boxed]
     pub(super) async fn run(mut self) -> Result<()> {
         let outcome = self.serve().await;
         let error = outcome.clone().err().unwrap_or_else(|| Reason::Closed.into());
@@ -393,7 +394,7 @@ impl Pilot {
         }
         let start =
             ReplicaStart { roster: Arc::clone(&self.roster), seeds: self.listed.clone(), entrance };
-        let node = match Box::pin(builder.open(Start::Replica(start))).await? {
+        let node = match builder.open(Start::Replica(start)).await? {
             Opened::Member(node) => node,
             Opened::Vacant(restored) => {
                 self.restored = restored;

@@ -2,6 +2,7 @@
 
 use crate::api::locate::Located;
 use crate::api::{self, Call, Request, Response};
+use crate::erased::boxed;
 use crate::error::{Error, Reason, Result};
 use crate::lmdb::FolderLock;
 use crate::node::builder::NodeBuilder;
@@ -24,6 +25,7 @@ pub(super) struct Vacancy {
 }
 
 impl Vacancy {
+    #[boxed]
     pub(super) async fn open(builder: &NodeBuilder, roster: &Arc<Roster>) -> Result<Self> {
         let _lock = lock_folder(&builder.folder).await?;
         let listen = builder.listen.as_deref().unwrap_or_default();
@@ -35,6 +37,7 @@ impl Vacancy {
     }
 
     /// Releases the port and the folder for a member.
+    #[boxed]
     pub(super) async fn close(self) {
         self.server.shutdown(std::time::Duration::ZERO).await;
     }

@@ -4,6 +4,7 @@ use super::locator::Locator;
 use crate::api::address;
 use crate::api::locate::{GroupOrigin, LastEntry, Locate, Located, MemberPresence, Presence};
 use crate::codec;
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::raft::Peer;
@@ -70,6 +71,7 @@ impl LocalMember {
     }
 
     /// Answers `Locate`, without an instruction. Fails if the caller runs on a copy of another member's folder.
+    #[boxed]
     pub(crate) async fn locate(&self, caller: &Presence) -> Result<Located, Error> {
         self.check_not_copied(caller).await?;
         self.note_address(caller);

@@ -3,6 +3,7 @@
 use super::locator::{Asked, Locator};
 use crate::api::address;
 use crate::api::locate::Locate;
+use crate::erased::{Gather, boxed};
 use crate::error::{Error, Fault, Reason};
 use crate::raft::local_member::LocalMember;
 use crate::raft::membership::changes::{self, metrics, settled};
@@ -39,6 +40,7 @@ impl Announcer {
     ///
     /// # Errors
     /// If the folder is a copy of the folder of a running member, or if the seeds belong to another group.
+    #[boxed]
     pub(crate) async fn check_start(&mut self) -> Result<(), Error> {
         // A replica that listens on all addresses does not know its own yet, so it may have moved.
         let may_have_moved = self.local.roster.is_some() && self.local.addresses.own().is_none();
@@ -65,6 +67,7 @@ impl Announcer {
 
     /// Announces this member until the committed membership has its address. Also announces it while it knows no
     /// leader, because the others may have an address for it that its own log lacks.
+    #[boxed]
     pub(crate) async fn run(mut self) {
         let timing = self.local.timing;
         let mut next_without_leader = Instant::now() + timing.patience();
@@ -130,6 +133,7 @@ fn own_change(local: &LocalMember, members: &Membership) -> Option<Peer> {
 
 /// Keeps the address table in step with the membership. On the leader, also commits announced addresses, so that
 /// remote clients and restarted members know them.
+#[boxed]
 pub(crate) async fn record_addresses(local: Arc<LocalMember>) {
     let timing = local.timing;
     let (mut membership, mut table) = (local.raft.server_metrics(), local.addresses.changes());
@@ -160,7 +164,7 @@ async fn commit_moves(local: &LocalMember) -> bool {
         address if address::is_same(&address, &peer.address) => None,
         address => Some((*id, Peer { address, ..*peer })),
     };
-    let mut moves: BTreeMap<u64, Peer> = members.nodes().filter_map(moved).collect();
+    let mut moves: BTreeMap<u64, Peer> = members.nodes().filter_map(moved).gather();
     let has_moves = !moves.is_empty();
     moves.retain(|id, _| {
         changes::is_alive(local, changes::lag(local.identity.node, &metrics, *id).1)

@@ -4,6 +4,7 @@ use super::proof::CallerProof;
 use crate::api::auth::{AuthRequest, AuthResponse, Caller};
 use crate::api::level::Level;
 use crate::api::{CursorUpdate, Request, Response, WatchRequest, WatchResponse};
+use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, MissingRight, Reason};
 use crate::mvcc::{PolicyState, Rights};
 use crate::raft::bootstrap::identity::{FOUNDERS_MAX, id_after};
@@ -97,16 +98,19 @@ impl Gateway {
 
     /// The caller of a certificate.
     #[cfg(feature = "tls")]
+    #[boxed]
     pub(crate) async fn identify(&self, deadline: Instant) -> Result<Caller, Error> {
         self.audited("login", self.check(deadline, |policy| self.caller(policy)).await)
     }
 
+    #[boxed]
     pub(crate) async fn require_user(&self, deadline: Instant) -> Result<(), Error> {
         self.audited("require", self.check(deadline, |policy| self.rights(policy).map(drop)).await)
     }
 
     /// Checks a permission for an application. A member catches up first, unless the permission is for keys, whose use
     /// is checked again anyway.
+    #[boxed]
     pub(crate) async fn require(
         &self,
         needed: &Permission,
@@ -120,6 +124,7 @@ impl Gateway {
     }
 
     /// Checks a request with [`Rule::Needs`].
+    #[boxed]
     pub(crate) async fn require_for(
         &self,
         request: &Request,
@@ -164,6 +169,7 @@ impl Gateway {
     }
 
     /// Catches up if this member's policy denies a new watch. The stream then ends only the watches that stay denied.
+    #[boxed]
     pub(crate) async fn check_new_watches(
         &self,
         watch: &WatchRequest,
@@ -193,6 +199,7 @@ impl Gateway {
 
     /// For each lease, why the caller may not renew it. A lease that this member does not know is never passed on,
     /// because the leader may know it as that of another user.
+    #[boxed]
     pub(crate) async fn check_renewals(
         &self,
         leases: &[LeaseId],
@@ -214,9 +221,12 @@ impl Gateway {
                 })
             };
             // Read the keys of each lease once, however often the request names it.
-            let distinct: std::collections::BTreeSet<_> = leases.iter().collect();
-            let each = distinct.into_iter().map(|lease| Ok((lease, refusal(lease)?)));
-            let each = each.collect::<Result<std::collections::BTreeMap<_, _>, Error>>()?;
+            let mut each = std::collections::HashMap::new();
+            for lease in leases {
+                if let std::collections::hash_map::Entry::Vacant(entry) = each.entry(lease) {
+                    entry.insert(refusal(lease)?);
+                }
+            }
             Ok(leases.iter().map(|lease| each[lease].clone()).collect())
         };
         let refusals = check()?;

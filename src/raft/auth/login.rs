@@ -2,11 +2,13 @@
 
 use super::proof::Verified;
 use crate::api::auth::{Caller, LoginRequest};
+use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, Reason};
 use crate::raft::context::MemberContext;
 use tokio::time::Instant;
 
 /// Verifies a password or a token. While authentication is off, wrong credentials give [`Caller::UNVERIFIED`].
+#[boxed]
 pub(crate) async fn verify(
     context: &MemberContext,
     request: &LoginRequest,

@@ -3,6 +3,7 @@
 use super::login;
 use super::proof::{CallerProof, Verified};
 use crate::api::auth::{AuthRequest, AuthResponse, Caller, LoginRequest};
+use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, PolicyRefusal, Reason};
 use crate::mvcc::{PolicyState, Rights};
 use crate::raft::requests::gateway::Gateway;
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
 impl Gateway {
+    #[boxed]
     pub(crate) async fn answer_auth(
         &self,
         request: AuthRequest,
@@ -67,6 +69,7 @@ impl Gateway {
 
     /// The status for a member, which skips the check of an operator's call if authentication is off. Fails without a
     /// quorum, because a deposed leader may not know that authentication was switched on.
+    #[boxed]
     pub(super) async fn confirmed_status(&self, deadline: Instant) -> Result<AuthResponse, Error> {
         let started = Instant::now();
         let late = |_| Reason::DeadlinePassed { waited: started.elapsed() };

@@ -5,6 +5,7 @@
 
 use crate::api::auth::{TOKEN_TICKS, TokenChange};
 use crate::api::{Call, Command, Request, Response};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::raft::context::MemberContext;
 use crate::raft::requests::gateway::Gateway;
@@ -17,6 +18,7 @@ use tower::Service;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Proposes a command as this member, through the leader, and waits until it is applied there.
+#[boxed]
 pub(super) async fn propose_as_member(
     context: &Arc<MemberContext>,
     command: Command,
@@ -30,6 +32,7 @@ pub(super) async fn propose_as_member(
 }
 
 /// Runs on every member until its state is closed.
+#[boxed]
 pub(crate) async fn manage_tokens(context: Arc<MemberContext>) -> Option<()> {
     // How long this member has led since the tick with the number `ticks`.
     let (mut led, mut ticks, mut pause) = (Duration::ZERO, 0, PAUSE_MAX);

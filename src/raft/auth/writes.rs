@@ -6,6 +6,7 @@
 use super::audit;
 use crate::api::auth::Caller;
 use crate::api::{Applied, CommandKind, EncodedProposal};
+use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, Reason};
 use crate::fault::{Bug, bug};
 use crate::mvcc::PolicyState;
@@ -36,6 +37,7 @@ impl Gateway {
     }
 
     /// Catches up, refuses the forbidden proposals, and proposes the others.
+    #[boxed]
     pub(crate) async fn propose_checked(
         &self,
         mut proposals: Vec<EncodedProposal>,

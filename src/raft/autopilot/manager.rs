@@ -4,6 +4,7 @@ use super::plan::{Seat, Situation, Step};
 use super::roster::Roster;
 use crate::api::Response;
 use crate::api::locate::{Instruction, Locate, Presence};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Point, point};
 use crate::logging::LoggedCondition;
@@ -25,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 const BUSY_PLANS: u32 = 10;
 
 /// Changes the members while this member leads.
+#[boxed]
 pub(crate) async fn manage_members(context: Arc<MemberContext>, roster: Arc<Roster>) {
     let (timing, mut leadership) = (context.timing, context.leader.changes());
     let mut failing = LoggedCondition::new(timing.patience());
@@ -120,6 +122,7 @@ pub(crate) fn replica_presence(context: &MemberContext) -> Presence {
 }
 
 /// Answers `Locate`. If this member is a replica, records the caller's report and adds the leader's instruction.
+#[boxed]
 pub(crate) async fn answer_locate(
     context: &MemberContext,
     locate: &Locate,

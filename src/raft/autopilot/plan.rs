@@ -20,6 +20,7 @@
 
 use super::roster::REPORT_HEARTBEATS;
 use crate::api::locate::{Instruction, ReplicaPresence};
+use crate::erased::Gather;
 use crate::fault::{Bug, bug};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -266,7 +267,7 @@ impl Situation {
     /// It waits for the reason that [`Self::instruct_member`] gives.
     pub(super) fn instruct_client(&self, zone: &str, known_for: Duration) -> Option<Instruction> {
         let ((voters, learners), occupied) = (self.wanted(), self.occupied());
-        let zones: BTreeSet<&str> = occupied.clone().collect();
+        let zones: BTreeSet<&str> = occupied.clone().gather();
         let working = self.seats.iter().filter(|seat| self.stays(seat, SILENT_HEARTBEATS)).count();
         if occupied.count() < voters + learners
             || working + self.invited.len() < voters
@@ -311,7 +312,7 @@ impl Situation {
         let spare = staying.clone().filter(|seat| !seat.is_voter);
         let spare = spare.max_by_key(|seat| (members_in(seat.zone()), seat.id))?;
         // Keep the only member of a zone if it is about to get a vote.
-        let zones: BTreeSet<&str> = self.working_voters().map(Seat::zone).collect();
+        let zones: BTreeSet<&str> = self.working_voters().map(Seat::zone).gather();
         (members_in(spare.zone()) > 1 || zones.len() >= voters).then_some(spare.id)
     }
 

@@ -1,6 +1,7 @@
 //! What a replica knows about itself and about the other replicas. The replica shares it with its member, if it has one.
 
 use crate::api::locate::{GroupOrigin, Presence, ReplicaOptions, ReplicaPresence};
+use crate::erased::Gather;
 use crate::poison::IgnorePoison;
 use crate::raft::bootstrap::identity::{random_incarnation, random_u64, wall_clock};
 use std::collections::BTreeMap;
@@ -86,7 +87,7 @@ impl Reports {
         let (known_in, before) = std::mem::take(&mut self.known_since);
         let since = |id| before.get(&id).filter(|_| known_in == term).copied();
         let known: BTreeMap<_, _> =
-            members.map(|id| (id, since(id).unwrap_or_else(Instant::now))).collect();
+            members.map(|id| (id, since(id).unwrap_or_else(Instant::now))).gather();
         self.members.retain(|id, _| known.contains_key(id));
         self.known_since = (term, known);
         self.known_since.1.iter().map(|(id, since)| (*id, since.elapsed())).collect()

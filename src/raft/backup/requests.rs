@@ -2,6 +2,7 @@
 
 use super::running_member::Piece;
 use crate::api::Response;
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::raft::requests::gateway::Gateway;
 use crate::raft::run_blocking;
@@ -14,6 +15,7 @@ impl Gateway {
     /// Returns the chunk of a backup that begins at `offset`, or the summary after the last chunk. Offset 0 begins a
     /// backup, under the id `transfer` that the client has chosen. A chunk cannot be requested twice, so if an answer
     /// is lost, the client must begin again.
+    #[boxed]
     pub(crate) async fn backup(&self, transfer: u64, offset: u64) -> Result<Response, Error> {
         let backups = &self.context.client_backups;
         let reading = if offset == 0 {

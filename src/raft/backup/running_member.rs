@@ -14,6 +14,7 @@
 //! incomplete folder, but the restore can be repeated in it.
 
 use super::in_progress::Reading;
+use crate::erased::boxed;
 use crate::error::{Error, Fault, Reason};
 use crate::lmdb::FolderLock;
 use crate::mvcc::{
@@ -40,6 +41,7 @@ impl LocalMember {
     ///
     /// # Cancel safety
     /// If the future is dropped, no backup was begun.
+    #[boxed]
     pub(crate) async fn backup(&self) -> Result<Arc<Reading>, Error> {
         let origin = BackupOrigin { group: self.identity.group, name: self.bootstrap.name() };
         let view = self.state.flushed_view().await.map_err(|fault| self.state.fail(fault))?;

@@ -15,6 +15,7 @@
 use crate::api::address;
 use crate::api::locate::GroupOrigin;
 use crate::codec;
+use crate::erased::boxed;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
 use crate::mvcc::hash_at_first_revision;
@@ -229,6 +230,7 @@ pub(crate) struct Records {
 
 impl Records {
     /// Reads the records. If the folder is new, first draws a random incarnation and stores it.
+    #[boxed]
     pub(crate) async fn open(log: &LogStore) -> Result<Self, Fault> {
         let incarnation = match read::<u64>(log, Meta::Identity)? {
             Some(incarnation) => incarnation,
@@ -242,6 +244,7 @@ impl Records {
     }
 
     /// Gives the folder another incarnation. Call this only while the folder belongs to no group.
+    #[boxed]
     pub(crate) async fn set_incarnation(
         &mut self,
         log: &LogStore,
@@ -278,6 +281,7 @@ impl Records {
     }
 
     /// Stores the id and the founding record that this member got when it joined. Call this before Raft starts.
+    #[boxed]
     pub(crate) async fn join(&mut self, log: &LogStore, joined: Joined) -> Result<(), Fault> {
         assert!(self.founding.is_none(), "a folder belongs to one group");
         log.write_meta(Meta::Joined, codec::encode(&joined).into()).await?;
@@ -301,6 +305,7 @@ impl Records {
     }
 
     /// Stores the founding record on disk. Call this before sending the record to any other founder.
+    #[boxed]
     pub(crate) async fn found(
         &mut self,
         log: &LogStore,

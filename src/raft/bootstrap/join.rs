@@ -21,6 +21,7 @@
 use super::identity::{BootstrapRecord, FOUNDERS_MAX, Joined};
 use crate::api::{Call, Join, Request, Response};
 use crate::codec;
+use crate::erased::boxed;
 use crate::error::{Error, ErrorKind, Reason};
 use crate::logging::{Awaited, IF_NO_MAJORITY};
 use crate::wire::{Endpoint, RpcClient, Security};
@@ -34,6 +35,7 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends the request to join to each seed in turn, until the group has added the node or `limit` has passed.
+#[boxed]
 pub(crate) async fn ask(
     seeds: &[String],
     join: &Join,

@@ -33,6 +33,7 @@ use super::Peer;
 use super::log::LogStore;
 use crate::api::{Call, Request, Response, address};
 use crate::codec;
+use crate::erased::{Gather, boxed};
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::logging::Awaited;
 use crate::poison::IgnorePoison;
@@ -336,6 +337,7 @@ impl BootstrapState {
     }
 
     /// Founds a group of one.
+    #[boxed]
     pub(crate) async fn found_alone(&self, log: &LogStore) -> Result<Identity, Error> {
         self.consider(log, &[]).await?;
         let identity = self.consider(log, &[]).await?;
@@ -384,6 +386,7 @@ impl BootstrapState {
 
     /// Runs the bootstrap: repeats the request to all other founders until this member has its identity. The first
     /// founder continues until all other founders hold the founding record.
+    #[boxed]
     pub(crate) async fn found(
         &self,
         log: &LogStore,
@@ -441,7 +444,7 @@ impl BootstrapState {
         answers: &[(&str, Result<BootstrapAnswer, Error>)],
     ) -> Result<Option<Identity>, Error> {
         let mut records = self.records();
-        let mut seen = BTreeMap::from([(records.incarnation, self.founders.own.as_str())]);
+        let mut seen: BTreeMap<_, _> = [(records.incarnation, self.founders.own.as_str())].gather();
         for (address, answer) in answers {
             match answer {
                 Ok(BootstrapAnswer::Empty { name, addresses, incarnation, base }) => {

@@ -11,6 +11,7 @@
 //! ```
 
 use crate::api::{Call, Request, Response};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::context::MemberContext;
@@ -32,6 +33,7 @@ const MARGIN: Duration = Duration::from_millis(150);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Runs for ever. When a client connection has been closed for the grace period, asks the leader to end its sessions.
+#[boxed]
 pub(crate) async fn end_client_sessions(context: Arc<MemberContext>) {
     let grace = PING_EVERY + RENEW_WITHIN + MARGIN;
     let grace = if bug(Bug::ClientWithoutGrace) { Duration::ZERO } else { grace };

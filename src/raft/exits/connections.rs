@@ -10,6 +10,7 @@
 //!        ╌╌╌╌╌ closed ╌╌╌╌╌╌▶        ╌╌ a grace later: EndSessions ╌╌╌╌▶         ends those that are still bound to it
 //! ```
 
+use crate::erased::boxed;
 use crate::poison::IgnorePoison;
 use crate::wire::SilentEnd;
 use std::collections::VecDeque;
@@ -81,6 +82,7 @@ impl ClientExits {
     ///
     /// # Cancel safety
     /// If the future is dropped, all closed connections stay in the queue.
+    #[boxed]
     pub(crate) async fn closed_for(&self, grace: Duration, max: usize) -> Vec<u64> {
         loop {
             let first = self.closed().front().map(|(at, _)| *at + grace);

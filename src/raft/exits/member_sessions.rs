@@ -19,6 +19,7 @@
 
 use super::processes::ProcessExits;
 use crate::api::member_leases::MemberLeases;
+use crate::erased::boxed;
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::leadership::tracker::LeadershipTerm;
 use crate::raft::leases::lessor::log_early_end;
@@ -38,6 +39,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 const GRACE_HEARTBEATS: u32 = 2;
 
 /// Checks whether the process of a member has ended, whenever its last connection closes or a call to it fails.
+#[boxed]
 pub(crate) async fn watch_exits(local: Arc<LocalMember>, exits: ProcessExits) {
     let mut checks = FuturesUnordered::new();
     // The members whose ports are being probed. The value is true if the member needs another probe after this one.
@@ -96,6 +98,7 @@ async fn refuses(local: &LocalMember, member: u64) -> bool {
 }
 
 /// Ends the sessions of processes that have ended, while this member leads.
+#[boxed]
 pub(crate) async fn end_sessions(local: Arc<LocalMember>, exits: ProcessExits) {
     let (mut ended, mut leadership) = (exits.ended(), local.leader.changes());
     let heartbeat = local.timing.heartbeat;

@@ -7,6 +7,7 @@
 //! missing and is still listed in `known_files` after that check, something other than the member has deleted it.
 
 use super::known_files;
+use crate::erased::boxed;
 use crate::error::Fault;
 use crate::lmdb::KnownFile;
 use crate::raft::log::LogStore;
@@ -20,6 +21,7 @@ use tokio::time::sleep;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Checks the files every second, and fails the member if one is lost. `log_dir` is the separate log folder, if any.
+#[boxed]
 pub(crate) async fn watch_files(state: Arc<State>, log: LogStore, log_dir: Option<PathBuf>) {
     // A simulation uses a simulated disk, so skip the checks.
     if crate::world::is_simulated() {

@@ -26,6 +26,7 @@
 
 use super::hash_checkpoints::{HashReport, Verdict, judge};
 use super::repair::DistrustReason;
+use crate::erased::{Gather, boxed};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
 use crate::raft::config::Quota;
@@ -87,6 +88,7 @@ impl Comparison {
 }
 
 /// The background task that compares this member's state with the others.
+#[boxed]
 pub(crate) async fn compare(comparison: Arc<Comparison>, refusals: Refusals, log: ConnectionLog) {
     let local = &comparison.local;
     let mut peers = Peers { clients: BTreeMap::new(), refusals, log };
@@ -152,6 +154,7 @@ async fn isolate(local: &LocalMember, membership: &Membership, reason: Reason) {
 
 /// Marks the folder as untrusted if this member has failed because of damaged tables and the group has another voter.
 /// Returns whether the next start will repair the state.
+#[boxed]
 pub(crate) async fn mark_damaged(local: &LocalMember) -> bool {
     if !local.state.check().is_err_and(|fault| fault.is_of_tables()) {
         return false;
@@ -233,13 +236,13 @@ impl Peers {
             log.called(*node, peer, &answer);
             Some((*node, answer.and_then(read_answer::<HashReport>).ok()?))
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(asked).await.into_iter().flatten().gather()
     }
 
     /// Keeps one connection for each other member in `membership`, and drops all other connections.
     fn follow(&mut self, local: &LocalMember, membership: &Membership) {
         let others = membership.nodes().filter(|(node, _)| **node != local.identity.node);
-        let others: BTreeMap<u64, &Peer> = others.map(|(node, peer)| (*node, peer)).collect();
+        let others: BTreeMap<u64, &Peer> = others.map(|(node, peer)| (*node, peer)).gather();
         self.clients.retain(|node, (peer, _)| others.get(node).is_some_and(|now| *now == peer));
         for (node, peer) in others {
             self.clients

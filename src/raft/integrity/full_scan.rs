@@ -20,6 +20,7 @@
 //! - If a damaged page crashes the process inside LMDB, the next start does not crash again. The interrupted scan
 //!   leaves a marker file, which makes that start check all pages before LMDB reads them.
 
+use crate::erased::boxed;
 use crate::error::{Fault, Reason};
 use crate::lmdb::ScanMarker;
 use crate::mvcc::{FullScan, View};
@@ -85,6 +86,7 @@ impl ScanLimits {
 }
 
 /// The background task that scans all rows periodically and on request. `node` is the id of this member.
+#[boxed]
 pub(crate) async fn scan_periodically(state: Arc<State>, node: u64) {
     let limits = ScanLimits::here();
     let mut rest = limits.first / 2 + random_part_of(limits.first / 2);

@@ -16,6 +16,7 @@
 //! - Only hashes of the same format are compared.
 
 use crate::codec::layout::{Input, Layout, Malformed, read_list};
+use crate::erased::Gather;
 use crate::mvcc::{HASH_CHECKPOINT_INTERVAL, HASH_FORMAT, HashCheckpoint};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -121,7 +122,7 @@ pub(crate) fn judge(
         others.map(|(node, report)| (*node, by_index(report))).collect();
     let mut worst = Verdict::Unknown;
     for (index, hash) in by_index(own_report).into_iter().rev() {
-        let mut sides: BTreeMap<u128, BTreeSet<u64>> = BTreeMap::from([(hash, [own].into())]);
+        let mut sides: BTreeMap<u128, BTreeSet<u64>> = [(hash, [own].into())].gather();
         for (node, checkpoints) in &others {
             if let Some(theirs) = checkpoints.get(&index) {
                 sides.entry(*theirs).or_default().insert(*node);
@@ -157,7 +158,7 @@ fn judge_at(
 }
 
 fn by_index(report: &HashReport) -> BTreeMap<u64, u128> {
-    report.checkpoints.iter().map(|mark| (mark.index, mark.hash)).collect()
+    report.checkpoints.iter().map(|mark| (mark.index, mark.hash)).gather()
 }
 
 #[cfg(test)]

@@ -52,6 +52,7 @@
 
 use crate::api::{Call, Request, Response};
 use crate::codec::layout::Layout;
+use crate::erased::{Gather, boxed, sort_by_key};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::Awaited;
@@ -127,6 +128,7 @@ const CLOSING: Duration = Duration::from_secs(5);
 ///
 /// A repair helps only if the damage is in the tables and the log could be read. A member that has lost its log has
 /// forgotten its vote and the entries that it acknowledged, and must not continue with the state of another member.
+#[boxed]
 pub(crate) async fn distrust_damaged(
     folder: &Path,
     map_bytes: usize,
@@ -363,14 +365,14 @@ impl StateRepair {
         requester: &RepairClient,
         founders: impl Iterator<Item = (u64, Peer)>,
     ) -> Result<Vec<(u64, Peer)>, Fault> {
-        let mut others: BTreeMap<u64, Peer> = founders.collect();
+        let mut others: BTreeMap<u64, Peer> = founders.gather();
         others.extend(members_in_log(log).await?.all);
-        let named: BTreeMap<u64, Peer> = self.members.iter().flat_map(nodes).collect();
+        let named: BTreeMap<u64, Peer> = self.members.iter().flat_map(nodes).gather();
         others.extend(named.clone());
         others.remove(&requester.identity.node);
         let led = log.vote().map(|vote| vote.leader_id.node_id);
         let mut others: Vec<_> = others.into_iter().collect();
-        others.sort_by_key(|(node, _)| (Some(*node) != led, !named.contains_key(node)));
+        sort_by_key(&mut others, |(node, _)| (Some(*node) != led, !named.contains_key(node)));
         Ok(others)
     }
 
@@ -421,7 +423,7 @@ impl RepairClient {
     async fn newcomers(&self, known: &[(u64, Peer)]) -> Vec<(u64, Peer)> {
         let Identity { group, node: own, .. } = self.identity;
         let places = known.iter().map(|(_, peer)| &peer.address).chain(&self.seeds);
-        let asked = places.collect::<BTreeSet<_>>().into_iter().map(|address| async move {
+        let asked = places.gather::<BTreeSet<_>>().into_iter().map(|address| async move {
             let (who, security) = (Endpoint::new(group, 0), self.security.clone());
             let client = RpcClient::new(address.clone(), who, security, Handle::current());
             let request = Request::Members { forwarded: false };

@@ -19,6 +19,7 @@
 
 use super::tracker::LeadershipTerm;
 use crate::api::level::Levels;
+use crate::erased::boxed;
 use crate::error::Reason;
 use crate::fault::{Point, point};
 use crate::logging::{Library, quietly};
@@ -54,6 +55,7 @@ struct LostLeader {
 }
 
 /// The background task that asks for votes after this member's start, and again whenever the leader is unreachable.
+#[boxed]
 pub(crate) async fn elect_early(local: Arc<LocalMember>, exits: ProcessExits) {
     let mut last: Option<LostLeader> = None;
     loop {

@@ -9,6 +9,7 @@
 //! successor still needs the votes of a majority.
 
 use crate::api::Response;
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Point, point};
 use crate::logging::{Library, quietly};
@@ -64,6 +65,7 @@ async fn begin(local: &LocalMember, successor: u64) -> bool {
 ///
 /// First refuses new writes, and waits for the running ones. An entry that is not committed before the hand-over would
 /// have an unknown outcome.
+#[boxed]
 pub(crate) async fn before_shutdown(local: &LocalMember, admission: &Admission) {
     let limit = local.timing.patience();
     admission.end(limit).await;
@@ -86,6 +88,7 @@ pub(crate) async fn before_shutdown(local: &LocalMember, admission: &Admission) 
 }
 
 /// Hands the leadership to the member `to`, and waits until that member leads. Call this only on the leader.
+#[boxed]
 pub(crate) async fn move_leader(local: &LocalMember, to: NodeId) -> Result<Response, Error> {
     let (own, asked, successor) = (local.identity.node, Instant::now(), to.get());
     if local.read_index.confirm().await?.node != own {
@@ -161,6 +164,7 @@ pub(crate) struct StallGuard {
 
 impl StallGuard {
     /// Begins a hand-over if this leader's disk has stalled and a successor is ready. Call this once per heartbeat.
+    #[boxed]
     pub(crate) async fn check(&mut self, local: &LocalMember) {
         let heartbeat = local.timing.heartbeat;
         let pause = heartbeat * STALL_PAUSE_HEARTBEATS;

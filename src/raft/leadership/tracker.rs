@@ -15,6 +15,7 @@
 //! the whole process is paused, the pause cannot use up both timeouts. This member then has time to read the messages
 //! that arrived during the pause before it reports that there is no leader.
 
+use crate::erased::boxed;
 use crate::error::{Error, ErrorKind, LoginRefusal, Reason};
 use crate::logging::{Due, LoggedCondition};
 use crate::poison::IgnorePoison;
@@ -317,6 +318,7 @@ impl LeaderTracker {
 }
 
 /// The background task that publishes each change of leader. It publishes "no leader" if the leader falls silent.
+#[boxed]
 pub(crate) async fn follow_leadership(leader: Arc<LeaderTracker>, raft: Raft) {
     let (mut changes, mut addresses) = (raft.server_metrics(), leader.addresses.changes());
     let (limit, heartbeat) = (leader.timing.election_max(), leader.timing.heartbeat);

@@ -18,6 +18,7 @@
 
 use crate::api::level::Level;
 use crate::codec::layout::Layout;
+use crate::erased::boxed;
 use crate::fault::{Bug, bug};
 use crate::raft::local_member::LocalMember;
 use crate::raft::replication::network::{method, read_answer};
@@ -31,6 +32,7 @@ pub(super) const ELECTION_HEARTBEATS: u32 = 15;
 
 /// Moves the deadlines of sessions earlier, to one time to live after the last moment at which an earlier leader could
 /// have renewed them. Call this only after a quorum has confirmed this member as the leader of `term`.
+#[boxed]
 pub(super) async fn shorten_sessions(local: &LocalMember, term: u64) {
     let unrenewed_for = match unrenewed_for(local, term).await {
         _ if bug(Bug::EarlierRenewalsIgnored) => Duration::MAX,

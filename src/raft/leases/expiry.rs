@@ -15,6 +15,7 @@
 use super::earlier_renewals::shorten_sessions;
 use super::ticks::{apply, interregnum, log_deadlines, wait_for_own_ticks};
 use crate::api::{Call, Command, Request};
+use crate::erased::boxed;
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::local_member::LocalMember;
 use crate::types::LeaseId;
@@ -27,6 +28,7 @@ use tokio::time::{sleep, timeout};
 
 /// Starts tracking the deadlines of leases when a quorum has confirmed this member as the leader. Drops the deadlines
 /// when this member stops leading.
+#[boxed]
 pub(crate) async fn manage_leases(local: Arc<LocalMember>) {
     let (mut leadership, mut led) = (local.leader.changes(), None);
     loop {
@@ -101,6 +103,7 @@ async fn run_lease_clock(local: &LocalMember, term: u64) {
 }
 
 /// The background task that proposes an `Expire` command for the leases whose deadlines have passed.
+#[boxed]
 pub(crate) async fn expire(local: Arc<LocalMember>) {
     loop {
         let (deciding_term, leases) = local.state.lessor.due().await;

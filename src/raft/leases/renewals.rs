@@ -10,6 +10,7 @@
 use super::lessor::{Binding, Renewed};
 use crate::api::level::Level;
 use crate::api::{Call, Command, CommandKind, Request, Response, SessionRenewal};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::observation::meters::names::Count;
@@ -73,6 +74,7 @@ impl Gateway {
 
     /// Gives the leader a short time to answer directly, and then asks the other voters to forward the renewal to the
     /// leader. Retries until one of these voters returns the leader's answer.
+    #[boxed]
     async fn relay(&self, leases: &[LeaseId], deadline: Instant) -> Response {
         let (tracker, heartbeat) = (&self.context.leader, self.context.timing.heartbeat);
         let left = || deadline.saturating_duration_since(Instant::now());

@@ -4,11 +4,13 @@ use super::earlier_renewals::ELECTION_HEARTBEATS;
 use super::lessor::Interregnum;
 use crate::api::level::Level;
 use crate::api::{Command, Proposal};
+use crate::erased::boxed;
 use crate::logging::{Library, quietly};
 use crate::raft::local_member::LocalMember;
 use tokio::time::{sleep, timeout};
 
 /// Proposes the ticks of the leader of `term`. Returns if this member no longer tracks the leases of that term.
+#[boxed]
 pub(super) async fn log_deadlines(local: &LocalMember, term: u64) {
     while local.level.current() < Level::LEASE_TICKS {
         sleep(local.timing.heartbeat).await;
@@ -28,6 +30,7 @@ pub(super) async fn log_deadlines(local: &LocalMember, term: u64) {
 ///
 /// A leader can lose and regain its majority within a term, and then loads the leases again. If a tick from before took
 /// effect only afterwards, the leader would acknowledge renewals of a lease whose logged deadline it does not know.
+#[boxed]
 pub(super) async fn wait_for_own_ticks(local: &LocalMember, term: u64) -> bool {
     let nothing = Command::Expire { deciding_term: term, leases: Vec::new() };
     local.level.current() < Level::LEASE_TICKS || apply(local, nothing).await
@@ -41,6 +44,7 @@ pub(super) fn interregnum(local: &LocalMember, term: u64) -> Interregnum {
 }
 
 /// Proposes a command as the leader. Returns `true` if it has taken effect, and `false` if it has not or may have.
+#[boxed]
 pub(super) async fn apply(local: &LocalMember, command: Command) -> bool {
     let proposed = local.raft.client_write(Proposal::from(command).into());
     let answer = timeout(local.timing.patience(), quietly(Library::Openraft, proposed)).await;

@@ -6,6 +6,7 @@
 
 use crate::api::Command;
 use crate::api::level::Level;
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::local_member::LocalMember;
@@ -16,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 /// How often the leader compares the levels of the members.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
+#[boxed]
 pub(crate) async fn raise_level(local: Arc<LocalMember>) {
     let (own, fresh) = (local.identity.node, local.timing.election_min());
     loop {
@@ -43,6 +45,7 @@ pub(crate) async fn raise_level(local: Arc<LocalMember>) {
 /// Fails if a value of `bytes` bytes exceeds the size limit at the group's level, because members that support only
 /// that level could not apply it. In a new group, or on a member that has just joined, the level may be about to rise.
 /// So this function waits up to three times `CHECK_EVERY` for a higher level before it fails.
+#[boxed]
 pub(crate) async fn wait_for_large_values(
     local: &LocalMember,
     bytes: usize,
@@ -58,12 +61,14 @@ pub(crate) async fn wait_for_large_values(
 /// Like [`wait_for_large_values`], for a write that compares the number of keys in a range. The wait counts from the
 /// last change of the leader. So a group that stays at a lower level refuses at once, and the client can use other
 /// comparisons without a delay for each write.
+#[boxed]
 pub(crate) async fn wait_for_counts(local: &LocalMember, deadline: Instant) -> Result<(), Error> {
     let refusal = |level| too_low("comparisons of counts", Level::COUNTS, level);
     wait_for_level(local, deadline, || local.leader.changed_at(), refusal).await
 }
 
 /// Like [`wait_for_large_values`], for the commands about users and roles.
+#[boxed]
 pub(crate) async fn wait_for_auth(local: &LocalMember, deadline: Instant) -> Result<(), Error> {
     let refusal = |level| too_low("users and roles", Level::AUTH, level);
     wait_for_level(local, deadline, Instant::now, refusal).await

@@ -39,6 +39,7 @@ use super::observation::meters::Meters;
 use super::observation::trace::Timeline;
 use super::{Entry, LogId, Types, Vote, trace_entry};
 use crate::api::level::Level;
+use crate::erased::boxed;
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::Worker;
@@ -283,6 +284,7 @@ impl LogStore {
     }
 
     /// Stores a value beside the log's entries, and returns when the value is on the disk.
+    #[boxed]
     pub(crate) async fn write_meta(&self, name: Meta, value: Bytes) -> Result<(), Fault> {
         let (done, written) = oneshot::channel();
         self.submit(&mut self.shared(), |_| LogJob::Value { name, value, done })?;
@@ -310,6 +312,7 @@ impl LogStore {
     }
 
     /// Waits until all jobs submitted before, including truncations, are on the disk.
+    #[boxed]
     pub(crate) async fn flush(&self) -> Result<(), Fault> {
         let (done, written) = oneshot::channel();
         self.submit(&mut self.shared(), |_| LogJob::Barrier { done })?;

@@ -25,6 +25,7 @@
 use super::reachable;
 use crate::api::{Join, MembershipChange, Response, address};
 use crate::codec;
+use crate::erased::{Gather, boxed};
 use crate::error::{Error, Fault, Reason};
 use crate::logging::{Library, quietly};
 use crate::raft::Types;
@@ -38,7 +39,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, Instant as _, RaftMetrics};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -91,6 +92,7 @@ pub(crate) fn settled(metrics: &RaftMetrics<Types>) -> Result<Arc<StoredMembersh
 // ------------------------------------------------------------------------------------------------------------- joining
 
 /// Adds a joining node as a learner, or returns its id if it was added before. Call this only on the leader.
+#[boxed]
 pub(crate) async fn admit(local: &LocalMember, join: &Join) -> Result<Response, Error> {
     let founding = local.bootstrap.founding().ok_or_else(|| Error::from(Reason::Starting))?;
     // A node of an older version sends the address as the application passed it, possibly with `http://`.
@@ -212,8 +214,7 @@ async fn add_learner(
     let peer = Peer { address: join.address.clone(), incarnation: join.incarnation };
     // Record this leader's address too if it is missing or outdated. The new member needs it to forward requests.
     let own = own_entry(local, settled.membership()).map(|own| (local.identity.node, own));
-    let change =
-        ChangeMembers::SetNodes(BTreeMap::from_iter(own.into_iter().chain([(node, peer)])));
+    let change = ChangeMembers::SetNodes(own.into_iter().chain([(node, peer)]).gather());
     propose(local, change, settled).await?;
     tracing::info!(node, address = join.address, "a member has joined, as a learner");
     Ok(node)
@@ -222,6 +223,7 @@ async fn add_learner(
 // ------------------------------------------------------------------------------------------------- changing the voters
 
 /// Promotes, removes or replaces a member. Call this only on the leader.
+#[boxed]
 pub(crate) async fn change(
     local: &LocalMember,
     change: MembershipChange,
@@ -257,6 +259,7 @@ pub(crate) async fn change(
 
 /// Replaces the voters of `members`, and keeps former voters as learners. Call this only on the leader, and only with
 /// new voters that have caught up.
+#[boxed]
 pub(crate) async fn set_voters(
     local: &LocalMember,
     voters: BTreeSet<u64>,
@@ -402,6 +405,7 @@ async fn check_quorum(local: &LocalMember, voters: &BTreeSet<u64>) -> Result<(),
 }
 
 /// Proposes a change of `members`, and waits until it is committed. A removed voter does not remain as a learner.
+#[boxed]
 pub(crate) async fn propose(
     local: &LocalMember,
     change: ChangeMembers<u64, Peer>,
@@ -410,6 +414,7 @@ pub(crate) async fn propose(
     propose_retaining(local, change, false, members).await
 }
 
+#[boxed]
 async fn propose_retaining(
     local: &LocalMember,
     change: ChangeMembers<u64, Peer>,
@@ -450,6 +455,7 @@ fn refused(local: &LocalMember, error: &ClientWriteError<Types>) -> Error {
 // ------------------------------------------------------------------------------------------------- listing the members
 
 /// Lists the members, each with its role, its lag and the time since its last answer. Call this only on the leader.
+#[boxed]
 pub(crate) async fn list(local: &LocalMember) -> Result<Response, Error> {
     confirm(local).await?;
     let metrics = metrics(&local.raft);
@@ -475,6 +481,7 @@ mod tests {
     use crate::mvcc::LogPosition;
     use crate::raft::format::log_id;
     use openraft::metrics::SerdeInstant;
+    use std::collections::BTreeMap;
     use tokio::time::timeout;
 
     impl LocalMember {

@@ -19,6 +19,7 @@
 
 use crate::api::level::Levels;
 use crate::api::{Join, address};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::raft::bootstrap::identity::Identity;
 use crate::wire::{self, Endpoint, PreambleStatus, Security};
@@ -41,6 +42,7 @@ enum Found {
 
 /// Fails if the leader, whose identity is `own`, does not reach the joining node at its address. Also fails if the node
 /// supports none of `levels`: the versions of the log and message formats that the leader accepts.
+#[boxed]
 pub(crate) async fn check(
     own: Identity,
     security: &Security,

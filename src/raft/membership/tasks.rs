@@ -2,6 +2,7 @@
 
 use super::changes::{metrics, propose};
 use crate::api::{Call, Request};
+use crate::erased::boxed;
 use crate::error::{Fault, Reason};
 use crate::raft::Peer;
 use crate::raft::local_member::LocalMember;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Finishes membership changes that an earlier leader has left incomplete.
+#[boxed]
 pub(crate) async fn reconcile(local: Arc<LocalMember>, refusals: Refusals) {
     let mut unfinished = None;
     loop {
@@ -79,6 +81,7 @@ async fn check_removal(local: &LocalMember, refusals: &Refusals) {
 
 /// Stops this member when the group has removed it. Otherwise it would call the others for ever, and answer clients
 /// with old data.
+#[boxed]
 pub(crate) async fn leave(local: Arc<LocalMember>, refusals: Refusals) {
     let node = local.identity.node;
     let mut changes = local.raft.server_metrics();

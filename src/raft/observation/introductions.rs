@@ -5,6 +5,7 @@
 
 use super::profiles::Profiles;
 use crate::api::{Call, Request, Response};
+use crate::erased::boxed;
 use crate::raft::local_member::LocalMember;
 use crate::types::MemberProfile;
 use crate::wire::RpcClient;
@@ -23,6 +24,7 @@ struct Recipient {
     due: Instant,
 }
 
+#[boxed]
 pub(crate) async fn introduce(local: Arc<LocalMember>, profiles: Arc<Profiles>) {
     let mut recipients = BTreeMap::new();
     loop {
@@ -42,6 +44,7 @@ pub(crate) async fn introduce(local: Arc<LocalMember>, profiles: Arc<Profiles>) 
     }
 }
 
+#[boxed]
 async fn introduce_to(
     local: &LocalMember,
     profiles: &Profiles,

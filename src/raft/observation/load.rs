@@ -4,6 +4,7 @@
 //! (`client/router/spreading`).
 
 use crate::api::{Call, MemberLoad, Request, Response};
+use crate::erased::boxed;
 use crate::poison::IgnorePoison;
 use crate::raft::local_member::LocalMember;
 use crate::types::NodeId;
@@ -45,6 +46,7 @@ impl Loads {
     }
 
     /// The task that asks the other members, learners included.
+    #[boxed]
     pub(crate) async fn ask_others(self: Arc<Self>, local: Arc<LocalMember>) {
         loop {
             sleep(PERIOD).await;
@@ -62,6 +64,7 @@ fn members(local: &LocalMember) -> Vec<(NodeId, String)> {
 }
 
 /// Returns the id of a member with its number of connections, if it can take more clients.
+#[boxed]
 async fn ask(local: &LocalMember, (id, address): &(NodeId, String)) -> Option<(NodeId, u64)> {
     let (call, asked) = (Call { request: Request::Load, timeout: PERIOD }, Instant::now());
     let Ok(Response::Load(load)) = local.leader.client_of(address).call(call).await else {

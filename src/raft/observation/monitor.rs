@@ -13,6 +13,7 @@
 
 use super::meters::Meters;
 use super::meters::names::{Count, Gauged, Labelled};
+use crate::erased::{Gather, Tasks, boxed};
 use crate::logging::LoggedCondition;
 use crate::raft::autopilot::manager;
 use crate::raft::context::MemberContext;
@@ -28,7 +29,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 /// An alarm is raised when the state's size reaches one of these percentages of the quota. The alarm is cleared only
@@ -50,7 +50,7 @@ pub(crate) struct Monitor {
     has_failed: bool,
     was_ready: bool,
     /// The pending read-index request, if any. It checks whether a leader that fell silent still has a quorum.
-    confirmation: JoinSet<()>,
+    confirmation: Tasks,
     disk_speed: DiskSpeed,
     nearly_full: LoggedCondition,
 }
@@ -66,12 +66,13 @@ impl Monitor {
             members: BTreeMap::new(),
             has_failed: false,
             was_ready: false,
-            confirmation: JoinSet::new(),
+            confirmation: Tasks::default(),
             disk_speed: DiskSpeed::new(),
             nearly_full: LoggedCondition::new(Duration::ZERO),
         }
     }
 
+    #[boxed]
     pub(crate) async fn run(mut self) {
         let mut leadership = self.context.leader.changes();
         let mut stall_guard = StallGuard::default();
@@ -167,7 +168,7 @@ impl Monitor {
             [] => false,
         };
         let now = membership.nodes().map(|(id, peer)| (*id, (is_voter(id), peer.address.clone())));
-        let before = std::mem::replace(&mut self.members, now.collect());
+        let before = std::mem::replace(&mut self.members, now.gather());
         // Report nothing while this member catches up after its start: the changes that it replays are old.
         if before.is_empty() || !self.context.observation.vitals.has_caught_up() {
             return;

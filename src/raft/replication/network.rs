@@ -21,6 +21,7 @@ use super::commit_delay::delaying_commits;
 use super::rate_limit::{CHUNK_BYTES, RateLimiter};
 use super::spare_connections::SpareConnections;
 use crate::codec::layout::Layout;
+use crate::erased::boxed;
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::fault::{Point, point};
 use crate::logging::audible;
@@ -151,6 +152,7 @@ impl Refusals {
     }
 
     /// Completes when another member reports that the group has removed this member.
+    #[boxed]
     pub(crate) async fn removed(&self) {
         self.removed.notified().await;
     }
@@ -404,6 +406,7 @@ impl PeerConnection {
     }
 
     /// Sends a snapshot in chunks, has the receiver install it, and returns the receiver's vote.
+    #[boxed]
     async fn send(&mut self, vote: Vote, snapshot: SnapshotOf) -> Result<Vote, Error> {
         let SnapshotData::View(view) = snapshot.snapshot else {
             return Err(Fault::assertion("a received snapshot is installed, not sent").into());

@@ -30,6 +30,7 @@ use crate::raft::state::state_machine::{SnapshotData, SnapshotMetaOf, SnapshotOf
 use crate::raft::{EntryPayload, LogId, Types, Vote, drop_in_background, run_blocking};
 use crate::wire::{Hello, PeerKind, PreambleStatus};
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::poll_immediate;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
@@ -119,7 +120,7 @@ impl PeerServer {
         let answer = match (kind, number) {
             (PeerKind::Raft, method::APPEND) => self.append(from, body).await,
             // Box the large future that handles rare messages. Otherwise the future of each append would be as large.
-            _ => Box::pin(self.rare_call(kind, from, number, body)).await,
+            _ => self.rare_call(kind, from, number, body).boxed().await,
         };
         answer.inspect(|answer| meters.count(Count::PeerSent, answer.len() as u64))
     }

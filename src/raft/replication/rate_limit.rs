@@ -13,6 +13,7 @@
 //! If a transfer was cancelled because the file grew, the next attempt can run longer: LMDB first reuses the pages that
 //! the cancellation has freed, and only then grows the file.
 
+use crate::erased::boxed;
 use crate::error::Reason;
 use crate::poison::IgnorePoison;
 use std::num::NonZeroU64;
@@ -57,6 +58,7 @@ impl RateLimiter {
     ///
     /// # Cancel safety
     /// If this is dropped, the chunk still counts towards the rate.
+    #[boxed]
     pub(crate) async fn after(&self, bytes: usize) {
         let due = self.next(bytes);
         sleep_until(due).await;

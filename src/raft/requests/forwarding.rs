@@ -11,15 +11,17 @@
 //! - If a proposal was sent and not answered, its outcome is unknown. The gateway never sends it a second time.
 
 use crate::api::{Applied, Call, Request, Response};
+use crate::erased::run_as_task;
 use crate::error::{Error, Reason};
 use crate::fault::{Point, point};
 use crate::raft::Payload;
 use crate::raft::leadership::tracker::{LeaderTracker, LeadershipTerm};
 use crate::wire::RpcClient;
+use futures::future::BoxFuture;
 use std::panic::resume_unwind;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// The result of one attempt to have a proposal appended.
@@ -144,14 +146,12 @@ fn units(payloads: &[Payload]) -> u32 {
 /// Runs a write in a task, so that it continues even if its caller does not poll this future. Dropping the future
 /// aborts the task.
 pub(crate) async fn run_in_task<T: Send + 'static>(
-    write: impl Future<Output = Result<T, Error>> + Send + 'static,
+    write: BoxFuture<'static, Result<T, Error>>,
 ) -> Result<T, Error> {
-    let mut task = JoinSet::new();
-    task.spawn(write);
-    match task.join_next().await {
-        Some(Ok(done)) => done,
-        Some(Err(error)) if error.is_panic() => resume_unwind(error.into_panic()),
+    match run_as_task(write, &Handle::current()).await {
+        Ok(done) => done,
+        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
         // The runtime has ended.
-        Some(Err(_)) | None => Err(Error::from(Reason::Closed).unknown_outcome()),
+        Err(_) => Err(Error::from(Reason::Closed).unknown_outcome()),
     }
 }

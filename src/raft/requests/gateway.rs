@@ -26,6 +26,7 @@ use super::forwarding::{self, Attempt, run_in_task};
 use crate::api::{
     self, Applied, Call, CommandKind, EncodedProposal, Request, Response, WatchRequest,
 };
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::Payload;
@@ -214,7 +215,7 @@ impl Gateway {
             Request::Propose { mut proposals, forwarded } => Box::pin(async move {
                 let outcomes = match self.admit_writes(&mut proposals, forwarded) {
                     true => self.propose(proposals, forwarded, times).await,
-                    false => Box::pin(self.propose_checked(proposals, forwarded, times)).await,
+                    false => self.propose_checked(proposals, forwarded, times).await,
                 };
                 outcomes.map(Response::Propose)
             }),
@@ -314,7 +315,7 @@ impl Gateway {
     /// *stale*: this member is not ready, and so may lack committed changes.
     async fn watch(&self, watch: WatchRequest, deadline: Instant) -> Result<Response, Error> {
         if !watch.added.is_empty() && !self.is_trusted() {
-            Box::pin(self.check_new_watches(&watch, deadline)).await?;
+            self.check_new_watches(&watch, deadline).await?;
         }
         let response = self.watch_streams.follow(watch).await?;
         self.check_login()?;
@@ -350,10 +351,10 @@ impl Gateway {
         }
         // Check the size of values in forwarded proposals too, because any caller can mark its request as forwarded.
         if let Some(bytes) = proposals.iter().filter_map(EncodedProposal::large_value).max() {
-            Box::pin(wait_for_large_values(&self.context, bytes, times.deadline)).await?;
+            wait_for_large_values(&self.context, bytes, times.deadline).await?;
         }
         if proposals.iter().any(|it| it.summary.compares_counts) {
-            Box::pin(wait_for_counts(&self.context, self.before_answer(times.deadline))).await?;
+            wait_for_counts(&self.context, self.before_answer(times.deadline)).await?;
         }
         let mut writes = WriteRecord::begin(Arc::clone(&self.context), proposals, forwarded, times);
         writes.may_be_returned = self.returns_writes;
@@ -368,7 +369,7 @@ impl Gateway {
             return outcomes;
         }
         let gateway = self.clone();
-        Box::pin(run_in_task(async move {
+        run_in_task(Box::pin(async move {
             let outcomes =
                 match gateway.context.admission.wait(&writes.payloads, times.deadline).await {
                     Ok(_admitted) => Ok(gateway.write_until_deadline(&mut writes).await),
@@ -415,7 +416,7 @@ impl Gateway {
             progress.attempt = None;
             if forwarded
                 || self.returns_writes
-                || !Box::pin(self.wait_for_change(&leadership, deadline)).await
+                || !self.wait_for_change(&leadership, deadline).await
             {
                 break;
             }
@@ -496,7 +497,7 @@ impl Gateway {
         let started = Instant::now();
         let leases: Vec<_> = batch.iter().flat_map(|it| it.proposal.named_leases()).collect();
         if !leases.is_empty() && self.context.state.lessor.any_due(&leases) {
-            Box::pin(self.wait_for_expiry(&leases, deadline)).await;
+            self.wait_for_expiry(&leases, deadline).await;
         }
         let late = || {
             let waited = started.elapsed();
@@ -551,6 +552,7 @@ impl Gateway {
 
     /// If any of `leases` is past its deadline, waits until the entry that expires it is applied. Without this wait, a
     /// write could use a lease after its deadline.
+    #[boxed]
     async fn wait_for_expiry(&self, leases: &[LeaseId], deadline: Instant) {
         let mut progress = self.context.state.progress_changes();
         while self.context.state.lessor.any_due(leases) {
@@ -562,6 +564,7 @@ impl Gateway {
 
     /// Waits before the retry of a request that has not reached a leader: until the leader changes, or for a short
     /// pause. Returns whether to retry: not after the deadline, nor during a shutdown.
+    #[boxed]
     pub(super) async fn wait_for_change(&self, before: &LeadershipTerm, deadline: Instant) -> bool {
         self.context.leader.request_probe();
         let deadline = self.before_answer(deadline);

@@ -18,6 +18,7 @@
 //!   duration. If that round had a single caller and no other call has arrived, the caller's next write is not held.
 //! - If the future of a call is dropped while its writes are held, those writes are never appended.
 
+use crate::erased::boxed;
 use crate::logging::{Library, quietly};
 use crate::poison::IgnorePoison;
 use crate::raft::state::state_machine::Raft;
@@ -26,7 +27,6 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, select_biased};
 use openraft::errors::Fatal;
 use openraft::raft::WriteResult;
-use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
@@ -160,7 +160,7 @@ impl GroupCommit {
             Err(in_round) => in_round,
         };
         let payloads = (0..batch.len()).map(|at| batch[at].clone());
-        let answers = quietly(Library::Openraft, pin!(raft.client_write_many(payloads))).await;
+        let answers = quietly(Library::Openraft, raft.client_write_many(payloads)).await;
         Some((answers.ok()?, in_round))
     }
 
@@ -199,6 +199,7 @@ impl GroupCommit {
 
     /// The task that appends held writes. It passes all calls of a round to openraft in one poll, so that openraft
     /// appends them together.
+    #[boxed]
     pub(crate) async fn run(self, raft: Raft) {
         let _open = Open::new(&self);
         loop {

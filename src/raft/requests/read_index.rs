@@ -10,6 +10,7 @@
 //! index could miss a write that was committed before the read began.
 
 use crate::api::{Call, Request, Response};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
 use crate::logging::{Library, quietly};
@@ -57,6 +58,7 @@ impl ReadIndexQueue {
 }
 
 /// Runs one round after the other, until the queue closes.
+#[boxed]
 pub(crate) async fn answer_read_index(
     context: ReadIndexContext,
     mut waiting: mpsc::UnboundedReceiver<ReadIndexReply>,

@@ -6,6 +6,7 @@
 
 use super::gateway::{Gateway, late, out_of_time};
 use crate::api::{Query, Response};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{self, LISTED_KEY_BYTES, View};
@@ -138,7 +139,7 @@ impl Gateway {
             queries.iter().any(|it| self.check_read(version.policy(), &it.txn).is_err())
         };
         if self.context.state.version().is_ok_and(is_denied) {
-            Box::pin(self.context.catch_up_if_possible(self.before_answer(deadline))).await?;
+            self.context.catch_up_if_possible(self.before_answer(deadline)).await?;
         }
         Ok(())
     }
@@ -179,6 +180,7 @@ impl Gateway {
         Ok(Response::ReadIndex(round.map_err(|_| late(started))??.index))
     }
 
+    #[boxed]
     pub(super) async fn leases(
         &self,
         only: Option<&[LeaseId]>,

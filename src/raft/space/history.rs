@@ -9,6 +9,7 @@
 //! its leadership, and a tick is valid only in the term of the leader that proposed it.
 
 use crate::api::{CLIENT_TICKS, Command, HISTORY_TICKS, Proposal};
+use crate::erased::boxed;
 use crate::logging::{Library, quietly};
 use crate::mvcc::StateVersion;
 use crate::raft::config::History;
@@ -28,6 +29,7 @@ const CLIENT_IDLE: Duration =
     if cfg!(feature = "sim") { Duration::from_secs(30) } else { limits::CLIENT_IDLE };
 
 /// Compacts history according to the configuration, while this member leads.
+#[boxed]
 pub(crate) async fn compact_history(local: Arc<LocalMember>, history: History) {
     match history {
         History::All => {}
@@ -104,6 +106,7 @@ async fn compact_by_count(local: &LocalMember, kept: u64) {
 }
 
 /// Proposes the ticks after which inactive clients are forgotten, while this member leads.
+#[boxed]
 pub(crate) async fn forget_clients(local: Arc<LocalMember>) {
     let time = CLIENT_IDLE / u32::try_from(CLIENT_TICKS).unwrap_or(1);
     while let Some(deciding_term) = wait_interval(&local, time, StateVersion::client_ticks).await {

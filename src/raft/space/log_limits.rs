@@ -5,6 +5,7 @@
 //! leadership. Without the warning of `DiskSpeed`, an operator would not see that the disk is the cause.
 
 use super::quota::Space;
+use crate::erased::boxed;
 use crate::logging::{Due, Library, LoggedCondition, quietly};
 use crate::raft::Types;
 use crate::raft::config::Retention;
@@ -36,6 +37,7 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(if cfg!(test) { 1 } else {
 /// openraft does not purge entries that a reachable follower still needs, so a slow follower could block the purge for
 /// ever. This task therefore stores the index of the purge in `log_cut`. If a follower is behind that index, the
 /// [`network`](crate::raft::replication::network) reports it to openraft as unreachable, and it gets a snapshot.
+#[boxed]
 pub(crate) async fn bound_log(space: Arc<Space>, log: LogStore, retention: Retention) {
     let (local, state) = (&space.local, &space.local.state);
     // The log can free only whole files, so a small or full disk does not lower the limit below two files.
@@ -73,6 +75,7 @@ pub(crate) async fn bound_log(space: Arc<Space>, log: LogStore, retention: Reten
 
 /// Creates a snapshot of the applied entries, and purges the older three quarters of the log. Returns the index up to
 /// which the log is being purged.
+#[boxed]
 pub(crate) async fn cut_log(local: &LocalMember) -> Option<u64> {
     let applied = local.progress().applied?;
     quietly(Library::Openraft, local.raft.trigger().snapshot()).await.ok()?;

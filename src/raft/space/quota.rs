@@ -22,6 +22,7 @@
 //! - Deletes and compactions are never refused, because they can end the alarm.
 
 use crate::api::Command;
+use crate::erased::boxed;
 use crate::lmdb;
 use crate::raft::config::{History, Quota};
 use crate::raft::local_member::LocalMember;
@@ -119,6 +120,7 @@ fn disk_shortage(disk: lmdb::DiskSpace, free: u64, was_short: bool) -> (bool, bo
 }
 
 /// Periodically measures this member's space. While this member leads, also raises or clears the space alarm.
+#[boxed]
 pub(crate) async fn watch_space(space: Arc<Space>) {
     let local = &space.local;
     loop {
@@ -143,6 +145,7 @@ pub(crate) async fn watch_space(space: Arc<Space>) {
 
 /// While the alarm lasts and this member leads, repeatedly compacts the older half of the remaining history, if that
 /// can help to end the alarm. Accepting writes again is more important than keeping history.
+#[boxed]
 pub(crate) async fn compact_for_space(space: Arc<Space>, history: History) {
     if matches!(history, History::All) {
         return;

@@ -19,6 +19,7 @@
 
 use super::State;
 use super::threads::{FlushJob, replying};
+use crate::erased::boxed;
 use crate::error::Fault;
 use crate::fault::{Point, point};
 use std::ops::RangeInclusive;
@@ -71,6 +72,7 @@ impl StepSize {
 }
 
 /// The background task that removes compacted history.
+#[boxed]
 pub(crate) async fn compact_in_steps(state: Arc<State>) {
     let mut requests = state.compaction.requested.subscribe();
     loop {

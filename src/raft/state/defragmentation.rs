@@ -43,6 +43,7 @@ use super::State;
 use super::draft::{Draft, DraftFolder, Loaded};
 use super::flush_recorder::{DefragmentError, RecordedFlushes};
 use super::threads::{ApplyJob, FlushJob, TablesCopy, replying};
+use crate::erased::boxed;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb::ScanMarker;
@@ -277,6 +278,7 @@ fn write_next(flush: &Flush, copy: &Store) -> Result<(), DefragmentError> {
 }
 
 /// The background task that defragments the file when needed, and removes old files when their last reader has ended.
+#[boxed]
 pub(crate) async fn defragment_when_needed(state: Arc<State>) {
     let limits = DefragmentLimits::here();
     let mut when = Schedule::new(&limits);

@@ -7,6 +7,7 @@
 //!   waiting would leave the quota check with an outdated size.
 //! - The collected entries have become large. A large flush delays the syncs of the log, for which all writes wait.
 
+use crate::erased::boxed;
 use crate::raft::space::quota::Space;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,7 @@ impl Unflushed {
     }
 }
 
+#[boxed]
 pub(crate) async fn flush_in_time(space: Arc<Space>) {
     let state = &space.local.state;
     let mut progress = state.progress_changes();

@@ -12,7 +12,7 @@
 //! - If the server refuses a whole call, or if an answer does not fit into the common response, the affected requests
 //!   are sent again, each in a call of its own.
 
-use super::sender::CallSender;
+use super::sender::{CallSender, Cancellation};
 use crate::api::{Call, QUERIES_MAX, Request, Response};
 use crate::error::{Error, Reason};
 use crate::types::limits::{BATCH_MAX, CALL_TIMEOUT_MAX};
@@ -23,7 +23,6 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, select_biased};
 use std::future::pending;
 use std::ops::RangeInclusive;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -136,11 +135,11 @@ impl RequestBatches {
         sender: &Arc<CallSender>,
         kind: BatchKind,
         mut call: Call,
-        cancelled: impl Future<Output = Reason>,
+        cancelled: &mut Cancellation<'_>,
     ) -> Result<Response, Error> {
         let batcher = &self.batchers[kind as usize];
         let (_in_flight, has_others) = batcher.begin();
-        let mut cancelled = pin!(cancelled.fuse());
+        let mut cancelled = cancelled.fuse();
         if has_others {
             let started = Instant::now();
             let deadline = started + call.timeout.min(CALL_TIMEOUT_MAX);
@@ -165,8 +164,7 @@ impl RequestBatches {
                 }
             }
         }
-        // Box this large future. Unboxed, it would also enlarge the future of every request that is queued.
-        Box::pin(sender.send_until(&call, cancelled)).await
+        Arc::clone(sender).send_until(&call, &mut cancelled).await
     }
 
     /// Raises `newest_revision` to the revision of a response.
@@ -203,8 +201,11 @@ impl BatchSender for KindSender {
     ) -> BoxFuture<'_, Vec<BatchOutcome<Response>>> {
         Box::pin(async move {
             let timeout = deadlines.end().saturating_duration_since(Instant::now());
-            let send =
-                async |request| self.sender.send_until(&Call { request, timeout }, pending()).await;
+            let send = async |request| {
+                Arc::clone(&self.sender)
+                    .send_until(&Call { request, timeout }, &mut pending())
+                    .await
+            };
             let requests = match <[Request; 1]>::try_from(requests) {
                 Ok([request]) => return vec![Some(send(request).await)],
                 Err(requests) => requests,

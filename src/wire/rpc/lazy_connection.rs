@@ -26,6 +26,7 @@ use crate::api::auth::AuthRequest;
 use crate::api::level::Level;
 use crate::api::{self, Request, Response};
 use crate::codec::layout::Layout;
+use crate::erased::{Tasks, boxed};
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quietly};
 use crate::poison::IgnorePoison;
@@ -50,7 +51,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 /// The limit of calls in flight on one connection, equal to the server's default. Further calls wait in the client.
@@ -73,7 +73,7 @@ pub(super) struct LazyConnection {
     /// Tracks this connection and reports when it closes. `None` if the client does not renew sessions over it.
     renewals: Option<RenewalConnections>,
     state: Arc<watch::Sender<State>>,
-    tasks: Mutex<JoinSet<()>>,
+    tasks: Mutex<Tasks>,
 }
 
 /// An open connection, on which calls can be made.
@@ -275,7 +275,7 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     // A member of an older version has no users, and serves every client.
     let credentials = server.credentials.as_ref().filter(|_| callee.levels.highest >= Level::AUTH);
     if let Some(credentials) = credentials {
-        let login = Box::pin(timeout(CONNECT_TIMEOUT, log_in(&server, &client, credentials)));
+        let login = timeout(CONNECT_TIMEOUT, log_in(&server, &client, credentials));
         let login = select_biased! {
             login = login.fuse() => login.unwrap_or_else(|_| Err(server.dialer.timed_out())),
             _ = dispatch.as_mut().fuse() => Err(server.dialer.unreachable("the connection broke")),
@@ -316,6 +316,7 @@ async fn run(server: Arc<RemoteServer>, attempt: Attempt, renewals: Option<Renew
     attempt.set(Phase::Idle);
 }
 
+#[boxed]
 async fn log_in(
     server: &RemoteServer,
     channel: &Channel,
@@ -340,6 +341,7 @@ async fn log_in(
 }
 
 /// Connects to the server and makes the handshake. Returns the connection and the server's identity.
+#[boxed]
 async fn connect(server: &RemoteServer) -> Result<(Connection<Socket>, Endpoint), Error> {
     let group = server.group.get().copied().unwrap_or(server.caller.group);
     let caller = Endpoint { group, ..server.caller };

@@ -18,6 +18,7 @@
 use crate::api::level::Levels;
 use crate::api::{Request, Response, SessionRenewal};
 use crate::codec::layout::Layout;
+use crate::erased::boxed;
 use crate::error::Error;
 use crate::fault::{Bug, bug};
 use crate::logging::{Library, quietly};
@@ -169,6 +170,7 @@ impl RenewalConnections {
     /// resolves to it. If the client uses a tunnel or proxy, the advertised address may refuse it even while the member
     /// is running. A refusal also counts only if another member answers. Otherwise it may come from the client's own
     /// side, such as its sidecar proxy or its firewall.
+    #[boxed]
     pub(crate) async fn has_ended(&self, member: u64, dialed: &str) -> bool {
         let mut others = self.state().members.clone();
         let Some(advertised) = others.remove(&member) else { return false };
@@ -250,6 +252,7 @@ impl OpenConnection {
     }
 
     /// Sends a ping every `PING_EVERY` while sessions may be bound to this connection. Never returns.
+    #[boxed]
     pub(super) async fn keep_pinging(&mut self) -> Infallible {
         // Send each ping without waiting for the answer to the previous one. Pings are useful even while the member's
         // process is suspended and answers none: if its side has closed, its kernel replies with a TCP reset.
@@ -293,6 +296,7 @@ impl Drop for OpenConnection {
 
 /// Sends a ping, which is a renewal without leases. If the member answers, returns the time of sending and the term in
 /// the answer (0 if the answer has no term).
+#[boxed]
 async fn ping(channel: Channel) -> Option<(Instant, u64)> {
     let request = Request::RenewSessions(SessionRenewal::default());
     let mut payload = vec![0; TIMEOUT_BYTES];

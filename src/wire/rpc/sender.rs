@@ -5,6 +5,7 @@ use super::renewals::RenewalConnections;
 use super::sharing::Sharing;
 use crate::api::{Call, Request, Response};
 use crate::codec::layout::Layout;
+use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, Reason};
 use crate::logging::{Library, quietly};
 use crate::types::Credentials;
@@ -33,6 +34,9 @@ const PROBE: Duration = Duration::from_secs(2);
 /// How many connections are tried for one request. An open connection may turn out to be broken. If the request was not
 /// sent on it, the client tries once more with a new connection.
 const ATTEMPTS: usize = 2;
+
+/// A future that completes when the caller of a request stops waiting, with the reason for the error.
+pub(super) type Cancellation<'a> = dyn Future<Output = Reason> + Send + Unpin + 'a;
 
 /// Sends requests to one server. An `RpcClient` owns the sender, and shares it with tasks that end with that client.
 #[derive(Debug)]
@@ -90,16 +94,18 @@ impl CallSender {
     }
 
     /// Opens the connection for lease renewals if `renews` is set, or else the connection for ordinary calls.
+    #[boxed]
     pub(super) async fn connect(&self, renews: bool) -> Result<(), Error> {
         let connection = &self.connections[self.sharing.for_batch(renews)];
         connection.channel(&self.runtime).await.map(drop)
     }
 
     /// Sends a request and waits for the answer. If `cancelled` completes first, fails with the reason that it returns.
+    #[boxed]
     pub(super) async fn send_until(
-        self: &Arc<Self>,
+        self: Arc<Self>,
         call: &Call,
-        cancelled: impl Future<Output = Reason>,
+        cancelled: &mut Cancellation<'_>,
     ) -> Result<Response, Error> {
         let started = Instant::now();
         let deadline = started + call.timeout.min(CALL_TIMEOUT_MAX);

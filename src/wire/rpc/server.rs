@@ -14,6 +14,7 @@
 use crate::api::level::Level;
 use crate::api::{Call, Request, Response};
 use crate::codec::layout::Layout;
+use crate::erased::Tasks;
 use crate::error::{Error, Reason};
 use crate::logging::{Library, quiet};
 use crate::wire::connection::{Connection, ConnectionError};
@@ -21,7 +22,7 @@ use crate::wire::handler::{Service, ShutdownSignal, SilentEnd, Traffic, panicked
 use crate::wire::limits::{RPC_RESPONSE_BYTES_MAX, ServerLimits};
 use crate::wire::transport::{IncomingCall, OutgoingReply, ServerTransport, cause, is_silence};
 use bytes::Bytes;
-use futures::future::poll_immediate;
+use futures::future::{BoxFuture, poll_immediate};
 use futures::{FutureExt, Stream};
 use std::future::{Future, poll_fn};
 use std::panic::AssertUnwindSafe;
@@ -31,7 +32,6 @@ use std::task::Poll;
 use tarpc::server::{BaseChannel, Channel};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use tokio::task::JoinSet;
 use tokio::task::coop::has_budget_remaining;
 use tokio::time::timeout;
 use tower::ServiceExt;
@@ -114,7 +114,7 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
     });
     let mut requests = pin!(requests);
     let mut stopping = pin!(shutdown.stopping());
-    let mut handlers = JoinSet::new();
+    let mut handlers = Tasks::default();
     loop {
         // Polling the stream of requests also writes the responses, so poll it until it ends.
         let next = poll_fn(|cx| {
@@ -130,14 +130,15 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
                 let is_small = request.get().message.body.len() <= SMALL_BYTES;
                 let context = context.clone();
                 let serve = move |_, incoming| async move { Ok(context.reply(incoming).await) };
-                let mut handler = Box::pin(request.execute(tarpc::server::serve(serve)));
+                let mut handler: BoxFuture<'static, ()> =
+                    Box::pin(request.execute(tarpc::server::serve(serve)));
                 // Poll the handler once in this task: if it finishes at once, that saves a spawn and a thread switch.
                 // This poll delays later requests on the connection, so it is skipped for a large request, and when
                 // this task has used up its budget in tokio's cooperative scheduling.
                 if !(is_small && has_budget_remaining())
                     || poll_immediate(&mut handler).await.is_none()
                 {
-                    handlers.spawn(handler);
+                    handlers.spawn_boxed(handler, None);
                 }
             }
             Some(Err(error)) => {

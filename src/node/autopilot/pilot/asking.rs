@@ -6,6 +6,7 @@
 
 use super::{Pilot, URGENT_ROUNDS, is_leader_for, is_of_group};
 use crate::api::locate::{Locate, Located, Presence};
+use crate::erased::{boxed, sort_by_key};
 use crate::fault::{Bug, bug};
 use crate::node::autopilot::round::Round;
 use crate::raft::autopilot::roster::{REPORT_HEARTBEATS, SEARCH_HEARTBEATS};
@@ -39,6 +40,7 @@ impl Pilot {
         self.roster.heartbeats(self.listed.len().div_ceil(REQUESTS_PER_HEARTBEAT).max(1) as u32)
     }
 
+    #[boxed]
     pub(super) async fn look_up(&self) -> (Vec<String>, Option<String>) {
         let listed =
             self.autopilot.look_up(self.builder.listen.as_deref().unwrap_or_default()).await;
@@ -47,6 +49,7 @@ impl Pilot {
 
     /// Asks only the leader if it is known and answers, and otherwise all listed replicas. The leader itself asks them
     /// now and then, to notice a second group.
+    #[boxed]
     pub(super) async fn ask(&mut self) -> Round {
         let own = self.presence();
         let leader =
@@ -103,6 +106,7 @@ impl Pilot {
 
     /// Looks the replicas up, and asks all of them. Ends early at the answer of this replica's leader, or if
     /// this replica is not a member, at any answer that names the leader.
+    #[boxed]
     pub(super) async fn ask_all(&mut self) -> Round {
         let (own, context, failure);
         self.searched = Some(Instant::now());
@@ -115,7 +119,7 @@ impl Pilot {
         // Ask the members first, and the others in an order that differs between replicas.
         let first = self.roster.process as usize % self.listed.len().max(1);
         self.listed.rotate_left(first);
-        self.listed.sort_by_key(|address| !self.members.contains(address));
+        sort_by_key(&mut self.listed, |address| !self.members.contains(address));
         let hint = self.leader.clone();
         let requests = self.listed.iter().map(|address| (address.clone(), Locate::of(own.clone())));
         let asked = self.locator.ask(requests, |Located { callee, .. }| {

@@ -15,6 +15,7 @@
 
 use super::{Pilot, log_kept};
 use crate::api::locate::{GroupOrigin, Locate, Presence};
+use crate::erased::boxed;
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, Point, bug, point};
 use crate::node::autopilot::round::Round;
@@ -40,6 +41,7 @@ const SETTLED_HEARTBEATS: u32 = 25;
 const SURVIVOR_HEARTBEATS: u32 = 2 * REMEMBERED_HEARTBEATS;
 
 impl Pilot {
+    #[boxed]
     pub(super) async fn act_without_leader(&mut self, round: &Round) -> Result<()> {
         let since = *self.roster.own().leaderless_since.get_or_insert_with(Instant::now);
         let settled = self.roster.heartbeats(SETTLED_HEARTBEATS);

@@ -11,6 +11,7 @@
 //! share a prefix with the key. It does not depend on the number of cursors with other ranges.
 
 use crate::api::CursorId;
+use crate::erased::Gather;
 use crate::types::KeyRange;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -149,7 +150,7 @@ impl Waiters {
     fn add(&mut self, waiter: Waiter) {
         match self {
             Self::One(one) if *one == waiter => {}
-            Self::One(one) => *self = Self::Many(BTreeSet::from([*one, waiter])),
+            Self::One(one) => *self = Self::Many([*one, waiter].gather()),
             Self::Many(many) if many.is_empty() => *self = Self::One(waiter),
             Self::Many(many) => drop(many.insert(waiter)),
         }

@@ -30,6 +30,7 @@
 use crate::api::{
     Cursor, CursorId, CursorUpdate, Position, RANGE_BYTES_MAX, WatchRequest, WatchResponse,
 };
+use crate::erased::Gather;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{Events, View};
@@ -556,7 +557,7 @@ impl Cursors {
         }
         let cursor = |id| Some((id, self.waiting.get(&id)?.clone()));
         let next: Vec<(CursorId, Cursor)> = next.into_iter().filter_map(cursor).collect();
-        self.reading = next.iter().cloned().collect();
+        self.reading = next.iter().cloned().gather();
         Some(next)
     }
 

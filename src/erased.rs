@@ -1,0 +1,144 @@
+//! Forms of generic functions that are compiled once, and not again for each future or closure that uses them.
+//!
+//! Each service that links quorate pays for these copies, in the time of its build and the size of its binary:
+//!
+//! | the compiler emits | for each | use instead |
+//! |---|---|---|
+//! | the destructor of a future, and of all futures that it awaits | code generation unit that uses the future | [`boxed`] |
+//! | four copies of tokio's task code | type of a spawned future or closure | [`Tasks`], [`spawn_blocking`] |
+//! | a stable sort | call of `sort_by`, and `collect` into a `BTreeMap` | [`sort_by`], [`Gather`] |
+//!
+//! Each of these forms costs an allocation or an indirect call. So code that runs for each key or each batched request
+//! keeps the generic form. `make size` measures the result.
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
+use std::any::Any;
+use std::cmp::Ordering;
+use std::ops::{Deref, DerefMut};
+use tokio::runtime::Handle;
+use tokio::task::{JoinError, JoinSet};
+
+/// Makes an `async fn` return its future as a `BoxFuture`. The body becomes an `async move` block, so an argument that
+/// the body does not use is dropped at once. It does not work with `self: &Arc<Self>`.
+pub(crate) use async_recursion::async_recursion as boxed;
+
+/// A `JoinSet` that boxes its futures. Dropping it aborts its tasks.
+#[derive(Debug, Default)]
+pub(crate) struct Tasks(JoinSet<()>);
+
+// These functions are inlined, because this module would otherwise get its own copy of each future's destructor.
+impl Tasks {
+    #[inline(always)]
+    pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task), None);
+    }
+
+    #[inline(always)]
+    pub(crate) fn spawn_on(
+        &mut self,
+        task: impl Future<Output = ()> + Send + 'static,
+        runtime: &Handle,
+    ) {
+        self.spawn_boxed(Box::pin(task), Some(runtime));
+    }
+
+    /// Spawns on `runtime`, or else on the current runtime.
+    pub(crate) fn spawn_boxed(&mut self, task: BoxFuture<'static, ()>, runtime: Option<&Handle>) {
+        match runtime {
+            Some(runtime) => self.0.spawn_on(task, runtime),
+            None => self.0.spawn(task),
+        };
+    }
+}
+
+impl Deref for Tasks {
+    type Target = JoinSet<()>;
+
+    fn deref(&self) -> &JoinSet<()> {
+        &self.0
+    }
+}
+
+impl DerefMut for Tasks {
+    fn deref_mut(&mut self) -> &mut JoinSet<()> {
+        &mut self.0
+    }
+}
+
+/// The output of a task, without its type.
+type AnyOutput = Box<dyn Any + Send>;
+
+fn typed<T: 'static>(output: AnyOutput) -> T {
+    *output.downcast().expect("the task returns this type")
+}
+
+/// Like tokio's `spawn_blocking`: starts `work` at once, and lets it finish if the result is dropped.
+#[inline(always)]
+pub(crate) fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, JoinError>> {
+    let work: Box<dyn FnOnce() -> AnyOutput + Send> = Box::new(|| Box::new(work()));
+    tokio::task::spawn_blocking(work).map_ok(typed)
+}
+
+/// Runs `work` as a task of `runtime`, and waits for it. Dropping the future aborts the task.
+pub(crate) async fn run_as_task<T: Send + 'static>(
+    work: BoxFuture<'static, T>,
+    runtime: &Handle,
+) -> Result<T, JoinError> {
+    let mut task = JoinSet::new();
+    task.spawn_on(work.map(|output| Box::new(output) as AnyOutput).boxed(), runtime);
+    task.join_next().await.expect("the set has one task").map(typed)
+}
+
+/// Sorts like `slice::sort_by`: equal items keep their order.
+pub(crate) fn sort_by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
+    let swaps = sorting_swaps(items.len(), &|one, other| compare(&items[one], &items[other]));
+    swaps.into_iter().enumerate().for_each(|(place, other)| items.swap(place, other));
+}
+
+/// Sorts like `slice::sort_by_key`.
+pub(crate) fn sort_by_key<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
+    sort_by(items, |one, other| key(one).cmp(&key(other)));
+}
+
+/// For each place of a list in turn, returns the place to swap it with, so that the list is sorted at the end.
+fn sorting_swaps(length: usize, compare: &dyn Fn(usize, usize) -> Ordering) -> Vec<usize> {
+    let mut sources: Vec<usize> = (0..length).collect();
+    sources.sort_by(|one, other| compare(*one, *other));
+    for place in 0..length {
+        // An earlier swap has moved the item away from a lower place. Follow the item to where it is by then.
+        while sources[place] < place {
+            sources[place] = sources[sources[place]];
+        }
+    }
+    sources
+}
+
+/// Collects by inserting one item after the other. `collect` into a `BTreeMap` or `BTreeSet` would sort them first.
+pub(crate) trait Gather: IntoIterator + Sized {
+    fn gather<C: Default + Extend<Self::Item>>(self) -> C {
+        let mut all = C::default();
+        all.extend(self);
+        all
+    }
+}
+
+impl<I: IntoIterator> Gather for I {}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn the_sort_gives_the_order_of_the_standard_stable_sort(keys in prop::collection::vec(0..20u8, 0..100)) {
+            let mut items: Vec<_> = keys.into_iter().enumerate().collect();
+            let mut expected = items.clone();
+            expected.sort_by_key(|item| item.1);
+            super::sort_by_key(&mut items, |item| item.1);
+            prop_assert_eq!(items, expected);
+        }
+    }
+}

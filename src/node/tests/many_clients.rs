@@ -1,0 +1,72 @@
+//! Tests of the connections of many remote clients: their number, their limit, and how they spread over the members.
+
+use super::*;
+use futures::future::join_all;
+
+const STEADY: Duration = Duration::from_millis(500);
+
+fn connections(node: &Node) -> usize {
+    node.shared().observation.loads.slots.used()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quiet_client_has_one_connection_and_opens_another_for_a_large_write() {
+    let group = Group::start(1, STEADY).await;
+    let client = Client::connect(&group.addresses).await.unwrap();
+    let session = client.session(LONG).await.unwrap();
+    let mut watch = client.watch("k").await.unwrap();
+    client.lease_keep_alive(session.lease()).await.unwrap();
+    client.put("k", "v").await.unwrap();
+    watch.recv().await.unwrap();
+    client.get("k").await.unwrap();
+    assert_eq!(connections(group.node(0)), 1);
+    client.put("large", vec![0; 100_000]).await.unwrap();
+    assert_eq!(connections(group.node(0)), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_beyond_the_limit_is_told_the_reason_and_uses_another_member() {
+    let group = Group::start_with(2, |_, it| it.heartbeat(STEADY).max_client_connections(16)).await;
+    let at_first = || Client::builder().endpoints([&group.addresses[0]]);
+    let admitted = join_all((0..16).map(|_| at_first().connect())).await;
+    assert!(admitted.iter().all(Result::is_ok));
+    let error = at_first().timeout(Duration::from_secs(2)).connect().await.unwrap_err();
+    assert!(
+        error.is_retryable() && error.to_string().contains("max_client_connections"),
+        "{error}"
+    );
+    let elsewhere = Client::connect(&group.addresses).await.unwrap();
+    assert_eq!(elsewhere.status().await.unwrap().id, group.node(1).id());
+    drop(admitted);
+    at_first().connect().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_of_a_crowded_member_move_to_a_learner_and_lose_no_session_and_no_event() {
+    const CLIENTS: usize = 90;
+    let group = Group::start(1, STEADY).await;
+    let learner =
+        Node::builder(group.data(1)).listen(free_addresses(1).remove(0)).heartbeat(STEADY);
+    let learner = learner.join(group.addresses.clone()).await.unwrap();
+    let mut clients = Vec::new();
+    for index in 0..CLIENTS {
+        let builder = Client::builder().endpoints(&group.addresses);
+        let builder = if index < 10 { builder.only_endpoints() } else { builder };
+        let client = builder.connect().await.unwrap();
+        clients.push((client.session(LONG).await.unwrap(), client.watch("k").await.unwrap()));
+    }
+    let (writer, began) = (group.node(0).client(), tokio::time::Instant::now());
+    while connections(&learner) < 20 || connections(group.node(0)) > CLIENTS - 20 {
+        assert!(began.elapsed() < 2 * LONG, "the learner has {}", connections(&learner));
+        let revision = writer.put("k", "v").await.unwrap().revision;
+        for (_, watch) in &mut clients {
+            assert_eq!(timeout(LONG, watch.recv()).await.unwrap().unwrap().revision, revision);
+        }
+        tokio::time::sleep(STEADY).await;
+    }
+    for (index, (session, _)) in clients.iter().enumerate() {
+        session.client().lease_keep_alive(session.lease()).await.unwrap();
+        let member = session.client().status().await.unwrap().id;
+        assert!(session.is_alive() && (index >= 10 || member == group.node(0).id()));
+    }
+}

@@ -254,7 +254,10 @@ impl CallRecord {
     fn begin(shared: Arc<Shared>, call: &Call) -> Self {
         shared.counters.begin_call(call.grpc_path, call.kind());
         let began = (!call.is_open_ended()).then(Instant::now);
-        Self { shared, path: call.grpc_path, code: Code::Cancelled, began }
+        // The code of a call that its client abandons. A client does that at its deadline, as during an outage, and
+        // etcd's alert for failed requests ignores `Canceled`.
+        let code = if call.is_open_ended() { Code::Cancelled } else { Code::DeadlineExceeded };
+        Self { shared, path: call.grpc_path, code, began }
     }
 
     fn answer(&mut self, answer: Result<Bytes, Status>) -> Result<Bytes, Status> {

@@ -35,7 +35,10 @@ impl CallCounts {
         let (service, method) = path[1..].split_once('/').unwrap_or_default();
         let labels = format!("grpc_method={method:?},grpc_service={service:?},grpc_type={kind:?}");
         // etcd's dashboard subtracts the handled streams from the started ones, so both series have to exist.
-        Self { labels, started: 0, handled: [(Code::Ok.into(), 0)].into(), times: None }
+        // The codes of an outage begin at 0 too, because `rate` misses the first increase of a new series.
+        let handled =
+            [Code::Ok, Code::Unavailable, Code::DeadlineExceeded].map(|it| (it.into(), 0));
+        Self { labels, started: 0, handled: handled.into(), times: None }
     }
 }
 

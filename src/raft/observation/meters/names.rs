@@ -28,7 +28,7 @@ described! {
         Committed = "quorate_proposals_committed_total": "The highest log index that this member knows to be committed",
         Applied = "quorate_proposals_applied_total": "The highest log index that this member has applied",
         Failed = "quorate_proposals_failed_total":
-            "Writes that failed for lack of a leader, of time or of capacity, or through a fault of this member",
+            "Attempts to write that failed for lack of a leader, of time or of capacity, or through a fault of this member",
         SlowRequests = "quorate_slow_requests_total": "Requests that took longer than the option slow_request",
         ClientReceived = "quorate_client_received_bytes_total":
             "Bytes of requests from other processes, including those that members have forwarded",

@@ -12,7 +12,7 @@ mod quiet;
 
 #[cfg(feature = "node")]
 pub(crate) use awaited::{Awaited, IF_NO_MAJORITY};
-pub(crate) use quiet::{Library, audible, quiet, quietly};
+pub(crate) use quiet::{Library, ScopedFuture, audible, quiet, quietly};
 
 use std::time::Duration;
 use tokio::time::Instant;

@@ -127,7 +127,7 @@ async fn measure(
     let memory = group.memory().anonymous as f64 / 1e6;
     let descriptors = group.descriptors().iter().sum::<u64>().saturating_sub(without_clients);
 
-    eprintln!("{side:?}, {count} clients: writes");
+    eprintln!("{side:?}, {count} clients: {memory:.0} MB and {processor:.1} % for each member");
     let writer = Writer::connect(side, &addresses[group.find_leader().await?]).await?;
     let mut writes = Vec::new();
     for _ in 0..WRITES {
@@ -135,6 +135,7 @@ async fn measure(
         sleep(settle / 10).await;
     }
     writes.sort_unstable();
+    eprintln!("{side:?}, {count} clients: writes took {writes:.0?}");
 
     let mut longest = Duration::ZERO;
     for member in 0..group.size() {
@@ -155,7 +156,14 @@ async fn measure(
     sleep(TTL.min(settle)).await;
     let spread = group.descriptors();
     let fullest = spread.iter().copied().max().unwrap_or(0) as f64;
-    let alive = Writer::connect(side, &addresses[0]).await?.count_sessions().await?;
+    let (reader, began) = (Writer::connect(side, &addresses[0]).await?, Instant::now());
+    let alive = loop {
+        match reader.count_sessions().await {
+            // etcd fails a read if its leader changes meanwhile.
+            Err(_) if began.elapsed() < PATIENCE => sleep(WRITE_TIMEOUT).await,
+            counted => break counted?,
+        }
+    };
     let lost = count.saturating_sub(alive as usize).max(fleet.lost_sessions());
     fleet.end().await;
     group.end().await?;

@@ -176,3 +176,15 @@ fn scale_reports_a_point_for_each_size() {
         assert_eq!(point["errors"], 0, "{point}");
     }
 }
+
+#[test]
+fn a_fleet_keeps_its_sessions_through_a_kill_of_each_member() {
+    let folder = tempfile::tempdir().unwrap();
+    let line =
+        "fleet --peers none --clients 100 --idle 1 --settle 2 --heartbeat-ms 200 --data data";
+    let output = run(folder.path(), &line.split_whitespace().collect::<Vec<_>>());
+    let table = String::from_utf8_lossy(&output.stdout);
+    let figure = |row: &str| row.split_whitespace().last().unwrap().parse::<f64>().unwrap();
+    let figures: Vec<f64> = table.lines().skip(1).map(figure).collect();
+    assert!(figures[..6].iter().all(|figure| *figure > 0.0) && figures[6..] == [0.0], "{table}");
+}

@@ -6,6 +6,7 @@ use crate::types::NodeId;
 /// The answer to [`Request::Load`](super::Request::Load).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberLoad {
+    pub(crate) id: NodeId,
     /// The number of open connections of clients.
     pub(crate) connections: u64,
     /// Whether the member is below its limit of connections.
@@ -19,7 +20,7 @@ pub(crate) struct MemberLoad {
     pub(crate) others: Vec<(NodeId, u64)>,
 }
 
-layout!(struct MemberLoad { connections, has_room, is_ready, relays, members, others });
+layout!(struct MemberLoad { id, connections, has_room, is_ready, relays, members, others });
 
 #[cfg(test)]
 mod tests {
@@ -33,6 +34,7 @@ mod tests {
         assert_encoding(&Request::Load, 24, &[]);
         let (members, others) = (vec![(2.into(), "a".into())], vec![(3.into(), 4)]);
         let load = MemberLoad {
+            id: 2.into(),
             connections: 1,
             has_room: true,
             is_ready: false,
@@ -41,8 +43,9 @@ mod tests {
             others,
         };
         let (number, one) = (u64::to_be_bytes, &[0, 0, 0, 1]);
-        let golden: [&[u8]; 10] = [
+        let golden: [&[u8]; 11] = [
             &[26],
+            &number(2),
             &number(1),
             &[1, 0, 1],
             one,

@@ -58,6 +58,7 @@ use futures::future::ready;
 use futures::stream::{FuturesUnordered, StreamExt};
 use futures::{FutureExt, select_biased};
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -89,6 +90,8 @@ struct Inner {
     /// at the old endpoint.
     watch_endpoint: watch::Sender<String>,
     failed: Arc<Notify>,
+    /// Set by a successful renewal of leases, and cleared by the next regular check.
+    has_renewed: AtomicBool,
     direct_writes: Arc<DirectWrites>,
     search: Arc<Search>,
     /// The tasks that run [`Inner::refresh`], [`Inner::run_searches`], [`find_routes`] and [`notice_proxy`].
@@ -122,9 +125,11 @@ impl Router {
                 leaderless: None,
                 another_group_since: None,
                 is_behind_proxy: false,
+                rush: Duration::ZERO,
             }),
             watch_endpoint,
             failed: Arc::default(),
+            has_renewed: AtomicBool::new(false),
             direct_writes: Arc::default(),
             search: Arc::default(),
             task: Mutex::default(),
@@ -134,7 +139,11 @@ impl Router {
             // A member of a group that is being founded does not know the members yet. Ask again soon.
             router.0.failed.notify_one();
         }
-        let refresh = Inner::refresh(Arc::downgrade(&router.0), Arc::clone(&router.0.failed));
+        let refresh = Inner::refresh(
+            Arc::downgrade(&router.0),
+            Arc::clone(&router.0.failed),
+            status.members.clone(),
+        );
         router.0.task.lock().ignore_poison().spawn_on(refresh, runtime);
         let search = Inner::run_searches(Arc::downgrade(&router.0), Arc::clone(&router.0.search));
         router.0.task.lock().ignore_poison().spawn_on(search, runtime);
@@ -283,6 +292,7 @@ impl Router {
         let waited = renewal_patience(call.timeout);
         let mut answer = pin!(stub.call(call));
         if let Ok(answer) = timeout(waited, answer.as_mut()).await {
+            self.0.has_renewed.store(answer.is_ok(), Ordering::Relaxed);
             return answer;
         }
         self.0.mark_failed(address, &Reason::DeadlinePassed { waited }.into());

@@ -13,6 +13,7 @@ pub(crate) struct Fault {
 }
 
 impl Fault {
+    #[cold]
     fn new(error: Error) -> Self {
         Self { error, is_of_tables: false }
     }

@@ -6,6 +6,7 @@ use super::backup::client_backups::ClientBackups;
 use super::exits::connections::ClientExits;
 use super::exits::processes::ProcessExits;
 use super::integrity::compare::Comparison;
+use super::leases::gathered::RenewalSender;
 use super::local_member::LocalMember;
 use super::observation::Observation;
 use super::replication::network::Refusals;
@@ -14,8 +15,9 @@ use super::requests::forwarding::Admission;
 use super::requests::group_commit::GroupCommit;
 use super::space::quota::Space;
 use crate::error::Error;
+use crate::wire::Batcher;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 
 /// The parts of a running member. It dereferences to the `LocalMember`, which nearly every handler uses.
@@ -26,6 +28,8 @@ pub(crate) struct MemberContext {
     pub(crate) group_commit: GroupCommit,
     /// Limits how many long reads (of ranges or of many keys) run at a time for remote clients.
     pub(crate) long_reads: Arc<Semaphore>,
+    /// Created by the first renewal that waits for others.
+    pub(crate) renewals: OnceLock<Batcher<RenewalSender>>,
     pub(crate) refusals: Refusals,
     /// Limits the rate at which snapshots are sent to all other members together.
     pub(crate) rate_limiter: RateLimiter,

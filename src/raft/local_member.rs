@@ -23,8 +23,8 @@ use crate::api::member_leases::MemberLeases;
 use crate::api::{Command, EncodedProposal};
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
-use crate::logging::{Library, quietly};
 use crate::mvcc::StateVersion;
+use crate::raft::calls;
 use crate::types::LeaseId;
 use crate::wire::{PeerClient, PeerKind, Security};
 use futures::{FutureExt, select_biased};
@@ -124,11 +124,16 @@ impl LocalMember {
     /// Waits until `has_reached` returns true for this member's applied index and revision, or until the member ends.
     pub(crate) async fn reached(
         &self,
-        mut has_reached: impl FnMut(&StateProgress) -> bool,
+        has_reached: impl Fn(&StateProgress) -> bool + Sync,
     ) -> Result<(), Error> {
-        if has_reached(&self.progress()) {
-            return Ok(());
-        }
+        if has_reached(&self.progress()) { Ok(()) } else { self.wait_for(&has_reached).await }
+    }
+
+    #[boxed]
+    async fn wait_for(
+        &self,
+        has_reached: &(dyn Fn(&StateProgress) -> bool + Sync),
+    ) -> Result<(), Error> {
         let (mut progress, mut failed) = (self.state.progress_changes(), self.failed.clone());
         let mut waits_ended = self.waits_ended.subscribe();
         select_biased! {
@@ -170,8 +175,8 @@ impl LocalMember {
         let mut proposal = EncodedProposal::from(command);
         let names_caller = self.state.version().is_ok_and(|it| it.policy().is_enabled());
         proposal.caller = names_caller.then_some(Caller::Member);
-        let proposed = self.raft.client_write(proposal.into());
-        let _ = timeout(self.timing.patience(), quietly(Library::Openraft, proposed)).await;
+        let proposed = calls::client_write(&self.raft, proposal.into());
+        let _ = timeout(self.timing.patience(), proposed).await;
     }
 
     /// If a running write to the disk takes so long that the disk counts as stalled, returns how long it has run.

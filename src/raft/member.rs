@@ -59,6 +59,7 @@ use super::state::state_machine::{Raft, StateMachine};
 use crate::erased::{Gather, Tasks, boxed};
 use crate::error::{Error, Fault, Reason};
 use crate::logging::{Library, quietly};
+use crate::raft::calls;
 use crate::types::MemberProfile;
 use crate::wire::{ClientSlots, Security, Traffic};
 use futures::{FutureExt, select_biased};
@@ -67,7 +68,6 @@ use openraft::errors::{Fatal, InitializeError, RaftError};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
@@ -170,7 +170,7 @@ impl RaftMember {
         // Hold elections back until the check below has shown that this member's folder is not a copy. Wait for one
         // answer of openraft, after which its metrics have the membership.
         raft.runtime_config().elect(false);
-        let _ = quietly(Library::Openraft, raft.with_raft_state(|_| ())).await;
+        let _ = calls::current_vote(&raft).await;
         let (read_index, waiting) = ReadIndexQueue::new();
         let leader =
             Arc::new(LeaderTracker::new(identity, timing, security.clone(), addresses.clone()));
@@ -197,12 +197,13 @@ impl RaftMember {
         });
         let mut announcer = Announcer::new(Arc::clone(&local), seeds);
         if let Err(error) = announcer.check_start().await {
-            let _ = quietly(Library::Openraft, local.raft.shutdown()).await;
+            calls::shutdown(&local.raft).await;
             return Err(error);
         }
         local.raft.runtime_config().elect(true);
         let context = Arc::new(MemberContext {
             local: Arc::clone(&local),
+            renewals: Default::default(),
             admission: Admission::new(),
             group_commit,
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
@@ -281,7 +282,7 @@ impl RaftMember {
         members: impl Iterator<Item = (u64, super::Peer)>,
     ) -> Result<(), Error> {
         let members: BTreeMap<_, _> = members.gather();
-        match quietly(Library::Openraft, self.context.raft.initialize(members)).await {
+        match calls::initialize(&self.context.raft, members).await {
             // `NotAllowed` means that Raft was initialized before.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
@@ -312,8 +313,7 @@ impl RaftMember {
     #[boxed]
     pub(crate) async fn stop(mut self, grace: Duration) -> (LogStore, Arc<State>) {
         self.log.begin_closing();
-        // The shutdown fails only if openraft has panicked, in which case openraft has ended already.
-        let _ = timeout(grace, quietly(Library::Openraft, self.context.raft.shutdown())).await;
+        let _ = timeout(grace, calls::shutdown(&self.context.raft)).await;
         self.tasks.shutdown().await;
         // Sync the log and flush the state, so that the next start need not apply the latest entries again. Ignore
         // errors: a fault of the disk was already reported.
@@ -333,8 +333,7 @@ async fn stop_clock_while_core_waits(raft: Raft, timing: Timing) {
     let clock = raft.runtime_config();
     loop {
         tokio::time::sleep(patience).await;
-        let asked = raft.with_raft_state(|_| ());
-        let mut answer = pin!(quietly(Library::Openraft, asked));
+        let mut answer = calls::current_vote(&raft);
         if timeout(patience, &mut answer).await.is_err() {
             clock.tick(false);
             let _ = answer.await;
@@ -357,7 +356,7 @@ async fn watch_health(local: Arc<LocalMember>, failed: watch::Sender<Option<Erro
             local.state.watches.end(error.clone());
             failed.send_replace(Some(error));
             // A member whose storage has failed must neither lead nor vote.
-            let _ = quietly(Library::Openraft, local.raft.shutdown()).await;
+            calls::shutdown(&local.raft).await;
             return;
         }
         if ended {
@@ -366,7 +365,7 @@ async fn watch_health(local: Arc<LocalMember>, failed: watch::Sender<Option<Erro
                 return;
             }
             // openraft has ended without an error in its metrics, so it panicked. A no-op request returns the cause.
-            let asked = quietly(Library::Openraft, local.raft.with_raft_state(|_| ()));
+            let asked = calls::current_vote(&local.raft);
             let Err(end) = asked.await else { return };
             let Some(cause) = super::ended(&end, &local.panic) else { return };
             local.state.fail(cause);

@@ -35,7 +35,8 @@
 //! [`member`] builds all components from the [`mod@config`], and starts and stops their tasks. A task gets the shared
 //! [`local_member`] (Raft and the state) and the components it needs. Request handlers get all of them as [`context`].
 //!
-//! openraft is hidden inside this module. Its types are converted to our own versioned ones ([`mod@format`]) before
+//! openraft is hidden inside this module, which awaits it only through [`calls`].
+//! Its types are converted to our own versioned ones ([`mod@format`]) before
 //! they reach a disk or a socket, and never appear in the public API. So a new version of openraft is not a breaking
 //! change.
 //!
@@ -51,6 +52,7 @@ pub(crate) mod auth;
 pub(crate) mod autopilot;
 pub(crate) mod backup;
 pub(crate) mod bootstrap;
+mod calls;
 pub(crate) mod config;
 #[cfg(test)]
 #[path = "../tooling/conformance.rs"]

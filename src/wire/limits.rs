@@ -41,7 +41,7 @@ pub(super) const STALL: Duration = Duration::from_secs(10);
 
 /// The default of [`ServerLimits::rpc_connections`].
 pub(crate) const CLIENT_CONNECTIONS_MAX: usize = 16_384;
-/// The lowest limit that an application may set. Nodes without a member id connect as clients.
+/// The lowest limit that an application may set. Nodes that found or join a group need some of these connections.
 pub(crate) const CLIENT_CONNECTIONS_MIN: u64 = 16;
 
 /// The limits of a server.
@@ -95,7 +95,7 @@ impl Default for ServerLimits {
             handshakes: 256,
             scarce_handshakes: 16,
             rpc_connections: CLIENT_CONNECTIONS_MAX,
-            member_connections: 64,
+            member_connections: 128,
             raft_connections: 64,
             snapshot_connections: 16,
             calls: 1024,

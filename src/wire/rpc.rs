@@ -128,7 +128,7 @@ impl RpcClient {
         self.0.batches.observe(response);
     }
 
-    /// Whether only watches and renewals are in flight, and no recent answer was large.
+    /// Whether only watches and renewals are in flight, and no other call has recently had a large answer.
     pub(crate) fn is_quiet(&self) -> bool {
         self.0.sender.is_quiet()
     }

@@ -127,7 +127,7 @@ async fn of_quorate(
 ) -> Result {
     let client = Client::connect(addresses).await?;
     let session = client.session(TTL).await?;
-    client.put(format!("{SESSION_KEYS}{index}"), "").lease(session.lease()).await?;
+    client.put(format!("{SESSION_KEYS}{index}"), "").lease(session.lease_id()).await?;
     let mut watch = client.watch(KEY).await?;
     let _ = ready.send(());
     let lost = async {

@@ -1,9 +1,10 @@
 //! The endpoints of a remote client and their recent failures. The error of a failed request is built from them.
 
 use super::failures::{describe_failures, is_permanent};
+use crate::api::{Call, Query, Request};
 use crate::client::outage;
 use crate::error::{Error, Reason};
-use crate::types::NodeId;
+use crate::types::{Consistency, NodeId, TxnOp};
 use crate::wire::RpcClient;
 use std::fmt;
 use std::time::Duration;
@@ -39,6 +40,9 @@ pub(super) struct Endpoints {
     /// True if the configured endpoints are not addresses that members advertise, and no advertised address has
     /// answered yet. The router then chooses only among the configured endpoints when the current one fails.
     pub(super) is_behind_proxy: bool,
+    /// For how long the other members would be busy admitting the clients of this client's member, if that one failed.
+    /// Checks and further connections of each client would prolong that time.
+    pub(super) rush: Duration,
 }
 
 pub(super) struct KnownEndpoint {
@@ -163,4 +167,11 @@ impl Endpoints {
 
 fn unreachable(failures: Vec<(&str, &Error)>) -> Error {
     Reason::Unreachable { detail: describe_failures(failures) }.into()
+}
+
+/// Checks whether a member has a quorum, by sending it an empty linearizable read.
+pub(super) async fn check_quorum(stub: &RpcClient) -> Result<(), Error> {
+    let (txn, consistency) = (TxnOp::default(), Consistency::Linearizable);
+    let request = Request::Query(Query { txn, consistency, revision_min: None });
+    stub.call(Call { request, timeout: REFRESH_TIMEOUT }).await.map(drop)
 }

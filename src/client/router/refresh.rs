@@ -4,21 +4,25 @@
 //! a *full check* tests whether the endpoint *has a quorum*: whether it can serve a linearizable read. If it cannot,
 //! and another endpoint can, the client switches. If no endpoint can, switching would not help.
 //!
-//! Full checks of thousands of idle clients would keep the group busy. So after a full check has passed, the task only
-//! asks the endpoint for its load, until a request fails, the endpoint is not ready, or the members change.
+//! Full checks of thousands of idle clients would keep the group busy. So the task normally only
+//! asks the endpoint for its load, until a request fails, the members change, or the endpoint reports that it is not
+//! ready or reaches the leader only through another member.
 
 use super::Inner;
-use super::endpoints::{KnownEndpoint, REFRESH_EVERY, REFRESH_PAUSE, REFRESH_TIMEOUT};
+use super::endpoints::{
+    KnownEndpoint, REFRESH_EVERY, REFRESH_PAUSE, REFRESH_TIMEOUT, check_quorum,
+};
 use super::failures::is_endpoint_failure;
 use super::spreading::Spreading;
-use crate::api::{Call, Query, Request, Response};
+use crate::api::{Call, Request, Response};
 use crate::client::backoff::jitter;
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
-use crate::types::{Consistency, NodeId, TxnOp};
+use crate::types::NodeId;
 use crate::wire::RpcClient;
 use futures::FutureExt;
 use futures::future::{ready, select_ok};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -26,33 +30,50 @@ use tokio::time::{sleep, timeout};
 
 /// How long the task waits if no endpoint has a quorum.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
+/// A member with this many connections is asked only in each third round by a client whose renewals succeed.
+const MANY_CONNECTIONS: u64 = 256;
+/// The [rush](super::endpoints::Endpoints::rush) for each connection of a member, and the most that count.
+const RUSH_PER_CONNECTION: Duration = Duration::from_micros(300);
+const RUSH_CONNECTIONS_MAX: u64 = 4000;
 
 impl Inner {
     /// Runs while the router exists, and does not keep it alive. `failed` is notified when a request has failed.
-    #[boxed]
-    pub(super) async fn refresh(router: Weak<Self>, failed: Arc<Notify>) {
-        let (mut checked_members, mut spreading) = (None, Spreading::new());
+    pub(super) async fn refresh(
+        router: Weak<Self>,
+        failed: Arc<Notify>,
+        members: Vec<(NodeId, String)>,
+    ) {
+        let (mut checked_members, mut spreading, mut skips) = (Some(members), Spreading::new(), 0);
         loop {
             sleep(jitter(REFRESH_PAUSE)).await;
-            let has_failed = timeout(jitter(REFRESH_EVERY), failed.notified()).await.is_ok();
-            let Some((address, stub)) = router.upgrade().map(|it| it.current()) else { return };
-            if let Some(members) = checked_members.as_ref().filter(|_| !has_failed) {
-                match stub.call(Call { request: Request::Load, timeout: REFRESH_TIMEOUT }).await {
-                    Ok(Response::Load(load))
-                        if load.is_ready && !load.relays && load.members == *members =>
-                    {
-                        spreading.consider(&router, &address, &load).await;
-                        continue;
-                    }
-                    // A member of an older version refuses the request for good, and gets the full check.
-                    Err(error) if error.is_retryable() => {
-                        router.upgrade().inspect(|inner| inner.mark_failed(&address, &error));
-                        continue;
-                    }
-                    _ => {}
-                }
+            if timeout(jitter(REFRESH_EVERY), failed.notified()).await.is_ok() {
+                (checked_members, skips) = (None, 0);
+                let rush = router.upgrade().map(|it| it.endpoints().rush).unwrap_or_default();
+                sleep(jitter(4 * rush)).await;
             }
-            checked_members = check_fully(&router, &address, &stub).await;
+            let Some(inner) = router.upgrade() else { return };
+            if inner.has_renewed.swap(false, Ordering::Relaxed) && skips > 0 {
+                skips -= 1;
+                continue;
+            }
+            let (address, stub) = inner.current();
+            drop(inner);
+            // Any error leads to the full check. A member of an older version refuses this request, and on a slow link
+            // the answer can wait behind large events.
+            let call = Call { request: Request::Load, timeout: REFRESH_TIMEOUT };
+            if let Some(members) = &checked_members
+                && let Ok(Response::Load(load)) = stub.call(call).await
+                && load.is_ready
+                && !load.relays
+                && load.members == *members
+            {
+                let rush = RUSH_PER_CONNECTION * load.connections.min(RUSH_CONNECTIONS_MAX) as u32;
+                router.upgrade().inspect(|inner| inner.endpoints().rush = rush);
+                skips = if load.connections >= MANY_CONNECTIONS { 2 } else { 0 };
+                spreading.consider(&router, &address, &load).await;
+            } else {
+                checked_members = check_fully(&router, &address, &stub).await;
+            }
         }
     }
 }
@@ -135,11 +156,4 @@ async fn first_with_quorum(endpoints: Vec<KnownEndpoint>) -> Option<String> {
     // Add a future that fails at once, because `select_ok` panics if the list is empty.
     let or_none = asked.chain([ready(Err(Reason::NoLeader.into())).boxed()]);
     select_ok(or_none).await.ok().map(|(address, _)| address)
-}
-
-/// Checks whether a member has a quorum, by sending it an empty linearizable read.
-async fn check_quorum(stub: &RpcClient) -> Result<(), Error> {
-    let (txn, consistency) = (TxnOp::default(), Consistency::Linearizable);
-    let request = Request::Query(Query { txn, consistency, revision_min: None });
-    stub.call(Call { request, timeout: REFRESH_TIMEOUT }).await.map(drop)
 }

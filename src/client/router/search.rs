@@ -13,6 +13,7 @@ use crate::client::backoff::Backoff;
 use crate::erased::boxed;
 use crate::error::Reason;
 use crate::types::Status;
+use crate::wire::RpcClient;
 use futures::future::ready;
 use futures::stream::{self, FuturesUnordered, Stream, StreamExt};
 use futures::{FutureExt, select_biased};
@@ -24,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// How long the search waits for an endpoint before it also asks the next one.
+/// How long the search waits for an endpoint before it also asks the next one, if the members have few clients.
 const HEAD_START: Duration = Duration::from_millis(50);
 /// How long the search goes on for a member that is ready, after one has answered that is not. A member that has just
 /// joined would make requests wait until it has the data. But no member is ready while the group elects a leader.
@@ -82,9 +83,10 @@ async fn best_to_answer(
         }
         None
     };
+    let head_start = HEAD_START + router.upgrade()?.endpoints().rush;
     let patience = answered.changed().then(|_| sleep(READY_PATIENCE));
     let found = select_biased! {
-        found = first_to_answer(candidates, ask_if_ready).fuse() => found,
+        found = first_to_answer(candidates, head_start, ask_if_ready).fuse() => found,
         () = patience.fuse() => None,
     };
     found.or_else(|| unready.send_replace(None))
@@ -92,6 +94,7 @@ async fn best_to_answer(
 
 async fn first_to_answer<F: Future<Output = Option<Found>>>(
     candidates: impl Stream<Item = String>,
+    head_start: Duration,
     ask: impl Fn(String) -> F,
 ) -> Option<Found> {
     let (mut candidates, mut answers) = (pin!(candidates), FuturesUnordered::new());
@@ -99,7 +102,7 @@ async fn first_to_answer<F: Future<Output = Option<Found>>>(
     loop {
         let next = async {
             if has_head_start {
-                sleep(HEAD_START).await;
+                sleep(head_start).await;
             }
             candidates.next().await
         };
@@ -119,16 +122,33 @@ async fn first_to_answer<F: Future<Output = Option<Found>>>(
     answers.filter_map(ready).next().await
 }
 
-/// Requests the status over a temporary connection.
+/// Requests the status. If the router has just switched to `address`, this opens the connection that its requests will
+/// use. Any other endpoint gets a temporary connection.
 #[boxed]
 async fn ask(router: &Weak<Inner>, address: String) -> Option<Found> {
-    let stub = router.upgrade().filter(|it| !it.has_failed(&address))?.endpoint(&address).stub;
+    let stub = router.upgrade().filter(|it| !it.has_failed(&address))?.stub_for_search(&address);
     let answer = stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT }).await;
     let Ok(Response::Status(status)) = answer else { return None };
     Some((address, status))
 }
 
 impl Inner {
+    fn stub_for_search(&self, address: &str) -> RpcClient {
+        let endpoints = self.endpoints();
+        match &endpoints.all[endpoints.current] {
+            current
+                if current.address == address
+                    && current
+                        .failed
+                        .as_ref()
+                        .is_none_or(|(at, _)| at.elapsed() >= AVOIDED_FOR) =>
+            {
+                current.stub.clone()
+            }
+            _ => self.endpoint(address).stub,
+        }
+    }
+
     /// Returns the addresses to ask before the results of the lookup, and those to ask after them.
     fn candidates(&self) -> (Vec<String>, Vec<String>) {
         let endpoints = self.endpoints();

@@ -5,14 +5,14 @@
 //! independently, and would otherwise all move to the emptiest member at once.
 //!
 //! Invariants
-//! - The client leaves its member only after the other member has answered over the new connection.
+//! - The client leaves its member only after the other member has served a linearizable read over the new connection.
 //! - A client whose endpoint is not an advertised address connects only to its configured endpoints: they may be
 //!   encrypting tunnels. A load balancer or a name with several addresses then chooses the member.
-//! - A client stays while it receives large answers, because a backup cannot continue at another member. It also stays
+//! - A client stays while its calls get large answers, because a backup cannot continue at another member. It also stays
 //!   with `detect_exits`, because closing a connection then puts its sessions at risk.
 
 use super::Inner;
-use super::endpoints::{KnownEndpoint, REFRESH_TIMEOUT};
+use super::endpoints::{KnownEndpoint, REFRESH_TIMEOUT, check_quorum};
 use crate::api::{Call, MemberLoad, Request, Response};
 use crate::client::backoff::{Backoff, random};
 use crate::erased::boxed;
@@ -45,7 +45,9 @@ impl Spreading {
         };
         match to.stub.call(Call { request: Request::Load, timeout: REFRESH_TIMEOUT }).await {
             Ok(Response::Load(other))
-                if other.is_ready && is_emptier(other.connections, load.connections) =>
+                if load.others.iter().any(|(id, _)| *id == other.id)
+                    && is_emptier(other.connections, load.connections)
+                    && check_quorum(&to.stub).await.is_ok() =>
             {
                 self.backoff.reset();
                 if let Some(inner) = router.upgrade() {
@@ -73,7 +75,8 @@ impl Inner {
         self.renewals.is_none() && from.stub.is_quiet()
     }
 
-    /// Returns a new stub that may lead to `member`, or `None` if this client has to stay at `from`.
+    /// Returns the endpoint to try: the address of `member`, or a random configured endpoint if `from` is not an
+    /// advertised address. `None` if this client has to stay at `from`.
     fn endpoint_towards(&self, from: &str, member: NodeId) -> Option<KnownEndpoint> {
         let is_advertised = self.is_advertised(from);
         let endpoints = self.endpoints();
@@ -125,6 +128,7 @@ mod tests {
                 let others = before.iter().copied().filter(|other| other.0 != id).collect();
                 let members = Vec::new();
                 let load = MemberLoad {
+                    id,
                     connections,
                     has_room: true,
                     is_ready: true,

@@ -430,6 +430,10 @@ impl MultiplexerLoop {
                     // Ask for a smaller answer: on a slow network, the same size would time out again.
                     self.bytes_max = (self.bytes_max / 2).max(ANSWER_BYTES_MIN);
                 }
+                // A member forgets a stream with its connection, so do not ask for the next step.
+                if self.sender.is_remote() && *error.reason() == Reason::ConnectionLost {
+                    self.restart_stream();
+                }
                 self.handle_lost_answer(call)
             }
             // The member has refused a cursor as invalid. End only the watches of the cursors that this call adds,

@@ -37,7 +37,6 @@ impl Vacancy {
     }
 
     /// Releases the port and the folder for a member.
-    #[boxed]
     pub(super) async fn close(self) {
         self.server.shutdown(std::time::Duration::ZERO).await;
     }

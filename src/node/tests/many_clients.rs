@@ -15,10 +15,10 @@ async fn a_quiet_client_has_one_connection_and_opens_another_for_a_large_write()
     let client = Client::connect(&group.addresses).await.unwrap();
     let session = client.session(LONG).await.unwrap();
     let mut watch = client.watch("k").await.unwrap();
-    client.lease_keep_alive(session.lease()).await.unwrap();
+    client.get("k").await.unwrap();
+    client.lease_keep_alive(session.lease_id()).await.unwrap();
     client.put("k", "v").await.unwrap();
     watch.recv().await.unwrap();
-    client.get("k").await.unwrap();
     assert_eq!(connections(group.node(0)), 1);
     client.put("large", vec![0; 100_000]).await.unwrap();
     assert_eq!(connections(group.node(0)), 2);
@@ -65,8 +65,29 @@ async fn clients_of_a_crowded_member_move_to_a_learner_and_lose_no_session_and_n
         tokio::time::sleep(STEADY).await;
     }
     for (index, (session, _)) in clients.iter().enumerate() {
-        session.client().lease_keep_alive(session.lease()).await.unwrap();
+        session.client().lease_keep_alive(session.lease_id()).await.unwrap();
         let member = session.client().status().await.unwrap().id;
         assert!(session.is_alive() && (index >= 10 || member == group.node(0).id()));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_of_the_renewals_that_a_crowded_follower_gathers_gets_its_own_answer() {
+    let group = Group::start(2, STEADY).await;
+    let follower = group.follower();
+    let open = async |_| {
+        let builder = Client::builder().endpoints([&group.addresses[follower]]).only_endpoints();
+        builder.connect().await.unwrap().session(LONG).await.unwrap()
+    };
+    let sessions = join_all((0..70).map(open)).await;
+    for session in sessions.iter().step_by(7) {
+        session.client().lease_revoke(session.lease_id()).await.unwrap();
+    }
+    let renewals =
+        sessions.iter().map(|it| it.client().lease_keep_alive(it.lease_id()).into_future());
+    for (index, renewed) in join_all(renewals).await.into_iter().enumerate() {
+        let gone = Reason::LeaseNotFound { lease: sessions[index].lease_id() };
+        assert_eq!(renewed.err().map(|it| it.reason().clone()), (index % 7 == 0).then_some(gone));
+    }
+    assert!(group.node(follower).shared().renewals.get().is_some(), "no renewal was gathered");
 }

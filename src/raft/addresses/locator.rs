@@ -2,6 +2,7 @@
 
 use crate::api::locate::{Locate, Located};
 use crate::api::{Call, Request, Response};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::raft::config::Timing;
 use crate::wire::{Endpoint, LOCATES, RpcClient, Security};
@@ -46,10 +47,11 @@ impl Locator {
 
     /// Sends each request to its address, and returns the results in the order of their arrival. `arrived` sees each
     /// answer at once. If it returns true, the round ends without the outstanding results.
+    #[boxed]
     pub(crate) async fn ask(
         &mut self,
-        requests: impl IntoIterator<Item = (String, Locate)>,
-        mut arrived: impl FnMut(&Located) -> bool,
+        requests: Vec<(String, Locate)>,
+        arrived: &mut (dyn FnMut(&Located) -> bool + Send),
     ) -> Vec<Asked> {
         let mut open = std::mem::take(&mut self.clients);
         let (security, timeout) = (&self.security, self.timeout);
@@ -68,7 +70,7 @@ impl Locator {
         let mut results = Vec::with_capacity(calls.len());
         let mut calls = stream::iter(calls).buffer_unordered(CALLS_AT_ONCE);
         while let Some((address, client, answer)) = calls.next().await {
-            let is_enough = answer.as_ref().is_ok_and(&mut arrived);
+            let is_enough = answer.as_ref().is_ok_and(&mut *arrived);
             // Drop a client that has failed. It would delay its next attempt, and would refuse a node of another group
             // that has taken over the address.
             if answer.is_ok() && self.clients.len() < KEPT_MAX {

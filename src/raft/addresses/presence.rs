@@ -117,7 +117,7 @@ impl LocalMember {
         let Some(previous) = self.moved(caller) else { return Ok(()) };
         // Say nothing about this member. Otherwise the node at that address could begin a check of its own.
         let mut locator = Locator::new(self.security.clone(), self.timing).nested();
-        match locator.ask([(previous, Locate::default())], |_| false).await.pop() {
+        match locator.ask(vec![(previous, Locate::default())], &mut |_| false).await.pop() {
             Some((_, Ok(there))) => check_not_twins(caller, &there.callee),
             _ => Ok(()),
         }

@@ -2,7 +2,7 @@
 
 use super::locator::{Asked, Locator};
 use crate::api::address;
-use crate::api::locate::Locate;
+use crate::api::locate::{Locate, Located};
 use crate::erased::{Gather, boxed};
 use crate::error::{Error, Fault, Reason};
 use crate::raft::local_member::LocalMember;
@@ -77,7 +77,7 @@ impl Announcer {
             }
             if !self.has_moved() && Instant::now() < next_without_leader {
                 // Close the connections.
-                self.locator.ask([], |_| false).await;
+                self.locator.ask(vec![], &mut |_| false).await;
                 sleep(timing.election_max()).await;
                 continue;
             }
@@ -108,13 +108,14 @@ impl Announcer {
         known.retain(|it| !it.is_empty() && !address::is_same(it, &presence.address));
         let requests = known.into_iter().map(|at| (at, Locate::of(presence.clone())));
         let learned = &mut self.learned;
-        let results = self.locator.ask(requests, |located| {
+        let mut arrived = |located: &Located| {
             local.note_address(&located.callee);
             if located.callee.is_in(local.identity.group) {
                 learned.extend(located.members.iter().map(|(_, address)| address.clone()));
             }
             false
-        });
+        };
+        let results = self.locator.ask(requests.collect(), &mut arrived);
         let results = results.await;
         let errors = results.iter().filter_map(|(_, answer)| answer.as_ref().err());
         match errors.into_iter().find(|it| matches!(it.reason(), Reason::BadMembers { .. })) {

@@ -10,6 +10,7 @@ use crate::mvcc::{PolicyState, Rights};
 use crate::raft::bootstrap::identity::{FOUNDERS_MAX, id_after};
 use crate::raft::requests::gateway::Gateway;
 use crate::types::{Access, LeaseId, LeaseStatus, Permission, TxnOp};
+use futures::FutureExt;
 use tokio::time::Instant;
 
 /// What a request needs from a caller that is not a member.
@@ -153,9 +154,11 @@ impl Gateway {
     /// Whether authentication is on, according to a leader that a quorum confirms. If it is off, a follower that lags or
     /// was removed need not catch up.
     async fn leader_has_auth(&self, deadline: Instant) -> Result<bool, Error> {
-        let own = || async { Ok(Response::Auth(Box::new(self.confirmed_status(deadline).await?))) };
+        let own = || {
+            async { Ok(Response::Auth(Box::new(self.confirmed_status(deadline).await?))) }.boxed()
+        };
         let request = Request::Auth(Box::new(AuthRequest::Status));
-        match self.on_leader(own, request, false, deadline).await {
+        match self.on_leader(&own, request, false, deadline).await {
             Ok(Response::Auth(it)) => {
                 Ok(!matches!(*it, AuthResponse::Status(it) if !it.is_enabled))
             }

@@ -22,8 +22,8 @@ use crate::api::level::Levels;
 use crate::erased::boxed;
 use crate::error::Reason;
 use crate::fault::{Point, point};
-use crate::logging::{Library, quietly};
 use crate::raft::Vote;
+use crate::raft::calls::{self, Trigger};
 use crate::raft::exits::processes::ProcessExits;
 use crate::raft::local_member::LocalMember;
 use crate::wire::{identify, is_own_shortage};
@@ -68,7 +68,7 @@ pub(crate) async fn elect_early(local: Arc<LocalMember>, exits: ProcessExits) {
         // Disable the old leader's Raft lease, so that this member can grant votes. openraft does that when it is told
         // of a leadership transfer, so report a transfer from the old leader to itself, which has no other effect.
         let nowhere = TransferLeaderRequest::new(lost.vote, member, None);
-        let disabled = quietly(Library::Openraft, local.raft.handle_transfer_leader(nowhere));
+        let disabled = calls::handle_transfer_leader(&local.raft, nowhere);
         let _ = timeout(local.timing.patience(), disabled).await;
         point(Point::LeaderEnded);
         if last.replace(lost).is_none_or(|last| last.vote != lost.vote) {
@@ -149,14 +149,14 @@ async fn campaign(local: &LocalMember, lost: Option<Vote>) -> Option<()> {
     let heartbeat = local.timing.heartbeat;
     let until = Instant::now() + local.timing.election_max();
     let turn = turn(local, lost.map(|vote| vote.leader_id.node_id))?;
-    let mut vote = current_vote(local).await?;
+    let mut vote = calls::current_vote(&local.raft).await.ok()?;
     let mut pause = heartbeat / FIRST_PAUSE_PART;
     sleep(turn).await;
     // Keep checking after a leader is elected, because a second election may be needed. A voter whose pre-vote was
     // granted just before the first election may still raise the term. That deposes the new leader, even if the voter's
     // log is too short to win.
     while Instant::now() < until {
-        let before = std::mem::replace(&mut vote, current_vote(local).await?);
+        let before = std::mem::replace(&mut vote, calls::current_vote(&local.raft).await.ok()?);
         if vote != before && !vote.committed {
             // This member or another one has become a candidate. Wait, so that the voters can write their votes to
             // disk: another pre-vote could restart the election.
@@ -164,7 +164,7 @@ async fn campaign(local: &LocalMember, lost: Option<Vote>) -> Option<()> {
             continue;
         }
         if lost == Some(vote) || local.leader.current().leader.is_none() {
-            quietly(Library::Openraft, local.raft.trigger().elect(true)).await.ok()?;
+            calls::trigger(&local.raft, Trigger::Elect).await.ok()?;
         }
         sleep(pause).await;
         pause = (pause * 2).min(heartbeat / LAST_PAUSE_PART);
@@ -180,11 +180,4 @@ fn turn(local: &LocalMember, lost: Option<u64>) -> Option<Duration> {
     let before = voters.range(..own).filter(|id| Some(**id) != lost);
     let turn = before.map(|_| local.timing.heartbeat / TURN_PART).sum();
     (voters.contains(&own) && voters.len() > 1).then_some(turn)
-}
-
-/// Returns this member's vote after openraft has finished its earlier work, such as writing a vote to the disk. `None`
-/// if openraft has ended.
-async fn current_vote(local: &LocalMember) -> Option<Vote> {
-    let vote = local.raft.with_raft_state(|state| *state.vote_ref());
-    quietly(Library::Openraft, vote).await.ok()
 }

@@ -12,8 +12,8 @@ use crate::api::Response;
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Point, point};
-use crate::logging::{Library, quietly};
 use crate::raft::Types;
+use crate::raft::calls::{self, Trigger};
 use crate::raft::local_member::LocalMember;
 use crate::raft::requests::forwarding::Admission;
 use crate::types::NodeId;
@@ -54,8 +54,8 @@ fn answering(
 async fn begin(local: &LocalMember, successor: u64) -> bool {
     let term = local.leader.current().term;
     point(Point::HandOverBegins);
-    let trigger = local.raft.trigger();
-    let has_begun = quietly(Library::Openraft, trigger.transfer_leader(successor)).await.is_ok();
+    let has_begun =
+        calls::trigger(&local.raft, Trigger::TransferLeader { to: successor }).await.is_ok();
     local.leader.note_hand_over(term);
     has_begun
 }

@@ -39,7 +39,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The tracker keeps at most this many clients. Members that are replaced every day leave many addresses behind.
-const CLIENTS_MAX: usize = 64;
+const CLIENTS_MAX: usize = 16;
 
 /// The leader of the group, as far as this member knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

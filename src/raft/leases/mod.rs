@@ -6,6 +6,7 @@
 //! | [`lessor`] | keeps the deadlines in the leader's memory |
 //! | [`clock`] | the clock that measures the deadlines, which stops while no majority answers the leader |
 //! | [`renewals`] | handles the requests that renew leases |
+//! | [`gathered`] | joins the renewals of many clients into one |
 //! | [`expiry`] | the leader's tasks that load the leases, run the clock, and propose expiries |
 //! | [`long_leases`] | decides which deadlines the leader logs, so that a later leader does not start their time again |
 //! | [`ticks`] | the leader's task that logs these deadlines and the clock |
@@ -15,6 +16,7 @@
 mod clock;
 mod earlier_renewals;
 pub(super) mod expiry;
+pub(super) mod gathered;
 pub(super) mod last_signs;
 pub(super) mod lessor;
 mod long_leases;

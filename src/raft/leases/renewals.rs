@@ -7,6 +7,7 @@
 //! session to the connection that carried its latest renewal: soon after that connection closes, the session ends,
 //! without waiting for its time to live.
 
+use super::gathered::{RenewalSender, TIME_LEFT_MIN};
 use super::lessor::{Binding, Renewed};
 use crate::api::level::Level;
 use crate::api::{Call, Command, CommandKind, Request, Response, SessionRenewal};
@@ -19,6 +20,7 @@ use crate::types::LeaseId;
 use futures::future::ready;
 use futures::stream::{FuturesUnordered, StreamExt};
 use futures::{FutureExt, select_biased};
+use std::sync::Arc;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// A renewal is relayed after a third of its timeout, or after this many heartbeats if that is sooner.
@@ -57,9 +59,45 @@ impl Gateway {
                 .bind(SessionRenewal { leases, term, ..Default::default() }, deadline)
                 .await;
         }
+        if !forwarded && self.may_gather(&leases, deadline) {
+            let batcher =
+                self.context.renewals.get_or_init(|| self.renewal_sender().into_batcher());
+            if let Some(answer) = batcher.submit(leases.clone(), deadline).await {
+                return answer;
+            }
+        }
+        self.renew_now(leases, forwarded, deadline).await
+    }
+
+    /// Whether a renewal may wait for those of other clients. An application waits for the renewal of a plain lease,
+    /// whereas sessions are renewed in the background.
+    fn may_gather(&self, leases: &[LeaseId], deadline: Instant) -> bool {
+        self.connection.is_some()
+            && !self.is_of_member
+            && self.context.observation.loads.is_crowded()
+            && Instant::now() + TIME_LEFT_MIN <= deadline
+            && leases.iter().copied().all(self.context.sessions())
+    }
+
+    fn renewal_sender(&self) -> RenewalSender {
+        // The context owns the sender, so a strong reference would keep both alive for ever.
+        let context = Arc::downgrade(&self.context);
+        RenewalSender(Box::new(move |leases, deadline| {
+            let gateway = context.upgrade().map(Self::new).ok_or(Reason::Closed);
+            Box::pin(async move { gateway?.renew_now(leases, false, deadline).await })
+        }))
+    }
+
+    #[boxed]
+    async fn renew_now(
+        &self,
+        leases: Vec<LeaseId>,
+        forwarded: bool,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
         let to_leader = Request::KeepAlive { leases: leases.clone(), forwarded: true };
-        let own = || self.renew_as_leader(&leases, None, deadline);
-        let direct = self.on_leader(own, to_leader, forwarded, deadline);
+        let own = || self.renew_as_leader(&leases, None, deadline).boxed();
+        let direct = self.on_leader(&own, to_leader, forwarded, deadline);
         // Do not relay another member's renewal, or it could loop among members that cannot reach the leader.
         if forwarded || self.is_of_member {
             return direct.await;
@@ -128,6 +166,7 @@ impl Gateway {
     }
 
     /// Asks the leader to renew sessions, and to bind them to the client's connection.
+    #[boxed]
     async fn bind(
         &self,
         mut renewal: SessionRenewal,
@@ -139,8 +178,8 @@ impl Gateway {
         }
         let SessionRenewal { number, term, connection, .. } = renewal;
         let binding = connection.map(|connection| Binding { connection, number, term });
-        let own = || self.renew_as_leader(&renewal.leases, binding, deadline);
-        self.on_leader(own, Request::RenewSessions(renewal.clone()), forwarded, deadline).await
+        let own = || self.renew_as_leader(&renewal.leases, binding, deadline).boxed();
+        self.on_leader(&own, Request::RenewSessions(renewal.clone()), forwarded, deadline).await
     }
 
     /// The term that a client must send to get its sessions bound to its connection, or 0 if binding is not possible.

@@ -5,7 +5,7 @@ use super::lessor::Interregnum;
 use crate::api::level::Level;
 use crate::api::{Command, Proposal};
 use crate::erased::boxed;
-use crate::logging::{Library, quietly};
+use crate::raft::calls;
 use crate::raft::local_member::LocalMember;
 use tokio::time::{sleep, timeout};
 
@@ -46,7 +46,7 @@ pub(super) fn interregnum(local: &LocalMember, term: u64) -> Interregnum {
 /// Proposes a command as the leader. Returns `true` if it has taken effect, and `false` if it has not or may have.
 #[boxed]
 pub(super) async fn apply(local: &LocalMember, command: Command) -> bool {
-    let proposed = local.raft.client_write(Proposal::from(command).into());
-    let answer = timeout(local.timing.patience(), quietly(Library::Openraft, proposed)).await;
+    let proposed = calls::client_write(&local.raft, Proposal::from(command).into());
+    let answer = timeout(local.timing.patience(), proposed).await;
     matches!(&answer, Ok(Ok(written)) if matches!(written.data, Some(Ok(_))))
 }

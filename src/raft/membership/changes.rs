@@ -27,9 +27,9 @@ use crate::api::{Join, MembershipChange, Response, address};
 use crate::codec;
 use crate::erased::{Gather, boxed};
 use crate::error::{Error, Fault, Reason};
-use crate::logging::{Library, quietly};
 use crate::raft::Types;
 use crate::raft::bootstrap::identity::{BootstrapRecord, id_after};
+use crate::raft::calls::{self, Trigger};
 use crate::raft::config::Timing;
 use crate::raft::local_member::LocalMember;
 use crate::raft::state::state_machine::Raft;
@@ -399,7 +399,7 @@ async fn check_quorum(local: &LocalMember, voters: &BTreeSet<u64>) -> Result<(),
             return Err(Reason::QuorumAtRisk { detail }.into());
         }
         // Send a heartbeat now instead of waiting for the next one. Ignore an error: the proposal would fail too.
-        let _ = quietly(Library::Openraft, local.raft.trigger().heartbeat()).await;
+        let _ = calls::trigger(&local.raft, Trigger::Heartbeat).await;
         sleep(QUORUM_POLL.min(local.timing.heartbeat / 4).max(so_far / 4)).await;
     }
 }
@@ -423,8 +423,8 @@ async fn propose_retaining(
 ) -> Result<(), Error> {
     let decided_by =
         Precondition::LastMembershipLogId { last_membership_log_id: *members.log_id() };
-    let changed = local.raft.change_membership_if(change, retains_voters, [decided_by]);
-    match quietly(Library::Openraft, changed).await {
+    let changed = calls::change_membership_if(&local.raft, change, retains_voters, decided_by);
+    match changed.await {
         Ok(_) => Ok(()),
         Err(RaftError::APIError(error)) => Err(refused(local, &error)),
         Err(RaftError::Fatal(_)) => Err(local.stopped().unknown_outcome()),

@@ -8,14 +8,14 @@ use crate::erased::boxed;
 use crate::poison::IgnorePoison;
 use crate::raft::local_member::LocalMember;
 use crate::types::NodeId;
-use crate::wire::ClientSlots;
+use crate::wire::{ClientSlots, RpcClient};
 use futures::future::join_all;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// A member with fewer connections keeps its clients: they have chosen it as the nearest, and cost it little. The
-/// number is low in a simulation, which has few clients.
+/// A member with fewer connections than this keeps its clients: they have chosen it as the nearest, and cost it
+/// little. The number is low in a simulation, which has few clients.
 const CROWD: usize = if cfg!(feature = "sim") { 3 } else { 64 };
 /// The pause between two rounds of asking the other members, and the timeout of a round.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -34,8 +34,13 @@ impl Loads {
         Self { slots, others: Mutex::default() }
     }
 
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.slots.used() >= CROWD
+    }
+
     pub(crate) fn report(&self, local: &LocalMember, is_ready: bool) -> MemberLoad {
         MemberLoad {
+            id: local.identity.node.into(),
             connections: self.slots.used() as u64,
             has_room: self.slots.has_room(),
             is_ready,
@@ -48,12 +53,20 @@ impl Loads {
     /// The task that asks the other members, learners included.
     #[boxed]
     pub(crate) async fn ask_others(self: Arc<Self>, local: Arc<LocalMember>) {
+        // The task has its own connections. Its failed attempts would otherwise delay the forwarding to a new leader.
+        let mut asked: Vec<((NodeId, String), RpcClient)> = Vec::new();
         loop {
             sleep(PERIOD).await;
             let mut members = members(&local);
-            let is_crowded = self.slots.used() >= CROWD;
+            let is_crowded = self.is_crowded();
             members.retain(|(id, _)| is_crowded && id.get() != local.identity.node);
-            let answers = join_all(members.iter().map(|member| ask(&local, member))).await;
+            if !members.iter().eq(asked.iter().map(|(member, _)| member)) {
+                asked = members
+                    .into_iter()
+                    .map(|it| (it.clone(), local.leader.new_client(it.1)))
+                    .collect();
+            }
+            let answers = join_all(asked.iter().map(|(_, client)| ask(client))).await;
             *self.others.lock().ignore_poison() = answers.into_iter().flatten().collect();
         }
     }
@@ -65,10 +78,11 @@ fn members(local: &LocalMember) -> Vec<(NodeId, String)> {
 
 /// Returns the id of a member with its number of connections, if it can take more clients.
 #[boxed]
-async fn ask(local: &LocalMember, (id, address): &(NodeId, String)) -> Option<(NodeId, u64)> {
+async fn ask(client: &RpcClient) -> Option<(NodeId, u64)> {
     let (call, asked) = (Call { request: Request::Load, timeout: PERIOD }, Instant::now());
-    let Ok(Response::Load(load)) = local.leader.client_of(address).call(call).await else {
+    let Ok(Response::Load(load)) = client.call(call).await else {
         return None;
     };
-    (load.is_ready && load.has_room && asked.elapsed() <= NEAR).then_some((*id, load.connections))
+    (load.is_ready && load.has_room && asked.elapsed() <= NEAR)
+        .then_some((load.id, load.connections))
 }

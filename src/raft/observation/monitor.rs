@@ -35,6 +35,8 @@ use tokio::time::{Instant, timeout_at};
 /// when the size falls `QUOTA_MARGIN` percentage points below that threshold, so that it does not flap.
 const QUOTA_MARKS: [u8; 2] = [80, 90];
 const QUOTA_MARGIN: u8 = 2;
+/// How often a member with many clients counts their watches. Counting visits the stream of each client.
+const COUNT_WATCHES_EVERY: Duration = Duration::from_secs(5);
 
 /// The state of the monitor task: what it has reported so far.
 pub(crate) struct Monitor {
@@ -49,6 +51,7 @@ pub(crate) struct Monitor {
     members: BTreeMap<u64, (bool, String)>,
     has_failed: bool,
     was_ready: bool,
+    watches_counted: Instant,
     /// The pending read-index request, if any. It checks whether a leader that fell silent still has a quorum.
     confirmation: Tasks,
     disk_speed: DiskSpeed,
@@ -66,6 +69,7 @@ impl Monitor {
             members: BTreeMap::new(),
             has_failed: false,
             was_ready: false,
+            watches_counted: Instant::now(),
             confirmation: Tasks::default(),
             disk_speed: DiskSpeed::new(),
             nearly_full: LoggedCondition::new(Duration::ZERO),
@@ -112,6 +116,7 @@ impl Monitor {
         self.context.client_backups.drop_idle();
         if Meters::ARE_ON {
             self.set_gauges();
+            self.count_watches();
         }
     }
 
@@ -255,9 +260,21 @@ impl Monitor {
         alarms
     }
 
+    fn count_watches(&mut self) {
+        if self.context.observation.loads.is_crowded()
+            && self.watches_counted.elapsed() < COUNT_WATCHES_EVERY
+        {
+            return;
+        }
+        self.watches_counted = Instant::now();
+        let (watches, meters) = (self.context.state.watches.load(), &self.context.state.meters);
+        meters.set(Gauged::Watches, watches.all);
+        meters.set(Gauged::WatchesBehind, watches.behind);
+        meters.set(Gauged::WatchLag, watches.lag);
+    }
+
     fn set_gauges(&self) {
         let (status, meters) = (self.context.status(), &self.context.state.meters);
-        let watches = self.context.state.watches.load();
         let health = status.health.as_ref();
         let autopilot = manager::status(&self.context);
         let is_lost = |problem: &Problem| matches!(problem, Problem::MajorityLost { .. });
@@ -277,9 +294,6 @@ impl Monitor {
             (Gauged::Quota, status.quota),
             (Gauged::LogSize, self.log.bytes()),
             (Gauged::ClientConnections, self.context.observation.loads.slots.used() as u64),
-            (Gauged::Watches, watches.all),
-            (Gauged::WatchesBehind, watches.behind),
-            (Gauged::WatchLag, watches.lag),
             (Gauged::VotersWanted, autopilot.as_ref().map_or(0, |it| it.voters_wanted.into())),
             (Gauged::ClientReplicas, autopilot.as_ref().map_or(0, |it| it.clients.into())),
             (Gauged::MajorityLost, health.is_some_and(|it| it.problems.iter().any(is_lost)).into()),

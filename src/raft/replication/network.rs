@@ -360,6 +360,7 @@ impl PeerConnection {
     }
 
     /// Asks for a vote or a pre-vote. openraft then drops `self`, so its connection is saved in `spares` for reuse.
+    #[boxed]
     async fn ask_for_vote(
         &mut self,
         method: u16,

@@ -18,9 +18,10 @@ use crate::codec::layout::{Input, Layout};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::lmdb;
-use crate::logging::{Library, LoggedCondition, quietly};
+use crate::logging::LoggedCondition;
 use crate::mvcc::{ANOTHER_VERSION, LoadError};
 use crate::poison::IgnorePoison;
+use crate::raft::calls;
 use crate::raft::context::MemberContext;
 use crate::raft::integrity::hash_checkpoints::Verdict;
 use crate::raft::observation::meters::names::Count;
@@ -166,8 +167,7 @@ impl PeerServer {
         }
         point(Point::PeerAsked);
         let gate = self.gate.read().await;
-        let append = pin!(self.context.raft.append_entries(request));
-        let mut append = pin!(quietly(Library::Openraft, append));
+        let mut append = pin!(calls::append_entries(&self.context.raft, request));
         // The first poll puts the request into openraft's queue, so the gate can be released.
         let answer = poll_immediate(append.as_mut()).await;
         drop(gate);
@@ -215,11 +215,7 @@ impl PeerServer {
         if pre_vote {
             self.context.leader.request_probe();
         }
-        let raft = &self.context.raft;
-        let answer = quietly(Library::Openraft, async {
-            if pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await }
-        });
-        let answer = answer.await;
+        let answer = calls::vote(&self.context.raft, request, pre_vote).await;
         answer.map(|answer| answer.to_bytes()).map_err(|_| self.context.stopped())
     }
 
@@ -228,8 +224,7 @@ impl PeerServer {
         speaks_for(from, request.from_leader())?;
         point(Point::HandOverArrives);
         self.context.leader.note_hand_over(request.from_leader().leader_id.term);
-        let answer = self.context.raft.handle_transfer_leader(request);
-        let answer = quietly(Library::Openraft, answer).await;
+        let answer = calls::handle_transfer_leader(&self.context.raft, request).await;
         answer.map(|accepted| accepted.is_ok().to_bytes()).map_err(|_| self.context.stopped())
     }
 
@@ -425,15 +420,15 @@ impl PeerServer {
         let raft = &self.context.raft;
         let _gate = self.gate.write().await;
         if let Some(last) = snapshot.meta.last_log_id {
-            let asked = raft.append_entries(nothing_after(vote, last));
-            match quietly(Library::Openraft, asked).await? {
+            let asked = calls::append_entries(raft, nothing_after(vote, last));
+            match asked.await? {
                 AppendEntriesResponse::Success => return Ok(vote),
                 AppendEntriesResponse::HigherVote(higher) => return Ok(higher),
                 AppendEntriesResponse::PartialSuccess(_) | AppendEntriesResponse::Conflict => {}
             }
         }
-        let installed = raft.install_full_snapshot(vote, snapshot);
-        Ok(quietly(Library::Openraft, installed).await?.vote)
+        let installed = calls::install_full_snapshot(raft, vote, snapshot);
+        Ok(installed.await?.vote)
     }
 
     /// Runs disk work on a blocking thread. Malformed data is the sender's mistake and is reported to it. A fault of

@@ -241,13 +241,13 @@ impl Gateway {
             Request::EndSessions { connections, forwarded } => Box::pin(async move {
                 let to_leader =
                     Request::EndSessions { connections: connections.clone(), forwarded: true };
-                let own = || ready(self.end_sessions(&connections));
-                self.on_leader(own, to_leader, forwarded, deadline).await
+                let own = || ready(self.end_sessions(&connections)).boxed();
+                self.on_leader(&own, to_leader, forwarded, deadline).await
             }),
             Request::Leases { only, keys, forwarded } => Box::pin(async move {
                 let to_leader = Request::Leases { only: only.clone(), keys, forwarded: true };
-                let own = || self.leases(only.as_deref(), keys, deadline);
-                self.on_leader(own, to_leader, forwarded, deadline).await
+                let own = || self.leases(only.as_deref(), keys, deadline).boxed();
+                self.on_leader(&own, to_leader, forwarded, deadline).await
             }),
             Request::ReadIndex => Box::pin(async move { self.read_index(deadline).await }),
             Request::Status => ready(Ok(Response::Status(Box::new(self.context.status())))).boxed(),
@@ -261,23 +261,23 @@ impl Gateway {
             }
             Request::Join { join, forwarded } => Box::pin(async move {
                 let to_leader = Request::Join { join: join.clone(), forwarded: true };
-                let own = || within(deadline, changes::admit(&self.context, &join));
-                self.on_leader(own, to_leader, forwarded, deadline).await
+                let own = || within(deadline, changes::admit(&self.context, &join)).boxed();
+                self.on_leader(&own, to_leader, forwarded, deadline).await
             }),
             Request::Members { forwarded } => Box::pin(async move {
                 let to_leader = Request::Members { forwarded: true };
-                let own = || within(deadline, changes::list(&self.context));
-                self.on_leader(own, to_leader, forwarded, deadline).await
+                let own = || within(deadline, changes::list(&self.context)).boxed();
+                self.on_leader(&own, to_leader, forwarded, deadline).await
             }),
             Request::ChangeMembers { change, forwarded } => Box::pin(async move {
                 let to_leader = Request::ChangeMembers { change, forwarded: true };
-                let own = || within(deadline, changes::change(&self.context, change));
-                self.on_leader(own, to_leader, forwarded, deadline).await
+                let own = || within(deadline, changes::change(&self.context, change)).boxed();
+                self.on_leader(&own, to_leader, forwarded, deadline).await
             }),
             Request::MoveLeader { to, forwarded } => Box::pin(async move {
                 let to_leader = Request::MoveLeader { to, forwarded: true };
-                let own = || within(deadline, hand_over::move_leader(&self.context, to));
-                self.on_leader(own, to_leader, forwarded, deadline).await
+                let own = || within(deadline, hand_over::move_leader(&self.context, to)).boxed();
+                self.on_leader(&own, to_leader, forwarded, deadline).await
             }),
             Request::Events => {
                 ready(Ok(Response::Events(self.context.observation.events.recent()))).boxed()
@@ -290,8 +290,8 @@ impl Gateway {
             }
             Request::Autopilot { forwarded } => Box::pin(async move {
                 let status = || manager::status(&self.context).map(Box::new);
-                let own = || ready(Ok(Response::Autopilot(status())));
-                self.on_leader(own, Request::Autopilot { forwarded: true }, forwarded, deadline)
+                let own = || ready(Ok(Response::Autopilot(status()))).boxed();
+                self.on_leader(&own, Request::Autopilot { forwarded: true }, forwarded, deadline)
                     .await
             }),
             Request::Auth(request) => Box::pin(async move {
@@ -581,9 +581,10 @@ impl Gateway {
     // -------------------------------------------------------------------------------- requests that only the leader answers
 
     /// Handles a leader-only request: calls `own` if this member leads, and otherwise sends `to_leader` to the leader.
-    pub(crate) async fn on_leader<F: Future<Output = Result<Response, Error>>>(
+    #[boxed]
+    pub(crate) async fn on_leader<'a>(
         &self,
-        own: impl Fn() -> F,
+        own: &(dyn Fn() -> BoxFuture<'a, Result<Response, Error>> + Sync),
         to_leader: Request,
         forwarded: bool,
         deadline: Instant,

@@ -19,8 +19,8 @@
 //! - If the future of a call is dropped while its writes are held, those writes are never appended.
 
 use crate::erased::boxed;
-use crate::logging::{Library, quietly};
 use crate::poison::IgnorePoison;
+use crate::raft::calls;
 use crate::raft::state::state_machine::Raft;
 use crate::raft::{Payload, Types};
 use futures::stream::BoxStream;
@@ -159,8 +159,8 @@ impl GroupCommit {
             Ok(appended) => return appended.await.ok().map(|(answers, it)| (answers, Some(it))),
             Err(in_round) => in_round,
         };
-        let payloads = (0..batch.len()).map(|at| batch[at].clone());
-        let answers = quietly(Library::Openraft, raft.client_write_many(payloads)).await;
+        let payloads = batch.iter().copied().cloned().collect();
+        let answers = calls::client_write_many(raft, payloads).await;
         Some((answers.ok()?, in_round))
     }
 
@@ -204,7 +204,7 @@ impl GroupCommit {
         let _open = Open::new(&self);
         loop {
             for (HeldCall { payloads, mut appended }, in_round) in self.next_round().await {
-                let append = quietly(Library::Openraft, raft.client_write_many(payloads));
+                let append = calls::client_write_many(&raft, payloads);
                 let answers = select_biased! {
                     () = unconstrained(appended.closed()).fuse() => continue,
                     answers = append.fuse() => answers,

@@ -13,8 +13,8 @@ use crate::api::{Call, Request, Response};
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, bug};
-use crate::logging::{Library, quietly};
 use crate::mvcc::LogPosition;
+use crate::raft::calls;
 use crate::raft::config::Timing;
 use crate::raft::format::position;
 use crate::raft::leadership::tracker::LeaderTracker;
@@ -112,8 +112,8 @@ impl ReadIndexContext {
             false => ReadPolicy::ReadIndex,
             true => ReadPolicy::LeaseRead,
         };
-        match quietly(Library::Openraft, self.raft.get_read_log_id(policy)).await {
-            Ok((read, _applied)) => Ok(position(read.log_id())),
+        match calls::get_read_log_id(&self.raft, policy).await {
+            Ok(read) => Ok(position(&read)),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(self.leader.not_leader(&forward))
             }

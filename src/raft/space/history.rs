@@ -10,8 +10,8 @@
 
 use crate::api::{CLIENT_TICKS, Command, HISTORY_TICKS, Proposal};
 use crate::erased::boxed;
-use crate::logging::{Library, quietly};
 use crate::mvcc::StateVersion;
+use crate::raft::calls;
 use crate::raft::config::History;
 use crate::raft::local_member::LocalMember;
 use crate::types::{Revision, limits};
@@ -46,7 +46,7 @@ async fn compact_by_age(local: &LocalMember, time: Duration) {
     {
         if local.state.version().is_ok_and(|version| version.has_aging_history()) {
             let tick = Proposal::from(Command::HistoryTick { deciding_term });
-            let _ = quietly(Library::Openraft, local.raft.client_write(tick.into())).await;
+            let _ = calls::client_write(&local.raft, tick.into()).await;
         }
     }
 }

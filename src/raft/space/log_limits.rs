@@ -6,8 +6,9 @@
 
 use super::quota::Space;
 use crate::erased::boxed;
-use crate::logging::{Due, Library, LoggedCondition, quietly};
+use crate::logging::{Due, LoggedCondition};
 use crate::raft::Types;
+use crate::raft::calls::{self, Trigger};
 use crate::raft::config::Retention;
 use crate::raft::local_member::LocalMember;
 use crate::raft::log::LogStore;
@@ -78,7 +79,7 @@ pub(crate) async fn bound_log(space: Arc<Space>, log: LogStore, retention: Reten
 #[boxed]
 pub(crate) async fn cut_log(local: &LocalMember) -> Option<u64> {
     let applied = local.progress().applied?;
-    quietly(Library::Openraft, local.raft.trigger().snapshot()).await.ok()?;
+    calls::trigger(&local.raft, Trigger::Snapshot).await.ok()?;
     let mut metrics = local.raft.metrics();
     let created = async {
         loop {
@@ -100,7 +101,7 @@ pub(crate) async fn cut_log(local: &LocalMember) -> Option<u64> {
     let kept = local.raft.config().max_in_snapshot_log_to_keep;
     let upto = (applied - applied.saturating_sub(purged) / 4).max(snapshot.saturating_sub(kept));
     // The request for the purge fails only if openraft has stopped.
-    quietly(Library::Openraft, local.raft.trigger().purge_log(upto)).await.ok()?;
+    calls::trigger(&local.raft, Trigger::PurgeLog { upto }).await.ok()?;
     Some(upto)
 }
 

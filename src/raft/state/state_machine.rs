@@ -21,6 +21,7 @@
 //! - Any `Err` that the state machine returns stops the node. A rejected command is a normal response, not an `Err`.
 
 use crate::codec::layout::Layout;
+use crate::erased::boxed;
 use crate::error::Fault;
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{self, EntryBody, SnapshotReader, View};
@@ -129,6 +130,7 @@ impl StateMachine {
         }
     }
 
+    #[boxed]
     async fn install(&mut self, wanted: &SnapshotMetaOf, data: SnapshotData) -> Result<(), Fault> {
         let loaded = match data {
             SnapshotData::Loaded(loaded) => loaded,

@@ -70,7 +70,7 @@ pub(super) struct RemoteServer {
 #[derive(Debug)]
 pub(super) struct LazyConnection {
     server: Arc<RemoteServer>,
-    /// Tracks this connection and reports when it closes. `None` if the client does not renew sessions over it.
+    /// Tracks this connection and reports when it closes. `None` without `detect_exits`.
     renewals: Option<RenewalConnections>,
     state: Arc<watch::Sender<State>>,
     tasks: Mutex<Tasks>,

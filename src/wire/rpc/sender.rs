@@ -161,6 +161,10 @@ impl CallSender {
                         open.retire();
                         continue;
                     }
+                    Err(error) if error.is_retryable() => {
+                        placed.refused();
+                        return Err(error);
+                    }
                     answer => return answer,
                 },
                 Ok(Err(_)) if is_unsent => {
@@ -236,7 +240,7 @@ impl CallSender {
             if is_sent && open.received() == received && open.retire() {
                 let address = &sender.server.dialer.address;
                 tracing::debug!(address, "nothing arrives on a connection any more");
-                // Replace the other connection too. It has probably broken as well, and watches would notice that late.
+                // Replace both connections. The other one has probably broken too, and watches would notice that late.
                 sender.connections.iter().for_each(LazyConnection::renew);
             }
             sender.is_probing.store(false, Ordering::Release);

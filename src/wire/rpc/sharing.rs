@@ -2,12 +2,14 @@
 //!
 //! Watches and lease renewals always use the same connection. *Ordinary* calls, which are all others, could delay a
 //! renewal until the lease expires, and large answers to a watch could delay them. So an ordinary call shares that
-//! connection only if the call is [light](is_light) and the client is *quiet*: no other ordinary call is in flight, and
-//! no message was large or abandoned for [`LOUD_FOR`].
+//! connection only if the call is [light](is_light), the watches have had no large answer for [`LOUD_FOR`], and the
+//! client is *quiet*: no other ordinary call is in flight, and none had a large answer or was abandoned in that time.
 //!
 //! Invariants
 //! - A client without watches and renewals uses only the first connection.
-//! - A renewal waits for at most one ordinary call, whose answer has at most one value.
+//! - From the first renewal on, no ordinary call with a large request or a large answer shares its connection.
+//! - The router's regular `Load` request opens no second connection. One large event would otherwise make all watching
+//!   clients do so at once.
 
 use crate::api::{EncodedProposal, Request};
 use crate::poison::IgnorePoison;
@@ -33,13 +35,27 @@ pub(super) struct Sharing {
 struct ConnectionUsage {
     /// The connection of the watches and renewals. The first of them chooses it.
     follows: Option<usize>,
+    has_renewed: bool,
+    /// The ordinary calls in flight, without the router's requests for status and load, which a member answers at once.
     ordinary_calls: usize,
-    loud_until: Option<Instant>,
+    calls_loud_until: Option<Instant>,
+    watches_loud_until: Option<Instant>,
+}
+
+fn is_over(until: Option<Instant>) -> bool {
+    until.is_none_or(|until| until <= Instant::now())
 }
 
 impl ConnectionUsage {
     fn is_quiet(&self) -> bool {
-        self.ordinary_calls == 0 && self.loud_until.is_none_or(|until| until <= Instant::now())
+        self.ordinary_calls == 0 && is_over(self.calls_loud_until)
+    }
+
+    fn shares(&self, request: &Request) -> bool {
+        matches!(request, Request::Load)
+            || (self.is_quiet()
+                && is_over(self.watches_loud_until)
+                && is_light(request, self.has_renewed))
     }
 
     fn follows(&mut self) -> usize {
@@ -83,11 +99,14 @@ impl Sharing {
         let mut usage = self.usage();
         let connection = match usage.follows {
             _ if !is_ordinary => usage.follows(),
-            Some(follows) if self.may_share && usage.is_quiet() && is_light(request) => follows,
+            Some(follows) if self.may_share && usage.shares(request) => follows,
             _ => usage.ordinary(),
         };
-        usage.ordinary_calls += usize::from(is_ordinary);
-        PlacedCall { sharing: self, connection, is_ordinary, is_loud: false }
+        usage.has_renewed |= matches!(request, KeepAlive { .. } | RenewSessions(_));
+        let counted =
+            usize::from(is_ordinary && !matches!(request, Request::Status | Request::Load));
+        usage.ordinary_calls += counted;
+        PlacedCall { sharing: self, connection, is_ordinary, counted, is_loud: false }
     }
 }
 
@@ -96,6 +115,7 @@ pub(super) struct PlacedCall<'a> {
     sharing: &'a Sharing,
     pub(super) connection: usize,
     is_ordinary: bool,
+    counted: usize,
     is_loud: bool,
 }
 
@@ -108,23 +128,36 @@ impl PlacedCall<'_> {
     pub(super) fn answered(&mut self, bytes: usize) {
         self.is_loud = bytes > LARGE_BYTES;
     }
+
+    /// Records that the member could not serve the call. Behind a load balancer the two connections may lead to
+    /// different members, so the router's check that follows must use the connection of this call.
+    pub(super) fn refused(&mut self) {
+        self.is_loud = self.sharing.follows().is_some_and(|follows| follows != self.connection);
+    }
 }
 
 impl Drop for PlacedCall<'_> {
     fn drop(&mut self) {
         let mut usage = self.sharing.usage();
-        usage.ordinary_calls -= usize::from(self.is_ordinary);
+        usage.ordinary_calls -= self.counted;
         if self.is_loud {
-            usage.loud_until = Some(Instant::now() + LOUD_FOR);
+            let until = Some(Instant::now() + LOUD_FOR);
+            match self.is_ordinary {
+                true => usage.calls_loud_until = until,
+                false => usage.watches_loud_until = until,
+            }
         }
     }
 }
 
-/// Whether the request is small, and its answer has at most one value.
-fn is_light(request: &Request) -> bool {
+/// Whether the request and its answer are small. The answer to a get is usually small, which is enough only for a
+/// client that has no lease to lose.
+fn is_light(request: &Request, has_renewed: bool) -> bool {
     match request {
-        Request::Status | Request::Load => true,
-        Request::Query(query) => request.is_small() || query.txn == TxnOp::default(),
+        Request::Status => true,
+        Request::Query(query) => {
+            (request.is_small() && !has_renewed) || query.txn == TxnOp::default()
+        }
         Request::Propose { proposals, .. } => {
             request.small_bytes() <= LARGE_BYTES
                 && proposals.iter().all(EncodedProposal::has_small_answer)
@@ -136,8 +169,8 @@ fn is_light(request: &Request) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Command;
-    use crate::types::Op;
+    use crate::api::{Command, Query};
+    use crate::types::{Consistency, Op};
 
     const RENEWAL: &Request = &Request::KeepAlive { leases: Vec::new(), forwarded: false };
 
@@ -170,9 +203,23 @@ mod tests {
         let sharing = Sharing::new(true);
         sharing.begin(RENEWAL).answered(LARGE_BYTES + 1);
         assert_eq!(sharing.begin(&Request::Status).connection, 1);
+        assert_eq!(sharing.begin(&Request::Load).connection, 0);
         tokio::time::advance(LOUD_FOR).await;
         assert_eq!(sharing.begin(&Request::Status).connection, 0);
         sharing.begin(&Request::Status).sent();
+        assert_eq!(sharing.begin(&Request::Status).connection, 1);
+    }
+
+    #[test]
+    fn a_get_never_delays_a_renewal_and_a_check_follows_a_refused_call() {
+        let sharing = Sharing::new(true);
+        sharing.begin(RENEWAL);
+        let (txn, consistency) = (TxnOp::single(Op::get("key").0), Consistency::Serializable);
+        let mut get =
+            sharing.begin(&Request::Query(Query { txn, consistency, revision_min: None }));
+        assert_eq!(get.connection, 1);
+        get.refused();
+        drop(get);
         assert_eq!(sharing.begin(&Request::Status).connection, 1);
     }
 

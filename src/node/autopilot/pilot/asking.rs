@@ -62,7 +62,8 @@ impl Pilot {
                 return Round::default();
             }
         } else if let Some(leader) = leader.filter(|_| !own.address.is_empty()) {
-            let asked = self.locator.ask([(leader, Locate::of(own.clone()))], |_| false).await;
+            let asked =
+                self.locator.ask(vec![(leader, Locate::of(own.clone()))], &mut |_| false).await;
             let round = Round::new(&own.name, asked, Some("only the leader was asked".to_owned()));
             if round.nodes().any(|node| is_leader_for(&own, node)) {
                 return round;
@@ -88,7 +89,7 @@ impl Pilot {
                     || shows_leader(&own, self.leader.as_ref(), node)
             };
             let requests = self.members.iter().map(|it| (it.clone(), Locate::of(own.clone())));
-            let asked = self.locator.ask(requests, |it| has_news(&it.callee)).await;
+            let asked = self.locator.ask(requests.collect(), &mut |it| has_news(&it.callee)).await;
             let round =
                 Round::new(&own.name, asked, Some("only the members were asked".to_owned()));
             if round.nodes().any(has_news) {
@@ -122,10 +123,11 @@ impl Pilot {
         sort_by_key(&mut self.listed, |address| !self.members.contains(address));
         let hint = self.leader.clone();
         let requests = self.listed.iter().map(|address| (address.clone(), Locate::of(own.clone())));
-        let asked = self.locator.ask(requests, |Located { callee, .. }| {
+        let mut is_enough = |Located { callee, .. }: &Located| {
             context.iter().for_each(|context| context.note_address(callee));
             !own.address.is_empty() && !own.leads() && shows_leader(&own, hint.as_ref(), callee)
-        });
+        };
+        let asked = self.locator.ask(requests.collect(), &mut is_enough);
         let asked = asked.await;
         let cut =
             (asked.len() < self.listed.len()).then(|| "the leader was not reached yet".to_owned());

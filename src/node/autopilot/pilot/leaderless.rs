@@ -174,7 +174,8 @@ impl Pilot {
             let incarnations = round.nodes().map(|node| (node.process, node.incarnation));
             round.gaps.is_empty() && round.is_empty() && incarnations.eq(reserved.clone())
         };
-        let mut round = Round::new(&own.name, self.locator.ask(requests, |_| false).await, None);
+        let mut round =
+            Round::new(&own.name, self.locator.ask(requests, &mut |_| false).await, None);
         point(Point::FoundingReserved);
         // The list of the first round may be several seconds old, and lack replicas that have founded a group since.
         if is_reserved(&round) && !bug(Bug::FoundsWithoutRecheck) {

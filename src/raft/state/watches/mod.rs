@@ -444,6 +444,9 @@ impl WatchStreams {
         let Some(reading) = stream.cursors().take_ready(call) else {
             return Ok(Some(stream.outdated_call()));
         };
+        if reading.is_empty() && !idle {
+            return Ok(None);
+        }
         point(Point::WatchHistory);
         // Open the view after taking the cursors, so that no commit is missed: a commit that woke a cursor earlier is
         // in this view, and a later commit makes the cursor ready again.

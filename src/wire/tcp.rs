@@ -382,14 +382,14 @@ mod tests {
         while let Ok(socket) = timeout(brief, Stream::connect(address(&silent))).await {
             taken.push(socket.unwrap());
         }
-        let found = connect_first([address(&silent), address(&alive)]);
+        let found = connect_first(vec![address(&silent), address(&alive)]);
         let found =
             timeout(CANDIDATE_TIMEOUT / 2, found).await.expect("the next is tried").unwrap();
         drop(found);
         // If the first address refuses the connection, `connect_first` goes on to the next address.
         let refusing = free_address().parse().unwrap();
-        assert!(connect_first([refusing, address(&alive)]).await.is_ok());
-        assert!(connect_first([refusing, refusing]).await.is_err());
+        assert!(connect_first(vec![refusing, address(&alive)]).await.is_ok());
+        assert!(connect_first(vec![refusing, refusing]).await.is_err());
     }
 
     #[tokio::test]

@@ -128,6 +128,16 @@ async fn without_a_majority_streams_that_require_a_leader_end_and_the_others_los
     );
     // Load can only lengthen this time.
     assert!(lost.elapsed().as_secs() >= 3, "the stream has not waited for three elections");
+    // etcd's alert for failed requests would ignore the code `Canceled`.
+    let patience = std::time::Duration::from_secs(1);
+    tokio::time::timeout(patience, plain.range(with_prefix("k"))).await.unwrap_err();
+    until("the abandoned call is counted as failed", async || {
+        let page = http(left.port, "GET /metrics", "").await.1;
+        page.lines().any(|it| {
+            it.contains(r#""DeadlineExceeded",grpc_method="Range""#) && it.ends_with(" 1")
+        })
+    })
+    .await;
     for (path, code) in
         [("/health", 503), ("/readyz", 503), ("/livez", 200), ("/health?serializable=true", 200)]
     {

@@ -58,7 +58,7 @@ async fn clients_of_a_crowded_member_move_to_a_learner_and_lose_no_session_and_n
     let (writer, began) = (group.node(0).client(), tokio::time::Instant::now());
     while connections(&learner) < 20 || connections(group.node(0)) > CLIENTS - 20 {
         assert!(began.elapsed() < 2 * LONG, "the learner has {}", connections(&learner));
-        let revision = writer.put("k", "v").await.unwrap().revision;
+        let revision = writer.put("k", "v").await.unwrap();
         for (_, watch) in &mut clients {
             assert_eq!(timeout(LONG, watch.recv()).await.unwrap().unwrap().revision, revision);
         }

@@ -250,7 +250,9 @@ async fn a_thousand_logins_at_once_cause_no_election() {
         let password = if is_right { PASSWORD } else { "" };
         let login = Credentials::password((number % 20).to_string(), password);
         let authenticator = authenticator.clone();
-        leader.runtime.run(async move { Ok((is_right, authenticator.log_in(&login).await)) })
+        leader
+            .runtime
+            .run(Box::pin(async move { Ok((is_right, authenticator.log_in(&login).await)) }))
     });
     for (is_right, login) in join_all(logins).await.into_iter().map(Result::unwrap) {
         match login.map_err(|error| error.kind()) {

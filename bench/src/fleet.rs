@@ -38,7 +38,7 @@ pub(crate) struct Options {
     /// The numbers of clients.
     #[arg(long, value_delimiter = ',', default_value = "1000,10000", value_parser = clap::value_parser!(u32).range(1..))]
     clients: Vec<u32>,
-    /// The peer to run.
+    /// The system to compare quorate with.
     #[arg(long, default_value = "etcd", value_parser = ["etcd", "none"])]
     peers: String,
     /// For how many seconds the idle members are measured.
@@ -143,17 +143,14 @@ async fn measure(
         let role = if group.find_leader().await? == member { "the leader" } else { "a follower" };
         let killed = Instant::now();
         group.kill(member).await?;
-        writer.reach(&fleet, WRITE_TIMEOUT).await?;
-        longest = longest.max(killed.elapsed());
-        eprintln!(
-            "{side:?}, {count} clients: served {:.2?} after {role} was killed",
-            killed.elapsed()
-        );
+        let took = killed.elapsed() + writer.reach(&fleet, WRITE_TIMEOUT).await?;
+        longest = longest.max(took);
+        eprintln!("{side:?}, {count} clients: served {took:.2?} after {role} was killed");
         group.start_again(&[member]).await?;
         sleep(settle).await;
     }
     // A session that is no longer renewed keeps its key for this long.
-    sleep(TTL.min(settle)).await;
+    sleep(TTL).await;
     let spread = group.descriptors();
     let fullest = spread.iter().copied().max().unwrap_or(0) as f64;
     let (reader, began) = (Writer::connect(side, &addresses[0]).await?, Instant::now());

@@ -1,7 +1,8 @@
 //! Connects a client to a remote group.
 //!
 //! The client asks all endpoints for their status at the same time, and retries until an endpoint answers. The first to
-//! answer is probably the nearest, so the client uses it until it fails ([`router`](super::router)).
+//! answer is probably the nearest, so the client uses it until it fails or has too many clients
+//! ([`router`](super::router)).
 
 use super::Client;
 use super::answers::{malformed, unexpected};
@@ -28,6 +29,8 @@ impl Client {
     /// The client uses the endpoint that answers first, and learns the other members from it. If that endpoint fails,
     /// the client continues with another member, at the address that the member advertises. If this process cannot
     /// reach the advertised addresses, pass an endpoint for each member, or the address of a load balancer.
+    ///
+    /// The client also leaves a member that has many more clients than another one: see [Limits](crate::_docs::limits).
     ///
     /// While the client writes very often, it sends small writes directly to the leader, to save a hop. It does so only
     /// if its endpoint is an address that a member advertises, if it can reach the leader's, and if the timeout of the

@@ -251,6 +251,11 @@ impl Router {
                 });
                 Ok(Response::Propose(of_each.collect()))
             }
+            // The member is not ready. Its renewals may still succeed, so no failure would cause a check.
+            Ok(stale @ Response::StaleWatch(_)) => {
+                self.0.failed.notify_one();
+                Ok(stale)
+            }
             answer => answer,
         }
     }
@@ -290,6 +295,7 @@ impl Router {
     #[boxed]
     async fn renew(&self, address: &str, stub: &RpcClient, call: Call) -> Result<Response, Error> {
         let waited = renewal_patience(call.timeout);
+        self.0.endpoints().limit_rush(waited / 3);
         let mut answer = pin!(stub.call(call));
         if let Ok(answer) = timeout(waited, answer.as_mut()).await {
             self.0.has_renewed.store(answer.is_ok(), Ordering::Relaxed);

@@ -46,6 +46,7 @@ use futures::{FutureExt, select_biased};
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
@@ -120,12 +121,14 @@ pub(crate) fn serve_with(
 pub(crate) struct ClientSlots {
     free: Arc<Semaphore>,
     all: usize,
+    /// How many slots can be used: fewer than `all` if the latest client was refused for lack of descriptors.
+    usable: Arc<AtomicUsize>,
 }
 
 impl ClientSlots {
     pub(crate) fn new(all: usize) -> Self {
         let all = all.min(Semaphore::MAX_PERMITS);
-        Self { free: Arc::new(Semaphore::new(all)), all }
+        Self { free: Arc::new(Semaphore::new(all)), all, usable: Arc::new(all.into()) }
     }
 
     pub(crate) fn used(&self) -> usize {
@@ -133,7 +136,7 @@ impl ClientSlots {
     }
 
     pub(crate) fn has_room(&self) -> bool {
-        self.used() < self.all
+        self.used() < self.usable.load(Ordering::Relaxed)
     }
 }
 
@@ -368,6 +371,8 @@ impl ServerContext {
     fn client_slot(&self, is_scarce: bool) -> Option<OwnedSemaphorePermit> {
         let slot =
             if is_scarce { None } else { self.clients.free.clone().try_acquire_owned().ok() };
+        let usable = if is_scarce { self.clients.used() } else { self.clients.all };
+        self.clients.usable.store(usable, Ordering::Relaxed);
         let mut refusing = self.refusing.lock().ignore_poison();
         if slot.is_some() {
             if let Some(lasted) = refusing.ends() {

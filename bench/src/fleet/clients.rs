@@ -25,7 +25,7 @@ pub(super) const TTL: Duration = Duration::from_secs(10);
 const VALUE_BYTES: usize = 256;
 /// How many clients may be connecting at once.
 const CONNECTING: usize = 64;
-/// The pause of a client of etcd before it connects to another member.
+/// The pause of a client of etcd after it could not connect.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(25);
 
 /// The running clients.
@@ -174,11 +174,11 @@ async fn of_etcd(
             () = renew => {}
         }
         etcd = loop {
-            sleep(RECONNECT_PAUSE).await;
             member = (member + fastrand::usize(1..addresses.len())) % addresses.len();
             if let Ok(etcd) = Etcd::connect(&addresses[member]).await {
                 break etcd;
             }
+            sleep(RECONNECT_PAUSE).await;
         };
     }
 }

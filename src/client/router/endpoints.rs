@@ -41,7 +41,7 @@ pub(super) struct Endpoints {
     /// answered yet. The router then chooses only among the configured endpoints when the current one fails.
     pub(super) is_behind_proxy: bool,
     /// For how long the other members would be busy admitting the clients of this client's member, if that one failed.
-    /// Checks and further connections of each client would prolong that time.
+    /// After a failure the router delays its check and its further connections accordingly, which would prolong that time.
     pub(super) rush: Duration,
 }
 
@@ -85,6 +85,11 @@ impl KnownEndpoint {
 }
 
 impl Endpoints {
+    /// Shortens `rush` for a client whose sessions would not outlast it.
+    pub(super) fn limit_rush(&mut self, most: Duration) {
+        self.rush = self.rush.min(most);
+    }
+
     fn failures(&self) -> Vec<(&str, &Error)> {
         self.all.iter().filter_map(|it| Some((&*it.address, it.failure()?))).collect()
     }

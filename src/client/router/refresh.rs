@@ -30,7 +30,8 @@ use tokio::time::{sleep, timeout};
 
 /// How long the task waits if no endpoint has a quorum.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
-/// A member with this many connections is asked only in each third round by a client whose renewals succeed.
+/// A member with this many connections is asked only in each third round by a client whose renewals succeed: they
+/// show that the member answers, and that the group has a quorum.
 const MANY_CONNECTIONS: u64 = 256;
 /// The [rush](super::endpoints::Endpoints::rush) for each connection of a member, and the most that count.
 const RUSH_PER_CONNECTION: Duration = Duration::from_micros(300);
@@ -118,11 +119,15 @@ async fn check_fully(
     let before = router.upgrade()?.known(&watch_endpoint).filter(|_| watch_endpoint != address);
     // If the router has switched but the watches have not moved yet, `before` is the old endpoint, which the watches
     // still use. If that endpoint has a quorum again, its failure was probably an outage of the whole group. Then leave
-    // the watches there.
-    if let Some((_, stub)) = before
-        && is_usable(&check_quorum(&stub).await)
-    {
-        return None;
+    // the watches there, and return to it, so that the client needs one connection again.
+    if let Some((old, stub)) = before {
+        let quorum = check_quorum(&stub).await;
+        if quorum.is_ok() {
+            router.upgrade()?.move_to(address, KnownEndpoint { address: old, stub, failed: None });
+        }
+        if is_usable(&quorum) {
+            return None;
+        }
     }
     router.upgrade()?.move_watches_to(address);
     members

@@ -25,7 +25,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// How long the search waits for an endpoint before it also asks the next one, if the members have few clients.
+/// How long the search waits for an endpoint before it also asks the next one. The first endpoint gets more
+/// time if many clients search at once.
 const HEAD_START: Duration = Duration::from_millis(50);
 /// How long the search goes on for a member that is ready, after one has answered that is not. A member that has just
 /// joined would make requests wait until it has the data. But no member is ready while the group elects a leader.
@@ -83,10 +84,10 @@ async fn best_to_answer(
         }
         None
     };
-    let head_start = HEAD_START + router.upgrade()?.endpoints().rush;
+    let rush = router.upgrade()?.endpoints().rush;
     let patience = answered.changed().then(|_| sleep(READY_PATIENCE));
     let found = select_biased! {
-        found = first_to_answer(candidates, head_start, ask_if_ready).fuse() => found,
+        found = first_to_answer(candidates, rush, ask_if_ready).fuse() => found,
         () = patience.fuse() => None,
     };
     found.or_else(|| unready.send_replace(None))
@@ -94,7 +95,7 @@ async fn best_to_answer(
 
 async fn first_to_answer<F: Future<Output = Option<Found>>>(
     candidates: impl Stream<Item = String>,
-    head_start: Duration,
+    mut rush: Duration,
     ask: impl Fn(String) -> F,
 ) -> Option<Found> {
     let (mut candidates, mut answers) = (pin!(candidates), FuturesUnordered::new());
@@ -102,7 +103,7 @@ async fn first_to_answer<F: Future<Output = Option<Found>>>(
     loop {
         let next = async {
             if has_head_start {
-                sleep(head_start).await;
+                sleep(HEAD_START + std::mem::take(&mut rush)).await;
             }
             candidates.next().await
         };

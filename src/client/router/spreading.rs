@@ -8,7 +8,7 @@
 //! - The client leaves its member only after the other member has served a linearizable read over the new connection.
 //! - A client whose endpoint is not an advertised address connects only to its configured endpoints: they may be
 //!   encrypting tunnels. A load balancer or a name with several addresses then chooses the member.
-//! - A client stays while its calls get large answers, because a backup cannot continue at another member. It also stays
+//! - A client stays unless its calls are quiet (`wire/rpc/sharing`), because a backup cannot continue at another member. It also stays
 //!   with `detect_exits`, because closing a connection then puts its sessions at risk.
 
 use super::Inner;
@@ -89,8 +89,9 @@ impl Inner {
             .then(|| self.endpoint(address))
     }
 
-    /// Switches requests and watches to `to`. The old connections close when their calls have ended.
-    fn move_to(&self, from: &str, to: KnownEndpoint) {
+    /// Switches requests and watches to `to`, unless the client has to stay.
+    /// The old connections close when their calls have ended.
+    pub(super) fn move_to(&self, from: &str, to: KnownEndpoint) {
         let mut endpoints = self.endpoints();
         let (old, address) = (endpoints.current, to.address.clone());
         let Some(new) = endpoints.all.iter().position(|it| it.address == address) else { return };
@@ -101,7 +102,7 @@ impl Inner {
         endpoints.all[new] = to;
         endpoints.current = new;
         drop(endpoints);
-        tracing::debug!(from, to = address, "the client moves to a member with fewer clients");
+        tracing::debug!(from, to = address, "the client moves to another endpoint");
         match old == new {
             true => left.stub.close_follows(),
             false => self.move_watches_to(&address),

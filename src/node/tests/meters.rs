@@ -197,6 +197,7 @@ async fn requests_and_state(values: &Values, nodes: &[Node], remote: &Client) {
         ("state_size_bytes", 600 << 10),
         ("state_size_in_use_bytes", 600 << 10),
         ("quota_bytes", 1 << 20),
+        ("client_connections", 1),
         ("client_received_bytes_total", 600 << 10),
         ("client_sent_bytes_total", 600 << 10),
         ("peer_received_bytes_total", 600 << 10),

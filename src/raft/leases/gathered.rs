@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-/// The pause before each call. A renewal can wait for the pause of the call before it, and for that of its own.
+/// The pause before each call. A renewal can also wait for the call before it, for twice that time at most.
 const PAUSE: Duration = Duration::from_millis(50);
 /// A renewal with less time left than this does not wait for others.
 pub(super) const TIME_LEFT_MIN: Duration = Duration::from_secs(2);
@@ -54,7 +54,8 @@ impl BatchSender for RenewalSender {
         deadlines: RangeInclusive<Instant>,
     ) -> BoxFuture<'_, Vec<BatchOutcome<Response>>> {
         Box::pin(async move {
-            // The earliest deadline decides how soon the call is relayed. If the call fails, each renewal goes on alone.
+            // The earliest deadline decides how soon the member tries to reach the leader through other members.
+            // If the call fails, each renewal goes on alone.
             let Ok(Response::KeepAlive(renewed)) =
                 self.0(requests.concat(), *deadlines.start()).await
             else {

@@ -21,6 +21,8 @@ const CROWD: usize = if cfg!(feature = "sim") { 3 } else { 64 };
 const PERIOD: Duration = Duration::from_secs(1);
 /// A member that answers later than this is far away or busy, and gets no clients from this member.
 const NEAR: Duration = Duration::from_millis(20);
+/// For how long after the first relayed renewal the member reports it. Each client asks within this time.
+const RELAYS_REPORTED_FOR: Duration = Duration::from_secs(60);
 
 /// The connections of this member's clients, and those of the other members.
 #[derive(Debug)]
@@ -39,12 +41,14 @@ impl Loads {
     }
 
     pub(crate) fn report(&self, local: &LocalMember, is_ready: bool) -> MemberLoad {
+        // Only a direct renewal resets this time, and the last client with a lease may have left.
+        let relayed = local.leader.relayed_for();
         MemberLoad {
             id: local.identity.node.into(),
             connections: self.slots.used() as u64,
             has_room: self.slots.has_room(),
             is_ready,
-            relays: !local.leader.relayed_for().is_zero(),
+            relays: !relayed.is_zero() && relayed < RELAYS_REPORTED_FOR,
             members: members(local),
             others: self.others.lock().ignore_poison().clone(),
         }

@@ -161,11 +161,16 @@ impl CallSender {
                         open.retire();
                         continue;
                     }
-                    Err(error) if error.is_retryable() => {
-                        placed.refused();
-                        return Err(error);
+                    answer => {
+                        match &answer {
+                            Err(error) if error.is_retryable() => placed.refused(),
+                            Ok(Response::Load(load)) if !load.is_ready => placed.refused(),
+                            // Count a whole backup as one large answer.
+                            Ok(Response::BackupChunk(_)) => placed.answered(usize::MAX),
+                            _ => {}
+                        }
+                        return answer;
                     }
-                    answer => return answer,
                 },
                 Ok(Err(_)) if is_unsent => {
                     open.retire();

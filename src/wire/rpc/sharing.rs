@@ -36,6 +36,8 @@ struct ConnectionUsage {
     /// The connection of the watches and renewals. The first of them chooses it.
     follows: Option<usize>,
     has_renewed: bool,
+    /// Whether a call has used the other connection since the last `Load` request, which then checks that connection.
+    has_calls_apart: bool,
     /// The ordinary calls in flight, without the router's requests for status and load, which a member answers at once.
     ordinary_calls: usize,
     calls_loud_until: Option<Instant>,
@@ -51,11 +53,15 @@ impl ConnectionUsage {
         self.ordinary_calls == 0 && is_over(self.calls_loud_until)
     }
 
-    fn shares(&self, request: &Request) -> bool {
-        matches!(request, Request::Load)
-            || (self.is_quiet()
-                && is_over(self.watches_loud_until)
-                && is_light(request, self.has_renewed))
+    fn shares(&mut self, request: &Request) -> bool {
+        if matches!(request, Request::Load) {
+            return !std::mem::take(&mut self.has_calls_apart);
+        }
+        let shares = self.is_quiet()
+            && is_over(self.watches_loud_until)
+            && is_light(request, self.has_renewed);
+        self.has_calls_apart |= !shares;
+        shares
     }
 
     fn follows(&mut self) -> usize {
@@ -97,7 +103,8 @@ impl Sharing {
         use Request::{KeepAlive, RenewSessions, Watch};
         let is_ordinary = !matches!(request, Watch(_) | KeepAlive { .. } | RenewSessions(_));
         let mut usage = self.usage();
-        let connection = match usage.follows {
+        let follows = usage.follows;
+        let connection = match follows {
             _ if !is_ordinary => usage.follows(),
             Some(follows) if self.may_share && usage.shares(request) => follows,
             _ => usage.ordinary(),
@@ -202,8 +209,9 @@ mod tests {
     async fn a_large_answer_or_an_abandoned_call_ends_the_sharing_for_a_minute() {
         let sharing = Sharing::new(true);
         sharing.begin(RENEWAL).answered(LARGE_BYTES + 1);
-        assert_eq!(sharing.begin(&Request::Status).connection, 1);
         assert_eq!(sharing.begin(&Request::Load).connection, 0);
+        assert_eq!(sharing.begin(&Request::Status).connection, 1);
+        assert_eq!([(); 2].map(|()| sharing.begin(&Request::Load).connection), [1, 0]);
         tokio::time::advance(LOUD_FOR).await;
         assert_eq!(sharing.begin(&Request::Status).connection, 0);
         sharing.begin(&Request::Status).sent();

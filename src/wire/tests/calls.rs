@@ -17,13 +17,15 @@ async fn concurrent_calls_share_one_connection_and_each_gets_its_own_answer() {
 }
 
 #[tokio::test]
-async fn watches_and_lease_renewals_share_a_second_connection() {
+async fn watches_and_lease_renewals_share_a_connection_that_heavy_calls_avoid() {
     let kit = Kit::new().await;
     let client = kit.client();
     send_text(&client, "call").await.unwrap();
     assert_eq!(kit.handler.services.load(Ordering::SeqCst), 1);
     let keep_alive = Request::KeepAlive { leases: Vec::new(), forwarded: false };
     let _ = send(&client, keep_alive, TIMEOUT).await;
+    assert_eq!(kit.handler.services.load(Ordering::SeqCst), 1);
+    send_text(&client, "call").await.unwrap();
     assert_eq!(kit.handler.services.load(Ordering::SeqCst), 2);
     let waiting = send(&client, follow(), TIMEOUT);
     let other = async {

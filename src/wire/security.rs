@@ -80,7 +80,6 @@ impl Security {
     }
 
     /// Makes the TLS handshake of an outgoing connection, if TLS is set up. The peer must show a member's certificate.
-    #[cfg_attr(not(feature = "tls"), expect(clippy::unused_async))]
     #[boxed]
     pub(super) async fn connect(&self, stream: Stream, address: &str) -> Result<Socket, Error> {
         let _ = address;
@@ -92,7 +91,6 @@ impl Security {
     }
 
     /// Makes the TLS handshake of an incoming connection, if TLS is set up. Also returns what the caller has shown.
-    #[cfg_attr(not(feature = "tls"), expect(clippy::unused_async))]
     #[boxed]
     pub(super) async fn accept(&self, stream: Stream) -> std::io::Result<(Socket, Shown)> {
         match self {

@@ -53,6 +53,7 @@ use auth::{AuthRequest, AuthResponse};
 use bytes::Bytes;
 use level::Level;
 use locate::{Locate, Located};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum number of reads in one [`Request::Queries`].
@@ -121,18 +122,20 @@ pub(crate) enum Request {
     /// Ask for the name of the group. Members before version 0.1.2 refuse this request as unknown.
     GroupName,
     /// Two nodes tell each other their addresses and their groups.
-    Locate(Box<Locate>),
+    Locate(Arc<Locate>),
     /// Ask how a group of replicas manages itself. The leader answers.
     Autopilot { forwarded: bool },
     /// Tell the receiving replica that its group should be founded again.
     Refound,
     /// Log in, read the policy, or handle a password or a token.
-    Auth(Box<AuthRequest>),
+    Auth(Arc<AuthRequest>),
     /// Ask how many clients the receiving member has. Members before version 0.1.2 refuse this request as unknown.
     Load,
 }
 
 /// The answer to the [`Request`] of the same name.
+///
+/// In both types, rare and complex contents are in an `Arc`. Its destructor is compiled once, unlike that of a `Box`.
 #[derive(Clone, Debug)]
 pub(crate) enum Response {
     /// One result for each proposal, in order.
@@ -151,7 +154,7 @@ pub(crate) enum Response {
         revision: Revision,
     },
     ReadIndex(u64),
-    Status(Box<Status>),
+    Status(Arc<Status>),
     Bootstrap(Bytes),
     /// The id of the new member, and the encoded record of how the group was founded.
     Join {
@@ -168,11 +171,11 @@ pub(crate) enum Response {
     /// The member profiles (id, name, client addresses) that the answering member knows, including its own.
     Profiles(Vec<MemberProfile>),
     GroupName(String),
-    Located(Box<Located>),
+    Located(Arc<Located>),
     /// `None` if the leader is not a replica.
     Autopilot(Option<Box<AutopilotStatus>>),
     Refound,
-    Auth(Box<AuthResponse>),
+    Auth(Arc<AuthResponse>),
     Load(Box<MemberLoad>),
     EndSessions,
     RenewSessions {
@@ -289,13 +292,14 @@ impl Response {
                 Self::Events(events)
             }
             Self::Status(mut status) if level > Level::FIRST => {
-                status_layout::status_at_level_2(&mut status);
+                status_layout::status_at_level_2(Arc::make_mut(&mut status));
                 Self::Status(status)
             }
             _ if level > Level::FIRST => self,
             Self::Status(mut status) => {
                 // The encoding of a status without `health` omits all fields after `format_level`.
-                (status.format_level, status.health) = (Level::FIRST.get(), None);
+                let old = Arc::make_mut(&mut status);
+                (old.format_level, old.health) = (Level::FIRST.get(), None);
                 Self::Status(status)
             }
             Self::StaleWatch(response) => Self::Watch(response),

@@ -21,6 +21,8 @@ use tokio::task::{JoinError, JoinSet};
 
 /// Makes an `async fn` return its future as a `BoxFuture`. The body becomes an `async move` block, so an argument or a
 /// field of one that the body does not use is dropped at once. It does not work with `self: &Arc<Self>`.
+///
+/// Some public futures are `Sync`, and must stay so. They await only `#[boxed(Sync)]` functions, or use `SyncFuture`.
 pub(crate) use async_recursion::async_recursion as boxed;
 
 /// A `JoinSet` that boxes its futures. Dropping it aborts its tasks.

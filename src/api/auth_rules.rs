@@ -6,9 +6,9 @@
 use super::auth::{AuthRequest, LoginRequest, PolicyChange};
 use super::key_set;
 use crate::codec::layout::Layout;
+use crate::erased::sort_by;
 use crate::error::{PolicyRefusal, Reason};
 use crate::types::{AccessRole, Issuer, KeyRange, Permission, Policy, ROOT, Secret, User, limits};
-use std::collections::BTreeSet;
 
 /// The longest certificate name, subject, issuer, audience or claim, in bytes.
 const LONG_NAME_BYTES_MAX: usize = 2048;
@@ -176,35 +176,33 @@ fn check_policy(policy: &Policy) -> Result<(), Reason> {
     for role in roles {
         check_role(role).map_err(|reason| bad(format!("role {:?}: {reason}", role.name)))?;
     }
-    distinct("user", users.iter().map(|it| &it.name))?;
-    let roles = distinct("role", roles.iter().map(|it| &it.name))?;
-    let issuers = distinct("issuer", issuers.iter().map(|it| &it.name))?;
+    distinct("user", users.iter().map(|it| &it.name).collect())?;
+    let roles = distinct("role", roles.iter().map(|it| &it.name).collect())?;
+    let issuers = distinct("issuer", issuers.iter().map(|it| &it.name).collect())?;
     let names = users.iter().flat_map(|it| &it.certificate_names);
-    distinct("certificate name", names.map(|name| canonical_certificate_name(name)))?;
+    distinct("certificate name", names.map(|name| canonical_certificate_name(name)).collect())?;
     let subjects = || users.iter().flat_map(|it| &it.subjects);
-    distinct("subject", subjects().map(|it| (&it.issuer, &it.name)))?;
+    distinct("subject", subjects().map(|it| (&it.issuer, &it.name)).collect())?;
 
     let mut granted = users.iter().flat_map(|it| &it.roles).chain(anonymous_role);
-    if let Some(role) = granted.find(|role| *role != ROOT && !roles.contains(role)) {
+    if let Some(role) = granted.find(|role| *role != ROOT && roles.binary_search(role).is_err()) {
         return Err(bad(format!("the role {role:?} is granted, but not in the policy: add it")));
     }
-    match subjects().find(|it| !issuers.contains(&it.issuer)) {
+    match subjects().find(|it| issuers.binary_search(&&it.issuer).is_err()) {
         Some(it) => Err(bad(format!("the issuer {:?} is not in the policy: add it", it.issuer))),
         None => Ok(()),
     }
 }
 
-fn distinct<T: Ord + std::fmt::Debug>(
-    what: &str,
-    all: impl Iterator<Item = T>,
-) -> Result<BTreeSet<T>, Reason> {
-    let mut seen = BTreeSet::new();
-    for name in all {
-        if let Some(name) = seen.replace(name) {
-            return Err(bad(format!("the {what} {name:?} is in the policy twice: remove one")));
+/// Returns the names in order. Fails if one occurs twice.
+fn distinct<T: Ord + std::fmt::Debug>(what: &str, mut all: Vec<T>) -> Result<Vec<T>, Reason> {
+    sort_by(&mut all, Ord::cmp);
+    match all.windows(2).find(|pair| pair[0] == pair[1]) {
+        Some([name, _]) => {
+            Err(bad(format!("the {what} {name:?} is in the policy twice: remove one")))
         }
+        _ => Ok(all),
     }
-    Ok(seen)
 }
 
 /// The form in which certificate names are compared. Letter case matters only in the path of a URI.

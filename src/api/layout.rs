@@ -478,6 +478,7 @@ pub(super) mod tests {
     use super::*;
     use crate::api::level::Level;
     use crate::types::Status;
+    use std::sync::Arc;
     use std::time::Duration;
 
     /// Checks that `request` is encoded as `method` and `golden`, and that decoding returns `request`.
@@ -590,7 +591,7 @@ pub(super) mod tests {
                 format_level,
                 ..Status::of_first_version()
             };
-            Response::Status(Box::new(status))
+            Response::Status(Arc::new(status))
         };
         let newer = status(2).to_bytes();
         let older = status(2).at_level(Level::FIRST).to_bytes();

@@ -139,6 +139,7 @@ mod tests {
     use super::*;
     use crate::api::layout::tests::assert_encoding;
     use crate::api::{Request, Response, WatchResponse};
+    use std::sync::Arc;
     use std::time::Duration;
 
     fn number(number: u8) -> [u8; 8] {
@@ -178,7 +179,7 @@ mod tests {
         assert_eq!(status.to_bytes(), [&first[..], &later.concat()].concat());
         assert_eq!(Status::from_bytes(status.to_bytes()), Ok(status.clone()));
         assert_eq!(Status::from_bytes(first.clone()), Ok(Status::of_first_version()));
-        let answer = Response::Status(Box::new(status)).at_level(Level::FIRST);
+        let answer = Response::Status(Arc::new(status)).at_level(Level::FIRST);
         assert_eq!(answer.to_bytes()[1..], first);
     }
 
@@ -189,12 +190,12 @@ mod tests {
             Health { is_alive: true, is_ready: false, has_leader: false, behind: None, problems };
         let alarms = vec![Alarm::TwoGroups, Alarm::NoSpace, Alarm::OptionsDiffer];
         let status = Status { alarms, health: Some(health), ..Status::of_first_version() };
-        let Response::Status(old) = Response::Status(Box::new(status)).at_level(Level::new(2))
+        let Response::Status(old) = Response::Status(Arc::new(status)).at_level(Level::new(2))
         else {
             panic!("the answer is a status");
         };
         assert_eq!(old.alarms, [Alarm::NoSpace]);
-        assert_eq!(old.health.unwrap().problems, [Problem::NoLeader]);
+        assert_eq!(old.health.as_ref().unwrap().problems, [Problem::NoLeader]);
 
         let recent = |event| RecentEvent { number: 1, age: std::time::Duration::ZERO, event };
         let promoted = recent(GroupEvent::MemberPromoted { member: 1.into() });

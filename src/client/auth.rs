@@ -6,6 +6,7 @@ use crate::api::auth::{AuthRequest, AuthResponse, PasswordHash, PolicyChange};
 use crate::api::{Command, Request, Response, check_keys};
 use crate::error::{Error, Reason, Result};
 use crate::types::{AccessRole, AuthStatus, Issuer, Permission, Policy, Secret, User};
+use std::sync::Arc;
 
 impl Client {
     /// Returns the handle that manages the users and roles of the group. It ignores this client's namespace.
@@ -142,7 +143,7 @@ impl Auth {
         let request =
             AuthRequest::ChangePassword { old: Secret(old.into()), new: Secret(new.into()) };
         // Send it only once. After a lost answer, the old password would be wrong.
-        self.client.sender().call(Request::Auth(Box::new(request)), None).await.map(drop)
+        self.client.sender().call(Request::Auth(Arc::new(request)), None).await.map(drop)
     }
 
     /// Returns a new token for this client's user, which must have logged in with its password. Every member accepts the
@@ -219,9 +220,9 @@ impl Auth {
     }
 
     async fn ask(&self, request: AuthRequest) -> Result<AuthResponse> {
-        let request = Request::Auth(Box::new(request));
+        let request = Request::Auth(Arc::new(request));
         match self.client.sender().call_with_retry(request, None).await.map_err(of_old_member)? {
-            Response::Auth(response) => Ok(*response),
+            Response::Auth(response) => Ok(Arc::unwrap_or_clone(response)),
             other => Err(unexpected(&other)),
         }
     }

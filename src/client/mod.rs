@@ -126,12 +126,12 @@ pub struct Client {
 /// The state that all clones of a client share. Each watch and session holds a clone, and so keeps this state alive.
 struct Shared {
     sender: RequestSender,
-    tasks: Arc<Tasks>,
+    tasks: Arc<ClientTasks>,
 }
 
 /// The background tasks, which a client shares with the clients that `Client::namespace` derives from it. The tasks add
 /// no namespace prefix, so the keys that are passed to them must already contain it.
-struct Tasks {
+struct ClientTasks {
     sender: RequestSender,
     /// Chooses the member that receives each request. `None` for the client of a node in this process.
     router: Option<Router>,
@@ -183,7 +183,8 @@ impl Client {
 
     fn on(sender: RequestSender, router: Option<Router>) -> Self {
         let (multiplexer, keep_alive) = (OnceLock::new(), OnceLock::new());
-        let tasks = Arc::new(Tasks { sender: sender.clone(), router, multiplexer, keep_alive });
+        let tasks =
+            Arc::new(ClientTasks { sender: sender.clone(), router, multiplexer, keep_alive });
         Self::of(sender, tasks)
     }
 
@@ -303,7 +304,7 @@ impl Client {
         Self::of(tasks.sender.clone(), tasks)
     }
 
-    fn of(sender: RequestSender, tasks: Arc<Tasks>) -> Self {
+    fn of(sender: RequestSender, tasks: Arc<ClientTasks>) -> Self {
         Self { shared: Arc::new(ForkSafe::new(Shared { sender, tasks })) }
     }
 

@@ -15,6 +15,7 @@ use crate::types::{
 };
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Adds the methods `consistency` and `min_revision` to a type of read request.
@@ -343,7 +344,7 @@ impl StatusRead<'_> {
         match self.client.sender().call_with_retry(Request::Status, self.timeout).await? {
             Response::Status(status) => {
                 self.client.sender().observe_revision(status.revision);
-                Ok(*status)
+                Ok(Arc::unwrap_or_clone(status))
             }
             other => Err(unexpected(&other)),
         }

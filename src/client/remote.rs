@@ -18,7 +18,9 @@ use crate::types::{Credentials, CredentialsKind, Status, limits};
 use crate::wire::{Endpoint, RenewalConnections, RpcClient, Security, check_runtime};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
+use sync_wrapper::SyncFuture;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -247,13 +249,14 @@ impl ClientBuilder {
     /// Dropping the future closes all connections.
     pub async fn connect(self) -> Result<Client> {
         let timeout = self.timeout;
-        let (router, group, renewals) = self.router(true).await?;
+        let (router, group, renewals) = SyncFuture::new(self.router(true)).await?;
         let runtime = RuntimeHandle::of_remote_client(Handle::current(), group, renewals);
         Ok(Client::remote(router.clone().into_service(), Some(router), runtime, timeout))
     }
 
     /// Connects, and returns the router with the id of its group. With `keeps_endpoints`, the router never forgets the
     /// endpoints of this builder.
+    #[boxed]
     async fn router(
         self,
         keeps_endpoints: bool,
@@ -370,7 +373,7 @@ async fn ask(
     address: String,
     stub: RpcClient,
     timeout: Duration,
-) -> (String, RpcClient, Result<Box<Status>>) {
+) -> (String, RpcClient, Result<Arc<Status>>) {
     let deadline = Instant::now() + timeout;
     let (mut backoff, mut before) = (Backoff::retry(), None);
     loop {

@@ -47,7 +47,7 @@ use self::search_state::Search;
 use super::backoff::{jitter, random};
 use super::outage::{Diagnosis, unreached};
 use crate::api::{Call, Request, Response};
-use crate::erased::{Gather, Tasks, boxed};
+use crate::erased::{Tasks, boxed};
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::types::{Credentials, Status};
@@ -493,7 +493,7 @@ impl Inner {
     fn update_members(&self, status: &Status, is_current: bool) {
         if let Some(renewals) = &self.renewals {
             let members = status.members.iter().map(|(id, address)| (id.get(), address.clone()));
-            renewals.set_members(members.gather());
+            renewals.set_members(members.collect());
         }
         // The address of a member that does not listen is empty.
         let members = status.members.iter().filter(|(_, address)| !address.is_empty());
@@ -563,7 +563,7 @@ async fn notice_proxy(router: Weak<Inner>) {
         let status = |stub: RpcClient| async move {
             stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT }).await.is_ok()
         };
-        let answers: FuturesUnordered<_> = stubs.map(status).collect();
+        let answers: FuturesUnordered<_> = stubs.map(|stub| status(stub).boxed()).collect();
         // The task must not keep the router alive while it waits.
         drop(inner);
         let pause = if answers.is_empty() { REFRESH_PAUSE } else { REFRESH_EVERY };

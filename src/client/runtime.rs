@@ -291,7 +291,7 @@ impl RuntimeHandle {
 
     /// For a node's shutdown: tells the background tasks to mark all sessions as lost and to revoke their leases.
     /// Completes when the group has confirmed all cleanups, including these, or after `patience` without progress.
-    #[boxed]
+    #[boxed(Sync)]
     pub(crate) async fn end_sessions(&self, patience: Duration) {
         self.was_shut_down.store(true, Ordering::SeqCst);
         self.sessions.are_over.send_replace(true);
@@ -301,7 +301,7 @@ impl RuntimeHandle {
     }
 
     /// Completes when no cleanup is pending: no lease revocation or key deletion that a destructor has requested.
-    #[boxed]
+    #[boxed(Sync)]
     pub(crate) async fn cleanups_done(&self) {
         // Cannot fail: `self` holds the sender.
         let _ = self.cleanups.subscribe().wait_for(|cleanups| *cleanups == 0).await;
@@ -368,7 +368,7 @@ impl RuntimeHandle {
     }
 
     /// Sleeps for `duration`, or until the runtime ends.
-    #[boxed]
+    #[boxed(Sync)]
     pub(crate) async fn sleep(&self, duration: Duration) {
         if self.has_ended() {
             return;
@@ -377,7 +377,7 @@ impl RuntimeHandle {
     }
 
     /// Sleeps until `deadline`, or until the runtime ends.
-    #[boxed]
+    #[boxed(Sync)]
     pub(crate) async fn sleep_until(&self, deadline: Instant) {
         if self.has_ended() {
             return;

@@ -16,6 +16,7 @@
 //! - Byte strings are decoded as slices of the input, without a copy.
 
 use bytes::{Buf, Bytes};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum nesting depth of lists and enums. It must suffice for transactions, which are the deepest values: they
@@ -113,7 +114,7 @@ pub(crate) trait Layout: Sized {
 }
 
 macro_rules! numbers {
-    ($($type:ty: $get:ident),*) => {$(
+    ($($type:ty),*) => {$(
         impl Layout for $type {
             #[inline]
             fn write(&self, out: &mut Vec<u8>) {
@@ -126,15 +127,14 @@ macro_rules! numbers {
             fn read(input: &mut Input) -> Result<Self, Malformed> {
                 // Read directly from the buffer. `Input::take` would be slower, because it creates a reference-counted
                 // slice.
-                if input.remaining() < size_of::<$type>() {
-                    return Err(Malformed);
-                }
-                Ok(input.bytes.$get())
+                let number = Self::from_be_bytes(*input.peek().first_chunk().ok_or(Malformed)?);
+                input.bytes.advance(size_of::<$type>());
+                Ok(number)
             }
         }
     )*};
 }
-numbers!(u8: get_u8, u16: get_u16, u32: get_u32, u64: get_u64, u128: get_u128);
+numbers!(u8, u16, u32, u64, u128);
 
 /// Appends a length or a count to `out`, as a `u32`.
 pub(crate) fn write_length(length: usize, out: &mut Vec<u8>) {
@@ -171,11 +171,14 @@ impl Layout for Bytes {
     }
 }
 
+// Strings are in hundreds of rare messages, and in no frequent one.
 impl Layout for String {
+    #[inline(never)]
     fn write(&self, out: &mut Vec<u8>) {
         write_length(self.len(), out);
         out.extend_from_slice(self.as_bytes());
     }
+    #[inline(never)]
     fn read(input: &mut Input) -> Result<Self, Malformed> {
         let bytes = Bytes::read(input)?;
         Self::from_utf8(bytes.into()).map_err(|_| Malformed)
@@ -203,6 +206,15 @@ impl<T: Layout> Layout for Option<T> {
     }
     fn read(input: &mut Input) -> Result<Self, Malformed> {
         bool::read(input)?.then(|| T::read(input)).transpose()
+    }
+}
+
+impl<T: Layout> Layout for Arc<T> {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.as_ref().write(out);
+    }
+    fn read(input: &mut Input) -> Result<Self, Malformed> {
+        T::read(input).map(Self::new)
     }
 }
 

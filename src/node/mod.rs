@@ -62,6 +62,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use sync_wrapper::SyncFuture;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -485,14 +486,17 @@ impl PrivateRuntime {
 
     /// Runs a future on this runtime. The caller may await it on any executor. If the caller stops waiting, the future
     /// is dropped.
-    async fn run<T: Send + 'static>(&self, future: BoxFuture<'static, Result<T>>) -> Result<T> {
-        match run_as_task(future, &self.handle).await {
+    fn run<T: Send + 'static>(
+        &self,
+        future: BoxFuture<'static, Result<T>>,
+    ) -> impl Future<Output = Result<T>> + Sync {
+        SyncFuture::new(run_as_task(future, &self.handle)).map(|ended| match ended {
             Ok(done) => done,
             Err(error) if error.is_panic() => {
                 Err(Fault::assertion(lmdb::panic_text(&*error.into_panic())).into())
             }
             Err(_) => Err(Reason::Closed.into()),
-        }
+        })
     }
 
     /// Ends all tasks and threads, and waits until they have ended.

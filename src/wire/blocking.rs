@@ -4,6 +4,7 @@ use super::preamble::Endpoint;
 use super::rpc::RpcClient;
 use super::security::Security;
 use crate::api::{Call, Request, Response};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::types::Credentials;
 use futures::future::ready;
@@ -44,6 +45,7 @@ pub(crate) fn propose_blocking(
 }
 
 /// Sends the requests to one member, one after the other. Returns `false` as soon as a request fails.
+#[boxed]
 async fn propose(client: RpcClient, requests: &[Request], timeout: Duration) -> bool {
     // `LeaseNotFound` is not a failure: the lease was already revoked through another address, or has expired.
     let has_failed = |error: &Error| !matches!(error.reason(), Reason::LeaseNotFound { .. });

@@ -32,15 +32,15 @@ pub(crate) use renewals::{ConnectionChange, PING_EVERY, RENEW_WITHIN, RenewalCon
 pub(super) use server::serve_rpc;
 
 use self::batches::RequestBatches;
-use self::sender::{CallSender, Cancellation};
+use self::sender::CallSender;
 use super::preamble::Endpoint;
 use super::security::Security;
 use crate::api::{Call, Response};
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::types::Credentials;
+use futures::future::BoxFuture;
 use std::future::{Future, pending};
-use std::pin::pin;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -99,25 +99,29 @@ impl RpcClient {
     ///
     /// # Cancel safety
     /// If the future is dropped, the server cancels the call. The server may have handled the request by then.
-    pub(crate) async fn call(&self, call: Call) -> Result<Response, Error> {
-        self.send(call, &mut pending()).await
+    pub(crate) fn call(&self, call: Call) -> BoxFuture<'_, Result<Response, Error>> {
+        self.send(call, Box::pin(pending()))
     }
 
     /// Like [`Self::call`], but also stops waiting when `cancelled` returns a reason, which becomes the error.
-    pub(crate) async fn call_until(
-        &self,
+    pub(crate) fn call_until<'a>(
+        &'a self,
         call: Call,
-        cancelled: impl Future<Output = Reason> + Send,
-    ) -> Result<Response, Error> {
-        self.send(call, &mut pin!(cancelled)).await
+        cancelled: impl Future<Output = Reason> + Send + 'a,
+    ) -> BoxFuture<'a, Result<Response, Error>> {
+        self.send(call, Box::pin(cancelled))
     }
 
     #[boxed]
-    async fn send(&self, call: Call, cancelled: &mut Cancellation<'_>) -> Result<Response, Error> {
+    async fn send<'a>(
+        &'a self,
+        call: Call,
+        mut cancelled: BoxFuture<'a, Reason>,
+    ) -> Result<Response, Error> {
         let Inner { sender, batches } = &*self.0;
         let answer = match batches.kind(&call.request) {
-            Some(kind) => batches.call(sender, kind, call, cancelled).await,
-            None => Arc::clone(sender).send_until(&call, cancelled).await,
+            Some(kind) => batches.call(sender, kind, call, &mut cancelled).await,
+            None => Arc::clone(sender).send_until(&call, &mut cancelled).await,
         };
         answer.inspect(|response| self.observe(response))
     }

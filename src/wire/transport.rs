@@ -21,6 +21,7 @@
 use super::connection::{Connection, ConnectionError};
 use super::frame::{Frame, FrameType};
 use super::unsent::Unsent;
+use crate::logging::{Library, ScopedFuture, quietly};
 use crate::types::limits::CALL_TIMEOUT_MAX;
 use bytes::{Buf, BufMut, Bytes};
 use futures::future::BoxFuture;
@@ -29,6 +30,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use tarpc::client::{Channel, RpcError};
 use tarpc::{ChannelError, ClientMessage, Request, Response, context, trace};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -74,6 +76,15 @@ impl tarpc::RequestName for IncomingCall {
     fn name(&self) -> &str {
         "quorate"
     }
+}
+
+/// Makes a call on the connection of `channel`, and returns the bytes of the answer.
+pub(super) fn call_over(
+    channel: &Channel<OutgoingCall, Bytes>,
+    timeout: Duration,
+    call: OutgoingCall,
+) -> ScopedFuture<'_, Result<Bytes, RpcError>> {
+    quietly(Library::Tarpc, channel.call(context_for(timeout), call))
 }
 
 /// Creates a tarpc context whose deadline is `TARPC_MARGIN` later than `timeout` from now.

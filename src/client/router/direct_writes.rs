@@ -22,6 +22,7 @@
 use crate::api::{Call, EncodedProposal, Request, Response};
 use crate::client::backoff::Backoff;
 use crate::client::sender::{ATTEMPT_MIN, Service, TIMEOUT_DEFAULT};
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::types::{NodeId, Status};
@@ -197,7 +198,8 @@ impl DirectWrites {
     /// Asks the endpoint for the leader, and records the leader's term. `None` if the endpoint does not answer, knows
     /// no leader or an outdated one, or is the leader itself.
     async fn other_leader(&self, endpoint: Service) -> Option<NamedLeader> {
-        let Status { id: own, leader, term, members, .. } = *status(endpoint).await?;
+        let Status { id: own, leader, term, members, .. } =
+            Arc::unwrap_or_clone(status(endpoint).await?);
         let leader = leader.filter(|_| term >= *self.term.borrow())?;
         self.term.send_if_modified(|latest| std::mem::replace(latest, term) < term);
         let (id, address) = members.into_iter().find(|(id, _)| *id == leader && *id != own)?;
@@ -222,7 +224,8 @@ async fn leads(route: &Route) -> bool {
     status(route.stub.clone()).await.is_some_and(|it| it.id == id && it.leader == Some(id))
 }
 
-async fn status(member: Service) -> Option<Box<Status>> {
+#[boxed]
+async fn status(member: Service) -> Option<Arc<Status>> {
     // Drop the call instead of giving it the short timeout. A call that times out makes the stub test its connections,
     // and a short pause of the member could then cost the client the connection of its watches.
     let answer = member.oneshot(Call { request: Request::Status, timeout: TIMEOUT_DEFAULT });

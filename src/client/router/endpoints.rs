@@ -3,6 +3,7 @@
 use super::failures::{describe_failures, is_permanent};
 use crate::api::{Call, Query, Request};
 use crate::client::outage;
+use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::types::{Consistency, NodeId, TxnOp};
 use crate::wire::RpcClient;
@@ -175,6 +176,7 @@ fn unreachable(failures: Vec<(&str, &Error)>) -> Error {
 }
 
 /// Checks whether a member has a quorum, by sending it an empty linearizable read.
+#[boxed]
 pub(super) async fn check_quorum(stub: &RpcClient) -> Result<(), Error> {
     let (txn, consistency) = (TxnOp::default(), Consistency::Linearizable);
     let request = Request::Query(Query { txn, consistency, revision_min: None });

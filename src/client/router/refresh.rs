@@ -113,7 +113,7 @@ async fn check_fully(
     let mut members = None;
     if let Ok(Response::Status(status)) = status().await {
         router.upgrade()?.update_members(&status, true);
-        members = Some(status.members);
+        members = Some(status.members.clone());
     }
     let watch_endpoint = router.upgrade()?.watch_endpoint.borrow().clone();
     let before = router.upgrade()?.known(&watch_endpoint).filter(|_| watch_endpoint != address);

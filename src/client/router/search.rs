@@ -33,7 +33,7 @@ const HEAD_START: Duration = Duration::from_millis(50);
 const READY_PATIENCE: Duration = Duration::from_millis(200);
 
 /// The address of a member, and its status.
-type Found = (String, Box<Status>);
+type Found = (String, Arc<Status>);
 
 impl Inner {
     /// Runs a search whenever one is wanted, without keeping the router alive.

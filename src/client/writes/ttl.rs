@@ -3,6 +3,7 @@
 use crate::client::Client;
 use crate::client::answers::is_transient;
 use crate::client::sender::FoundLease;
+use crate::erased::boxed;
 use crate::error::{Error, MissingRight, Reason, Result};
 use crate::types::{LeaseId, OpKind, PutOp, TxnOp, limits};
 use futures::{FutureExt, select_biased};
@@ -73,6 +74,7 @@ fn check(client: &Client, put: &PutOp, ttl: Duration) -> Result<()> {
 }
 
 /// Returns a lease that lives at least `time` from now on. `timeout` is that of the put.
+#[boxed]
 async fn find_lease(client: &Client, time: Duration, timeout: Duration) -> Result<LeaseId> {
     let (sender, mut has_set_floor) = (client.sender(), false);
     let leases = sender.shared_leases();

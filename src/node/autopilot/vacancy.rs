@@ -91,5 +91,5 @@ fn answer(roster: &Roster, is_member: bool, request: &Request) -> Result<Respons
             roster.prompted.notify_one();
         }
     }
-    Ok(Response::Located(Box::new(Located { callee: roster.presence(), ..Located::default() })))
+    Ok(Response::Located(Arc::new(Located { callee: roster.presence(), ..Located::default() })))
 }

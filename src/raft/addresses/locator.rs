@@ -8,6 +8,7 @@ use crate::raft::config::Timing;
 use crate::wire::{Endpoint, LOCATES, RpcClient, Security};
 use futures::stream::{self, StreamExt};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
@@ -61,7 +62,7 @@ impl Locator {
                 RpcClient::new(address.clone(), caller, security.clone(), Handle::current())
             });
             async move {
-                let request = Request::Locate(Box::new(locate));
+                let request = Request::Locate(Arc::new(locate));
                 let answer = client.call(Call { request, timeout }).await;
                 (address, client, answer.and_then(read))
             }
@@ -87,7 +88,7 @@ impl Locator {
 
 fn read(answer: Response) -> Result<Located, Error> {
     match answer {
-        Response::Located(located) => Ok(*located),
+        Response::Located(located) => Ok(Arc::unwrap_or_clone(located)),
         _ => {
             Err(Reason::Malformed { what: "answer to the request for a node's group".into() }
                 .into())

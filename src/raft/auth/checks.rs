@@ -11,6 +11,7 @@ use crate::raft::bootstrap::identity::{FOUNDERS_MAX, id_after};
 use crate::raft::requests::gateway::Gateway;
 use crate::types::{Access, LeaseId, LeaseStatus, Permission, TxnOp};
 use futures::FutureExt;
+use std::sync::Arc;
 use tokio::time::Instant;
 
 /// What a request needs from a caller that is not a member.
@@ -155,12 +156,12 @@ impl Gateway {
     /// was removed need not catch up.
     async fn leader_has_auth(&self, deadline: Instant) -> Result<bool, Error> {
         let own = || {
-            async { Ok(Response::Auth(Box::new(self.confirmed_status(deadline).await?))) }.boxed()
+            async { Ok(Response::Auth(Arc::new(self.confirmed_status(deadline).await?))) }.boxed()
         };
-        let request = Request::Auth(Box::new(AuthRequest::Status));
+        let request = Request::Auth(Arc::new(AuthRequest::Status));
         match self.on_leader(&own, request, false, deadline).await {
             Ok(Response::Auth(it)) => {
-                Ok(!matches!(*it, AuthResponse::Status(it) if !it.is_enabled))
+                Ok(!matches!(&*it, AuthResponse::Status(it) if !it.is_enabled))
             }
             Ok(_) => Ok(true),
             // A leader of an older version does not know the request. The caller has confirmed that it leads.

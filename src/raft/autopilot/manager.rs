@@ -135,7 +135,7 @@ pub(crate) async fn answer_locate(
             located.instruction = instruct(context, roster, &locate.caller);
         }
     }
-    Ok(Response::Located(Box::new(located)))
+    Ok(Response::Located(Arc::new(located)))
 }
 
 /// Records the report of a replica, and returns what the leader wants it to do.

@@ -250,7 +250,7 @@ impl Gateway {
                 self.on_leader(&own, to_leader, forwarded, deadline).await
             }),
             Request::ReadIndex => Box::pin(async move { self.read_index(deadline).await }),
-            Request::Status => ready(Ok(Response::Status(Box::new(self.context.status())))).boxed(),
+            Request::Status => ready(Ok(Response::Status(Arc::new(self.context.status())))).boxed(),
             Request::Load => {
                 let context = &self.context;
                 let load = context.observation.loads.report(context, context.health().is_ready);
@@ -295,8 +295,10 @@ impl Gateway {
                     .await
             }),
             Request::Auth(request) => Box::pin(async move {
-                let response = self.answer_auth(*request, self.before_answer(deadline)).await?;
-                Ok(Response::Auth(Box::new(response)))
+                let response = self
+                    .answer_auth(Arc::unwrap_or_clone(request), self.before_answer(deadline))
+                    .await?;
+                Ok(Response::Auth(Arc::new(response)))
             }),
             Request::Refound => ready(manager::refound(&self.context)).boxed(),
             Request::Backup { transfer, offset } => {

@@ -368,7 +368,7 @@ impl Fake {
                 let leases = ids.into_iter().map(|id| world.lease_status(id).map(shown)).collect();
                 Response::Leases { leases, revision: Revision::from(world.revision) }
             }
-            Request::Status => Response::Status(Box::new(Self::status_of(self.world().revision))),
+            Request::Status => Response::Status(Arc::new(Self::status_of(self.world().revision))),
             Request::ReadIndex
             | Request::EndSessions { .. }
             | Request::Bootstrap(_)

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum size of the corpus. Every clone of the repository downloads it, and every test run replays it.
@@ -417,7 +418,7 @@ fn responses() -> Seeds {
             Ok(Response::Leases { leases: vec![Some(status), None], revision: Revision::from(7) }),
         ),
         ("read-index", Ok(Response::ReadIndex(u64::MAX))),
-        ("status", Ok(Response::Status(Box::new(node)))),
+        ("status", Ok(Response::Status(Arc::new(node)))),
         ("founding", Ok(Response::Bootstrap("answer".into()))),
         ("join", Ok(Response::Join { node: NodeId::from(1030), bootstrap: "record".into() })),
         ("members", Ok(Response::Members(vec![member]))),

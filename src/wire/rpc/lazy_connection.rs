@@ -41,7 +41,7 @@ use crate::wire::login::read_credentials;
 use crate::wire::preamble::{ConnectionKind, Endpoint};
 use crate::wire::socket::Socket;
 use crate::wire::transport::{
-    ClientTransport, OutgoingCall, TIMEOUT_BYTES, context_for, put_timeout,
+    ClientTransport, OutgoingCall, TIMEOUT_BYTES, call_over, put_timeout,
 };
 use crate::wire::unsent::Unsent;
 use futures::{FutureExt, select_biased};
@@ -324,15 +324,14 @@ async fn log_in(
 ) -> Result<(), Error> {
     // The file was readable when the client was created, and may just be being replaced. So let the client retry.
     let login = read_credentials(credentials).await.map_err(|it| server.dialer.unreachable(&it))?;
-    let request = Request::Auth(Box::new(AuthRequest::Login(login)));
+    let request = Request::Auth(Arc::new(AuthRequest::Login(login)));
     api::check(&request)?;
     let mut payload = vec![0; TIMEOUT_BYTES];
     request.write_body(&mut payload);
     put_timeout(&mut payload, CONNECT_TIMEOUT);
     let (unsent, _guard) = Unsent::new(payload.into());
     let outgoing = OutgoingCall { method: request.method(), unsent };
-    let answer =
-        quietly(Library::Tarpc, channel.call(context_for(CONNECT_TIMEOUT), outgoing)).await;
+    let answer = call_over(channel, CONNECT_TIMEOUT, outgoing).await;
     match answer.map(Result::<Response, Error>::from_bytes) {
         Ok(Ok(Ok(_))) => Ok(()),
         Ok(Ok(Err(error))) if *error.reason() != Reason::Closed => Err(error),

@@ -21,13 +21,12 @@ use crate::codec::layout::Layout;
 use crate::erased::boxed;
 use crate::error::Error;
 use crate::fault::{Bug, bug};
-use crate::logging::{Library, quietly};
 use crate::poison::IgnorePoison;
 use crate::types::LeaseId;
 use crate::wire::dial::identify;
 use crate::wire::security::Security;
 use crate::wire::tcp::{is_same_port, refuses_connections};
-use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, context_for, put_timeout};
+use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, call_over, put_timeout};
 use crate::wire::unsent::Unsent;
 use bytes::Bytes;
 use futures::future::{join, ready};
@@ -69,7 +68,7 @@ struct Inner {
 struct RenewalState {
     has_sessions: bool,
     /// The advertised address of each member, by member id.
-    members: BTreeMap<u64, String>,
+    members: Vec<(u64, String)>,
     /// The number of connections opened so far. Each new connection takes the next number as its id.
     connections: u64,
     /// The number of renewals sent so far, which is also the sequence number of the latest renewal.
@@ -140,7 +139,7 @@ impl RenewalConnections {
         self.state().bound.retain(|_, connection| connection.used >= renewed);
     }
 
-    pub(crate) fn set_members(&self, members: BTreeMap<u64, String>) {
+    pub(crate) fn set_members(&self, members: Vec<(u64, String)>) {
         self.state().members = members;
     }
 
@@ -173,7 +172,9 @@ impl RenewalConnections {
     #[boxed]
     pub(crate) async fn has_ended(&self, member: u64, dialed: &str) -> bool {
         let mut others = self.state().members.clone();
-        let Some(advertised) = others.remove(&member) else { return false };
+        let Some((_, advertised)) = others.extract_if(.., |it| it.0 == member).next() else {
+            return false;
+        };
         if !is_same_port(dialed, &advertised).await {
             return false;
         }
@@ -305,7 +306,7 @@ async fn ping(channel: Channel) -> Option<(Instant, u64)> {
     let (unsent, _guard) = Unsent::new(payload.into());
     let outgoing = OutgoingCall { method: request.method(), unsent };
     let sent = Instant::now();
-    let answer = quietly(Library::Tarpc, channel.call(context_for(PING_TIMEOUT), outgoing));
+    let answer = call_over(&channel, PING_TIMEOUT, outgoing);
     let answer = timeout(PING_TIMEOUT, answer).await.ok()?.ok()?;
     match Result::<Response, Error>::from_bytes(answer) {
         Ok(Ok(Response::RenewSessions { term, .. })) => Some((sent, term)),

@@ -7,14 +7,13 @@ use crate::api::{Call, Request, Response};
 use crate::codec::layout::Layout;
 use crate::erased::boxed;
 use crate::error::{Error, LoginRefusal, Reason};
-use crate::logging::{Library, quietly};
 use crate::types::Credentials;
 use crate::types::limits::CALL_TIMEOUT_MAX;
 use crate::wire::dial::Dialer;
 use crate::wire::limits::RPC_REQUEST_BYTES_MAX;
 use crate::wire::preamble::Endpoint;
 use crate::wire::security::Security;
-use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, context_for, put_timeout};
+use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, call_over, put_timeout};
 use crate::wire::unsent::Unsent;
 use bytes::Bytes;
 use futures::{FutureExt, select_biased};
@@ -135,10 +134,7 @@ impl CallSender {
             let (unsent, guard) = Unsent::new(Bytes::from(payload));
             let outgoing = OutgoingCall { method, unsent };
             placed.sent();
-            // To keep this function's future small, pin each inner future here and pass a reference to its wrapper. A
-            // future passed by value would be stored twice: once here, and once in the wrapper.
-            let answer = open.channel.call(context_for(left), outgoing);
-            let answer = pin!(quietly(Library::Tarpc, answer));
+            let answer = pin!(call_over(&open.channel, left, outgoing));
             let answer = pin!(unless_retired(&open, &call.request, answer));
             let late = || Reason::DeadlinePassed { waited: started.elapsed() };
             let answer = match unless(cancelled.as_mut(), answer).await {
@@ -237,7 +233,7 @@ impl CallSender {
             let received = open.received();
             let (unsent, guard) = Unsent::new(payload.into());
             let outgoing = OutgoingCall { method: Request::Status.method(), unsent };
-            let answer = quietly(Library::Tarpc, open.channel.call(context_for(PROBE), outgoing));
+            let answer = call_over(&open.channel, PROBE, outgoing);
             let _ = timeout(PROBE, answer).await;
             // If the probe never left the client's queue, the missing answer proves nothing about the connection.
             let is_sent = !guard.cancel();

@@ -99,3 +99,29 @@ same! {
     quorate::recipes::Mirror<u8> = quorate::recipes::mirror::Mirror<u8>;
     quorate::recipes::Registration = quorate::recipes::registry::Registration;
 }
+
+/// These futures are `Sync` in released versions, so a program may keep them in a shared struct.
+fn _futures_are_sync(node: &Node, session: &Session, guard: &LockGuard, leadership: &Leadership) {
+    fn check(_: impl Future + Send + Sync) {}
+    check(Client::connect(["a:1"]));
+    check(Client::builder().connect());
+    check(node.ready());
+    check(node.failed());
+    check(node.backup(Vec::new()));
+    check(node.events().recv());
+    check(Backup::inspect("a"));
+    check(Backup::restore("a", "b"));
+    check(Backup::from_folder("a", None, Vec::new()));
+    check(session.lost());
+    check(session.run(async {}));
+    check(guard.lost());
+    check(guard.run(async {}));
+    check(leadership.lost());
+    check(leadership.run(async {}));
+    let _ = |mut watch: Watch, mut config: Config<u8>, mut mirror: Mirror<u8>| {
+        check(watch.progress());
+        check(watch.recv());
+        check(config.changed());
+        check(mirror.changed());
+    };
+}

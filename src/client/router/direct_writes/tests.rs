@@ -45,7 +45,7 @@ fn member(id: u64, script: Arc<Mutex<Script>>) -> Service {
                 let members = (1..=3u64).map(|id| (id.into(), id.to_string())).collect();
                 let (id, leader) = (id.into(), Some(leader.into()));
                 let status = Status { id, leader, term, members, ..Fake::status_of(1) };
-                return Ok(Response::Status(Box::new(status)));
+                return Ok(Response::Status(Arc::new(status)));
             }
             sleep(takes).await;
             let applied = Applied::Put { revision: Revision::from(2) };

@@ -40,7 +40,7 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
     let single = |op: Op| TxnOp::single(op.0);
     let query = |txn, consistency| Query { txn, consistency, revision_min: None };
     let [local, fresh] = [Consistency::Serializable, Consistency::Linearizable];
-    let auth = |request| Request::Auth(Box::new(request));
+    let auth = |request| Request::Auth(Arc::new(request));
     let next = Position::start_of(Revision::from(1));
     let cursor =
         Cursor { range: KeyRange::prefix("a/"), next, puts: true, deletes: true, prev: false };

@@ -42,7 +42,7 @@ pub(super) struct Endpoints {
     /// answered yet. The router then chooses only among the configured endpoints when the current one fails.
     pub(super) is_behind_proxy: bool,
     /// For how long the other members would be busy admitting the clients of this client's member, if that one failed.
-    /// After a failure the router delays its check and its further connections accordingly, which would prolong that time.
+    /// Checks and further connections would prolong that time, so the router delays them after a failure.
     pub(super) rush: Duration,
 }
 

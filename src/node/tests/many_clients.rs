@@ -13,9 +13,9 @@ fn connections(node: &Node) -> usize {
 async fn a_quiet_client_has_one_connection_and_opens_another_for_a_large_write() {
     let group = Group::start(1, STEADY).await;
     let client = Client::connect(&group.addresses).await.unwrap();
-    let session = client.session(LONG).await.unwrap();
     let mut watch = client.watch("k").await.unwrap();
     client.get("k").await.unwrap();
+    let session = client.session(LONG).await.unwrap();
     client.lease_keep_alive(session.lease_id()).await.unwrap();
     client.put("k", "v").await.unwrap();
     watch.recv().await.unwrap();

@@ -7,11 +7,11 @@
 //!
 //! Invariants
 //! - A client without watches and renewals uses only the first connection.
-//! - From the first renewal on, no ordinary call with a large request or a large answer shares its connection.
+//! - Once the client has a lease, no new call with a large request or answer shares the connection of the renewals.
 //! - The router's regular `Load` request opens no second connection. One large event would otherwise make all watching
 //!   clients do so at once.
 
-use crate::api::{EncodedProposal, Request};
+use crate::api::{CommandKind, EncodedProposal, Request};
 use crate::poison::IgnorePoison;
 use crate::types::TxnOp;
 use std::sync::{Mutex, MutexGuard};
@@ -35,11 +35,13 @@ pub(super) struct Sharing {
 struct ConnectionUsage {
     /// The connection of the watches and renewals. The first of them chooses it.
     follows: Option<usize>,
-    has_renewed: bool,
+    has_lease: bool,
     /// Whether a call has used the other connection since the last `Load` request, which then checks that connection.
     has_calls_apart: bool,
     /// The ordinary calls in flight, without the router's requests for status and load, which a member answers at once.
     ordinary_calls: usize,
+    /// Whether all calls were light since the last moment without any in flight.
+    are_calls_light: bool,
     calls_loud_until: Option<Instant>,
     watches_loud_until: Option<Instant>,
 }
@@ -59,13 +61,15 @@ impl ConnectionUsage {
         }
         let shares = self.is_quiet()
             && is_over(self.watches_loud_until)
-            && is_light(request, self.has_renewed);
+            && is_light(request, self.has_lease);
         self.has_calls_apart |= !shares;
         shares
     }
 
     fn follows(&mut self) -> usize {
-        let unused = usize::from(!self.is_quiet());
+        let has_one_light_call =
+            self.ordinary_calls == 1 && self.are_calls_light && is_over(self.calls_loud_until);
+        let unused = usize::from(!self.is_quiet() && !has_one_light_call);
         *self.follows.get_or_insert(unused)
     }
 
@@ -109,7 +113,16 @@ impl Sharing {
             Some(follows) if self.may_share && usage.shares(request) => follows,
             _ => usage.ordinary(),
         };
-        usage.has_renewed |= matches!(request, KeepAlive { .. } | RenewSessions(_));
+        usage.has_lease |= match request {
+            Request::Propose { proposals, .. } => {
+                proposals.iter().any(|it| it.summary.kind == CommandKind::Grant)
+            }
+            _ => matches!(request, KeepAlive { .. } | RenewSessions(_)),
+        };
+        if is_ordinary {
+            usage.are_calls_light = is_light(request, usage.has_lease)
+                && (usage.are_calls_light || usage.ordinary_calls == 0);
+        }
         let counted =
             usize::from(is_ordinary && !matches!(request, Request::Status | Request::Load));
         usage.ordinary_calls += counted;
@@ -159,11 +172,11 @@ impl Drop for PlacedCall<'_> {
 
 /// Whether the request and its answer are small. The answer to a get is usually small, which is enough only for a
 /// client that has no lease to lose.
-fn is_light(request: &Request, has_renewed: bool) -> bool {
+fn is_light(request: &Request, has_lease: bool) -> bool {
     match request {
-        Request::Status => true,
+        Request::Status | Request::Load => true,
         Request::Query(query) => {
-            (request.is_small() && !has_renewed) || query.txn == TxnOp::default()
+            (request.is_small() && !has_lease) || query.txn == TxnOp::default()
         }
         Request::Propose { proposals, .. } => {
             request.small_bytes() <= LARGE_BYTES
@@ -229,6 +242,15 @@ mod tests {
         get.refused();
         drop(get);
         assert_eq!(sharing.begin(&Request::Status).connection, 1);
+    }
+
+    #[test]
+    fn the_first_renewal_joins_one_light_call_in_flight() {
+        for (bytes, connection) in [(1, 0), (LARGE_BYTES, 1)] {
+            let sharing = Sharing::new(true);
+            let _put = sharing.begin(&put(bytes));
+            assert_eq!(sharing.begin(RENEWAL).connection, connection);
+        }
     }
 
     #[test]

@@ -555,7 +555,6 @@ impl RequestSender {
     }
 
     /// Sends a request once, and waits for its answer until the timeout.
-    #[boxed]
     pub(crate) async fn call(
         &self,
         request: Request,

@@ -126,6 +126,7 @@ impl Router {
                 another_group_since: None,
                 is_behind_proxy: false,
                 rush: Duration::ZERO,
+                renewal_patience: Duration::MAX,
             }),
             watch_endpoint,
             failed: Arc::default(),
@@ -295,10 +296,12 @@ impl Router {
     #[boxed]
     async fn renew(&self, address: &str, stub: &RpcClient, call: Call) -> Result<Response, Error> {
         let waited = renewal_patience(call.timeout);
-        self.0.endpoints().limit_rush(waited / 3);
         let mut answer = pin!(stub.call(call));
         if let Ok(answer) = timeout(waited, answer.as_mut()).await {
             self.0.has_renewed.store(answer.is_ok(), Ordering::Relaxed);
+            if answer.is_ok() {
+                self.0.endpoints().renewal_patience = waited;
+            }
             return answer;
         }
         self.0.mark_failed(address, &Reason::DeadlinePassed { waited }.into());

@@ -44,6 +44,9 @@ pub(super) struct Endpoints {
     /// For how long the other members would be busy admitting the clients of this client's member, if that one failed.
     /// Checks and further connections would prolong that time, so the router delays them after a failure.
     pub(super) rush: Duration,
+    /// How long the latest successful renewal would have waited for a silent member. The search waits no longer, or the
+    /// rush could outlast the client's sessions.
+    pub(super) renewal_patience: Duration,
 }
 
 pub(super) struct KnownEndpoint {
@@ -86,9 +89,10 @@ impl KnownEndpoint {
 }
 
 impl Endpoints {
-    /// Shortens `rush` for a client whose sessions would not outlast it.
-    pub(super) fn limit_rush(&mut self, most: Duration) {
-        self.rush = self.rush.min(most);
+    /// The timeout of a request for status or load. If clients left members that are only busy, their new connections
+    /// would keep all members busy until sessions expire.
+    pub(super) fn status_timeout(&self) -> Duration {
+        REFRESH_TIMEOUT + self.rush
     }
 
     fn failures(&self) -> Vec<(&str, &Error)> {

@@ -9,9 +9,7 @@
 //! ready or reaches the leader only through another member.
 
 use super::Inner;
-use super::endpoints::{
-    KnownEndpoint, REFRESH_EVERY, REFRESH_PAUSE, REFRESH_TIMEOUT, check_quorum,
-};
+use super::endpoints::{KnownEndpoint, REFRESH_EVERY, REFRESH_PAUSE, check_quorum};
 use super::failures::is_endpoint_failure;
 use super::spreading::Spreading;
 use crate::api::{Call, Request, Response};
@@ -34,8 +32,8 @@ const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
 /// show that the member answers, and that the group has a quorum.
 const MANY_CONNECTIONS: u64 = 256;
 /// The [rush](super::endpoints::Endpoints::rush) for each connection of a member, and the most that count.
-const RUSH_PER_CONNECTION: Duration = Duration::from_micros(300);
-const RUSH_CONNECTIONS_MAX: u64 = 4000;
+const RUSH_PER_CONNECTION: Duration = Duration::from_millis(1);
+const RUSH_CONNECTIONS_MAX: u64 = 5000;
 
 impl Inner {
     /// Runs while the router exists, and does not keep it alive. `failed` is notified when a request has failed.
@@ -50,7 +48,7 @@ impl Inner {
             if timeout(jitter(REFRESH_EVERY), failed.notified()).await.is_ok() {
                 (checked_members, skips) = (None, 0);
                 let rush = router.upgrade().map(|it| it.endpoints().rush).unwrap_or_default();
-                sleep(jitter(4 * rush)).await;
+                sleep(jitter(2 * rush)).await;
             }
             let Some(inner) = router.upgrade() else { return };
             if inner.has_renewed.swap(false, Ordering::Relaxed) && skips > 0 {
@@ -58,17 +56,20 @@ impl Inner {
                 continue;
             }
             let (address, stub) = inner.current();
+            let timeout = inner.endpoints().status_timeout();
             drop(inner);
             // Any error leads to the full check. A member of an older version refuses this request, and on a slow link
             // the answer can wait behind large events.
-            let call = Call { request: Request::Load, timeout: REFRESH_TIMEOUT };
+            let call = Call { request: Request::Load, timeout };
             if let Some(members) = &checked_members
                 && let Ok(Response::Load(load)) = stub.call(call).await
                 && load.is_ready
                 && !load.relays
                 && load.members == *members
             {
-                let rush = RUSH_PER_CONNECTION * load.connections.min(RUSH_CONNECTIONS_MAX) as u32;
+                // A member that has just restarted will soon have as many clients as the others.
+                let most = load.others.iter().map(|it| it.1).fold(load.connections, u64::max);
+                let rush = RUSH_PER_CONNECTION * most.min(RUSH_CONNECTIONS_MAX) as u32;
                 router.upgrade().inspect(|inner| inner.endpoints().rush = rush);
                 skips = if load.connections >= MANY_CONNECTIONS { 2 } else { 0 };
                 spreading.consider(&router, &address, &load).await;
@@ -87,7 +88,8 @@ async fn check_fully(
     address: &str,
     stub: &RpcClient,
 ) -> Option<Vec<(NodeId, String)>> {
-    let status = || stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT });
+    let timeout = router.upgrade()?.endpoints().status_timeout();
+    let status = || stub.call(Call { request: Request::Status, timeout });
     match status().await {
         Ok(Response::Status(status)) => {
             router.upgrade()?.update_members(&status, false);

@@ -84,7 +84,7 @@ async fn best_to_answer(
         }
         None
     };
-    let rush = router.upgrade()?.endpoints().rush;
+    let rush = router.upgrade()?.rush_of_search();
     let patience = answered.changed().then(|_| sleep(READY_PATIENCE));
     let found = select_biased! {
         found = first_to_answer(candidates, rush, ask_if_ready).fuse() => found,
@@ -128,12 +128,18 @@ async fn first_to_answer<F: Future<Output = Option<Found>>>(
 #[boxed]
 async fn ask(router: &Weak<Inner>, address: String) -> Option<Found> {
     let stub = router.upgrade().filter(|it| !it.has_failed(&address))?.stub_for_search(&address);
-    let answer = stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT }).await;
+    let timeout = router.upgrade()?.endpoints().status_timeout();
+    let answer = stub.call(Call { request: Request::Status, timeout }).await;
     let Ok(Response::Status(status)) = answer else { return None };
     Some((address, status))
 }
 
 impl Inner {
+    fn rush_of_search(&self) -> Duration {
+        let endpoints = self.endpoints();
+        endpoints.rush.min(endpoints.renewal_patience)
+    }
+
     fn stub_for_search(&self, address: &str) -> RpcClient {
         let endpoints = self.endpoints();
         match &endpoints.all[endpoints.current] {

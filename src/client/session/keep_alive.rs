@@ -571,10 +571,7 @@ impl KeepAliveLoop {
                 (kept.renewed, kept.unanswered) = (sent, None);
                 // A renewal sent before the latest connection change may have used the old connection: repeat it now.
                 let is_enough = self.changed.is_none_or(|changed| sent >= changed);
-                // Count the pause from a quick answer. Clients that a member has answered together then renew together,
-                // and wake it less often.
-                let answered = sent + sent.elapsed().min(ttl / 50);
-                let at = if is_enough { answered + renewal_pause(ttl) } else { sent };
+                let at = if is_enough { sent + renewal_pause(ttl) } else { sent };
                 // Drop `binding`, which lets `Client::session` return. Keep it if the session is not bound yet and
                 // needs another renewal. That is the case after a connection change. It is also the case if this answer
                 // has told the client a new Raft term, because the leader binds a session only if the renewal carries

@@ -29,6 +29,7 @@ pub(crate) mod level;
 mod load;
 pub(crate) mod locate;
 pub(crate) mod member_leases;
+mod push;
 mod rules;
 mod status_layout;
 
@@ -41,6 +42,7 @@ pub(crate) use command_rules::{check_command, check_range, check_txn};
 pub(crate) use encoded::{CommandKind, EncodedProposal};
 pub(crate) use key::check_key;
 pub(crate) use load::MemberLoad;
+pub(crate) use push::PushSink;
 pub(crate) use rules::check;
 
 use crate::error::{Error, Reason};
@@ -231,6 +233,8 @@ pub(crate) struct CursorId(pub(crate) u64);
 /// - `call` numbers the calls, from 1. The node ignores a call that arrives after a later call, because its `after` is
 ///   outdated. Otherwise the node would assume that its latest answer was lost, and reuse that answer's number for
 ///   different events.
+/// - From level 3 on, the node may *push* steps to a call that changes no cursors, and keep the call waiting. They are
+///   numbered like answers. The node can resend only its latest step: a client that misses more starts the stream again.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct WatchRequest {
     pub(crate) stream: u64,
@@ -240,6 +244,7 @@ pub(crate) struct WatchRequest {
     pub(crate) removed: Vec<CursorId>,
     pub(crate) wait: Duration,
     pub(crate) bytes_max: u32,
+    pub(crate) pushes: Option<PushSink>,
 }
 
 /// A watch: the range, and the position of the next event to deliver.

@@ -125,6 +125,7 @@ impl Layout for WatchRequest {
             removed: read_list(input, limits::BATCH_MAX)?,
             wait: Layout::read(input)?,
             bytes_max: u32::read(input)?,
+            pushes: None,
         })
     }
 }

@@ -18,7 +18,7 @@
 //! |---|---|---|
 //! | 1 | 0.1.0 | |
 //! | 2 | 0.1.1 | `RaiseLevel`, the level in the head of the state, the second part of the status, `RenewSessions`, `EndSessions`, `LAST_LEADER`, `MoveLeader`, `Events`, `Backup`, `StaleWatch`, `Introduce`, values above 1 MiB |
-//! | 3 | 0.1.2 | `GroupName`, `Locate`, `Autopilot`, `Refound`, `Load`, comparisons of counts, `LeaseTick` with the clock and the deadlines of leases in the state, the alarms, problems and events of replicas, and all of `api::auth`: the policy, tokens, callers, and the owners of leases and client ids |
+//! | 3 | 0.1.2 | `GroupName`, `Locate`, `Autopilot`, `Refound`, `Load`, push frames, comparisons of counts, `LeaseTick` with the clock and the deadlines of leases in the state, the alarms, problems and events of replicas, and all of `api::auth`: the policy, tokens, callers, and the owners of leases and client ids |
 //!
 //! Invariants
 //! - The level of a group never decreases. A member refuses to open a data folder whose level it does not support.
@@ -46,6 +46,8 @@ impl Level {
     pub(crate) const COUNTS: Self = Self(3);
     /// The first level at which the leader logs the deadlines of long leases.
     pub(crate) const LEASE_TICKS: Self = Self(3);
+    /// The first level at which a client accepts pushed steps of its watch stream.
+    pub(crate) const PUSHES: Self = Self(3);
 
     pub(crate) const fn new(number: u16) -> Self {
         Self(number)

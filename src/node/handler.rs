@@ -14,7 +14,7 @@ use crate::raft::bootstrap::BootstrapState;
 use crate::raft::context::MemberContext;
 use crate::raft::exits::processes::ProcessExits;
 use crate::raft::replication::peer_server::PeerServer;
-use crate::raft::requests::gateway::Gateway;
+use crate::raft::requests::gateway::{Gateway, ResponseFuture};
 use crate::wire::{
     ConnectionKind, Endpoint, Handler, Hello, PeerKind, Preamble, PreambleStatus, Service, Shown,
     SilentEnd, Traffic, Welcome,
@@ -23,7 +23,6 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use std::sync::{Arc, OnceLock, RwLock};
-use std::task::{Context, Poll};
 
 /// Handles the connections to a node's port. All clones share the same `Phase`.
 #[derive(Clone, Debug)]
@@ -113,8 +112,9 @@ impl Handler for NodeHandler {
     }
 
     fn service(&self, from: u64, shown: Shown, end: SilentEnd) -> Service {
-        let (handler, gateway) = (self.clone(), Arc::new(OnceLock::new()));
-        Service::new(ConnectionService { handler, from, shown: Arc::new(shown), end, gateway })
+        let (handler, gateway) = (self.clone(), OnceLock::new());
+        let service = Arc::new(ConnectionService { handler, from, shown, end, gateway });
+        Service::new(tower::service_fn(move |call| service.call(call)))
     }
 
     fn hello(&self, _: PeerKind, hello: &Hello) -> PreambleStatus {
@@ -160,27 +160,18 @@ impl Handler for NodeHandler {
 
 /// Handles the calls of one connection. The connection may have been opened before the node reached the phase
 /// `Serving`, so each call looks up the current phase.
-#[derive(Clone)]
 struct ConnectionService {
     handler: NodeHandler,
     /// The member id of the caller, or 0 for a client.
     from: u64,
-    shown: Arc<Shown>,
+    shown: Shown,
     end: SilentEnd,
     /// Runs this connection's requests and holds its watches. It is created by the first call in the phase `Serving`.
-    gateway: Arc<OnceLock<Gateway>>,
+    gateway: OnceLock<Gateway>,
 }
 
-impl tower::Service<Call> for ConnectionService {
-    type Response = Response;
-    type Error = Error;
-    type Future = BoxFuture<'static, Result<Response, Error>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, call: Call) -> Self::Future {
+impl ConnectionService {
+    fn call(&self, call: Call) -> ResponseFuture {
         if !self.shown.may_be_member() && call.request.is_members_only() {
             let detail =
                 "a group is founded and joined with the certificate of a member".to_owned();
@@ -195,7 +186,7 @@ impl tower::Service<Call> for ConnectionService {
             }
             (Phase::Serving { shared, .. }, _) => {
                 let gateway = || Gateway::remote(shared, self.from, &self.shown, self.end.clone());
-                self.gateway.get_or_init(gateway).clone().call(call)
+                self.gateway.get_or_init(gateway).handle(call)
             }
             (Phase::Closed, _) => ready(Err(Reason::Closed.into())).boxed(),
         }

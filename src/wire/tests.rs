@@ -293,6 +293,7 @@ fn follow() -> Request {
         removed: vec![CursorId(1)],
         wait: TIMEOUT,
         bytes_max: 0,
+        pushes: None,
     })
 }
 

@@ -16,16 +16,19 @@
 //! - Both sides cap a timeout before they pass it to tarpc, which would panic on a huge timeout.
 //! - A request waits in an [`Unsent`], from which its caller can withdraw it, until the transport writes it to the
 //!   connection. So the caller can tell a request that was never sent from one whose answer was lost.
+//! - tarpc has one response for each request, so pushes bypass it. The pushes of a call arrive before its response.
 //! - When the stream from a client ends, tarpc on the server cancels all calls of that client.
 
 use super::connection::{Connection, ConnectionError};
 use super::frame::{Frame, FrameType};
 use super::unsent::Unsent;
+use crate::api::PushSink;
 use crate::logging::{Library, ScopedFuture, quietly};
 use crate::types::limits::CALL_TIMEOUT_MAX;
 use bytes::{Buf, BufMut, Bytes};
+use futures::channel::mpsc::UnboundedReceiver;
 use futures::future::BoxFuture;
-use futures::{FutureExt, Sink, Stream};
+use futures::{FutureExt, Sink, Stream, StreamExt};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -48,6 +51,7 @@ pub(super) struct OutgoingCall {
     pub(super) method: u16,
     /// The payload of the request frame: the timeout in milliseconds (`u32`), followed by the encoded request.
     pub(super) unsent: Unsent<Bytes>,
+    pub(super) pushes: Option<PushSink>,
 }
 
 /// A call as the server gets it from tarpc.
@@ -129,11 +133,13 @@ pub(super) struct ClientTransport<S> {
     connection: Connection<S>,
     /// Notified when the server sends a `Goodbye` frame, which says that it accepts no new requests.
     goodbye: Option<oneshot::Sender<()>>,
+    /// The sinks of the waiting watch calls, with the ids of their requests. A client has one such call.
+    pushes: Vec<(u64, PushSink)>,
 }
 
 impl<S> ClientTransport<S> {
     pub(super) fn new(connection: Connection<S>, goodbye: oneshot::Sender<()>) -> Self {
-        Self { connection, goodbye: Some(goodbye) }
+        Self { connection, goodbye: Some(goodbye), pushes: Vec::new() }
     }
 }
 
@@ -150,7 +156,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream for ClientTransport<S> {
                 Err(broken) => return Poll::Ready(Some(Err(broken))),
             };
             match frame.frame_type {
+                FrameType::Push => {
+                    // There is no sink if the caller has cancelled the call meanwhile.
+                    if let Some((_, sink)) = self.pushes.iter().find(|(id, _)| *id == frame.id) {
+                        sink.push(frame.payload);
+                    }
+                }
                 FrameType::Response => {
+                    self.pushes.retain(|(id, _)| *id != frame.id);
                     let response = Response { request_id: frame.id, message: Ok(frame.payload) };
                     return Poll::Ready(Some(Ok(response)));
                 }
@@ -184,15 +197,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<ClientMessage<OutgoingCall>> for Cl
         match message {
             ClientMessage::Request(Request {
                 id,
-                message: OutgoingCall { method, unsent },
+                message: OutgoingCall { method, unsent, pushes },
                 ..
             }) => {
                 if let Some(payload) = unsent.take() {
+                    self.pushes.extend(pushes.map(|sink| (id, sink)));
                     let frame = Frame { frame_type: FrameType::Request, method, id, payload };
                     self.connection.push(&frame);
                 }
             }
             ClientMessage::Cancel { request_id, .. } => {
+                self.pushes.retain(|(id, _)| *id != request_id);
                 self.connection.push(&Frame { id: request_id, ..Frame::bare(FrameType::Cancel) });
             }
             _ => tracing::warn!("tarpc sent a message of an unknown kind, which is ignored"),
@@ -222,6 +237,8 @@ pub(super) struct ServerTransport<S> {
     draining: Option<BoxFuture<'static, ()>>,
     /// The encoded error that the server sends if tarpc rejects a request because too many calls are in flight.
     overloaded: Bytes,
+    /// The pushes to send, with the ids of their requests.
+    pushes: UnboundedReceiver<(u64, OutgoingReply)>,
 }
 
 impl<S> ServerTransport<S> {
@@ -229,12 +246,22 @@ impl<S> ServerTransport<S> {
         connection: Connection<S>,
         draining: BoxFuture<'static, ()>,
         overloaded: Bytes,
+        pushes: UnboundedReceiver<(u64, OutgoingReply)>,
     ) -> Self {
-        Self { connection, draining: Some(draining), overloaded }
+        Self { connection, draining: Some(draining), overloaded, pushes }
     }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> ServerTransport<S> {
+    fn write_push(&mut self, (id, push): (u64, OutgoingReply)) {
+        self.connection.push(&Frame {
+            frame_type: FrameType::Push,
+            method: 0,
+            id,
+            payload: push.payload,
+        });
+    }
+
     fn poll_draining(&mut self, cx: &mut Context<'_>) {
         if let Some(draining) = &mut self.draining
             && draining.poll_unpin(cx).is_ready()
@@ -260,9 +287,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream for ServerTransport<S> {
                 trace_context: trace::Context::default(),
                 request_id: frame.id,
             }),
-            other @ (FrameType::Response | FrameType::Hello | FrameType::Goodbye) => {
-                Err(ConnectionError::Unexpected(other))
-            }
+            other @ (FrameType::Response
+            | FrameType::Hello
+            | FrameType::Goodbye
+            | FrameType::Push) => Err(ConnectionError::Unexpected(other)),
         }))
     }
 }
@@ -291,6 +319,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<Response<OutgoingReply>> for Server
         mut self: Pin<&mut Self>,
         response: Response<OutgoingReply>,
     ) -> Result<(), ConnectionError> {
+        while let Ok(push) = self.pushes.try_recv() {
+            self.write_push(push);
+        }
         // tarpc rejects a request for one reason only: too many calls are in flight.
         let payload = match response.message {
             Ok(reply) => reply.payload,
@@ -305,6 +336,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Sink<Response<OutgoingReply>> for Server
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), ConnectionError>> {
+        // tarpc flushes whenever it has no response to write, so a new push always wakes the connection's task.
+        while self.connection.poll_ready(cx)?.is_ready()
+            && let Poll::Ready(Some(push)) = self.pushes.poll_next_unpin(cx)
+        {
+            self.write_push(push);
+        }
         self.connection.poll_flush(cx)
     }
 

@@ -25,6 +25,8 @@
 //! updating call is never interrupted. Otherwise a program that opens watches fast enough would interrupt every call,
 //! and never get an answer. A [prompt](super::prompts) (progress request) also causes an updating call.
 //!
+//! A remote member may also *push* steps to a waiting call, which then goes on (`raft/requests/watch_calls`).
+//!
 //! Invariants
 //! - A watch receives each revision once, complete and in order, and misses none. The task drops changes before the
 //!   position of the watch, and joins the fragments of a revision. If a lost answer leaves the state of the stream
@@ -42,16 +44,21 @@ use super::messages::{Message, WatchId, WatchPlan};
 use super::prompts::Prompts;
 use super::staleness::Staleness;
 use crate::api::{
-    Cursor, CursorId, CursorUpdate, Position, Request, Response, WatchRequest, WatchResponse,
+    Cursor, CursorId, CursorUpdate, Position, PushSink, Request, Response, WatchRequest,
+    WatchResponse,
 };
 use crate::client::answers::unexpected;
 use crate::client::backoff::{Backoff, jitter, random};
 use crate::client::sender::{RequestSender, TIMEOUT_DEFAULT};
+use crate::codec::layout::Layout;
 use crate::erased::{Gather, boxed, sort_by};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{Changes, Revision, limits};
-use futures::{FutureExt, select_biased};
+use bytes::Bytes;
+use futures::channel::mpsc::unbounded;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt, select_biased};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -340,7 +347,8 @@ impl MultiplexerLoop {
         let wait = if is_waiting { jitter(self.staleness.wait()) } else { Duration::ZERO };
         self.staleness.sent(wait);
         let bytes_max = self.bytes_max;
-        let request = WatchRequest { stream, call, after, added, removed, wait, bytes_max };
+        let request =
+            WatchRequest { stream, call, after, added, removed, wait, bytes_max, pushes: None };
         WatchCall { sent: Instant::now(), request, joining, is_waiting, prompt }
     }
 
@@ -351,12 +359,16 @@ impl MultiplexerLoop {
         self.sender.timeout().max(TIMEOUT_DEFAULT)
     }
 
-    /// Sends a call, and returns its answer. Returns `None` if a message has interrupted a waiting call.
+    /// Sends a call, and returns its answer. Returns `None` if a message or a push has interrupted a waiting call.
     async fn send(&mut self, call: &WatchCall) -> Option<Result<Response>> {
         let timeout = call.request.wait + self.answer_timeout();
-        let (sender, request) = (self.sender.clone(), Request::Watch(call.request.clone()));
+        // Each call has its own channel. The member undoes a push that an interrupted call has missed, and uses its number again.
+        let (sink, mut pushed) = unbounded();
+        let pushes = Some(PushSink::new(move |step| sink.unbounded_send(step).is_ok()));
+        let request = Request::Watch(WatchRequest { pushes, ..call.request.clone() });
+        let sender = self.sender.clone();
         let pauses = std::mem::take(&mut self.is_busy) && call.is_waiting;
-        let mut answer = pin!(async move {
+        let answer = pin!(async move {
             if pauses {
                 tokio::time::sleep(BUSY_PAUSE).await;
             }
@@ -365,14 +377,36 @@ impl MultiplexerLoop {
         if !call.is_waiting {
             return Some(answer.await);
         }
-        loop {
-            let message = select_biased! {
-                answer = answer.as_mut().fuse() => return Some(answer),
-                message = self.messages.recv().fuse() => message?,
+        // The set polls the call only if the call itself is woken, and not again after each push or message.
+        let mut answer = FuturesUnordered::from_iter([answer]);
+        let answer = loop {
+            let interrupts = select_biased! {
+                step = pushed.select_next_some() => self.handle_push(call, step),
+                answer = answer.select_next_some() => break answer,
+                message = self.messages.recv().fuse() => self.handle(message?),
             };
-            if self.handle(message) {
+            if interrupts {
                 return None;
             }
+        };
+        // Another thread may have delivered a push and the answer between the first two polls above.
+        while let Ok(step) = pushed.try_recv() {
+            self.handle_push(call, step);
+        }
+        Some(answer)
+    }
+
+    /// Applies a pushed step. Returns whether the waiting call must be interrupted: the step is not the expected one, or
+    /// has filled a buffer, so that a cursor has to be removed.
+    fn handle_push(&mut self, call: &WatchCall, step: Bytes) -> bool {
+        match WatchResponse::from_bytes(step) {
+            Ok(WatchResponse::Step { number, progress, updates }) if number == self.after + 1 => {
+                self.staleness.note_push();
+                self.backoff.reset();
+                self.apply_step(call, number, progress, updates);
+                !self.removed.is_empty()
+            }
+            _ => true,
         }
     }
 
@@ -382,7 +416,7 @@ impl MultiplexerLoop {
         call: &WatchCall,
         answer: Result<Response>,
     ) -> Result<(), Duration> {
-        let after = call.request.after;
+        let after = self.after;
         self.staleness.note(&answer);
         match answer {
             Ok(

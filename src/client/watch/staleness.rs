@@ -73,6 +73,12 @@ impl Staleness {
         }
     }
 
+    /// Records a pushed step. A stale member pushes none. The call goes on, so its answer can still become overdue.
+    pub(super) fn note_push(&self) {
+        let mut calls = lock(&self.0);
+        (calls.is_member_stale, calls.has_failed) = (false, false);
+    }
+
     fn answered(&self, is_member_stale: bool) {
         let mut calls = lock(&self.0);
         (calls.is_member_stale, calls.has_failed, calls.overdue) = (is_member_stale, false, None);

@@ -213,7 +213,16 @@ async fn watches(values: &Values, node: &Node) {
     let next = Position::start_of(node.status().revision.next());
     let cursor = Cursor { range: KeyRange::key("w"), next, puts: true, deletes: true, prev: false };
     let (added, removed, wait) = (vec![(CursorId(1), cursor)], Vec::new(), Duration::ZERO);
-    let open = WatchRequest { stream: 1, call: 1, after: 0, added, removed, wait, bytes_max: 1000 };
+    let open = WatchRequest {
+        stream: 1,
+        call: 1,
+        after: 0,
+        added,
+        removed,
+        wait,
+        bytes_max: 1000,
+        pushes: None,
+    };
     let streams = node.shared().state.watch_streams();
     streams.follow(open).await.unwrap();
     values.becomes(node.id(), "watches", 1).await;

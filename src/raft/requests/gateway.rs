@@ -23,9 +23,7 @@
 //! - If a caller in this process stops polling a request, no other request is blocked.
 
 use super::forwarding::{self, Attempt, run_in_task};
-use crate::api::{
-    self, Applied, Call, CommandKind, EncodedProposal, Request, Response, WatchRequest,
-};
+use crate::api::{self, Applied, Call, CommandKind, EncodedProposal, Request, Response};
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
@@ -68,7 +66,7 @@ const ANSWER_AHEAD_MAX: Duration = Duration::from_millis(200);
 #[derive(Clone, Debug)]
 pub(crate) struct Gateway {
     pub(crate) context: Arc<MemberContext>,
-    watch_streams: Arc<WatchStreams>,
+    pub(super) watch_streams: Arc<WatchStreams>,
     /// Limits how many long reads (of ranges or of many keys) of this caller run at a time.
     pub(super) own_reads: Arc<Semaphore>,
     /// The connection, if the caller is remote. A remote caller's requests run on the node's runtime, whereas those of
@@ -94,8 +92,18 @@ impl tower::Service<Call> for Gateway {
     }
 
     fn call(&mut self, call: Call) -> Self::Future {
+        self.handle(call)
+    }
+}
+
+/// The future response to a request.
+pub(crate) type ResponseFuture = BoxFuture<'static, Result<Response, Error>>;
+
+impl Gateway {
+    /// Checks a call, and passes it to its handler.
+    pub(crate) fn handle(&self, call: Call) -> ResponseFuture {
         if self.waits_for_join(&call.request) {
-            let (mut gateway, deadline) =
+            let (gateway, deadline) =
                 (self.clone(), Instant::now() + call.timeout.min(limits::CALL_TIMEOUT_MAX));
             return Box::pin(async move {
                 // Leave half of the time for the request, or for another member.
@@ -104,7 +112,7 @@ impl tower::Service<Call> for Gateway {
                     .await
                     .map_err(|_| Reason::Starting)??;
                 let timeout = deadline.saturating_duration_since(Instant::now());
-                gateway.call(Call { timeout, ..call }).await
+                gateway.handle(Call { timeout, ..call }).await
             });
         }
         // Reads that need not wait are answered here, without a timer or a large future.
@@ -134,12 +142,7 @@ impl tower::Service<Call> for Gateway {
         let (context, answer) = (Arc::clone(&self.context), gateway.answer_guarded(request, times));
         Box::pin(async move { RequestRecord::begin(&context, kind, times).end(answer.await) })
     }
-}
 
-/// The future response to a request.
-pub(super) type ResponseFuture = BoxFuture<'static, Result<Response, Error>>;
-
-impl Gateway {
     /// Creates the gateway for a client in this process.
     pub(crate) fn new(context: Arc<MemberContext>) -> Self {
         let watch_streams = Arc::new(context.state.watch_streams());
@@ -311,27 +314,6 @@ impl Gateway {
                 ready(Ok(Response::Profiles(profiles.of(&members)))).boxed()
             }
         }
-    }
-
-    /// Answers a client that waits for the changes of its watches. The answer also says whether the watches are
-    /// *stale*: this member is not ready, and so may lack committed changes.
-    async fn watch(&self, watch: WatchRequest, deadline: Instant) -> Result<Response, Error> {
-        if !watch.added.is_empty() && !self.is_trusted() {
-            self.check_new_watches(&watch, deadline).await?;
-        }
-        let response = self.watch_streams.follow(watch).await?;
-        self.check_login()?;
-        self.check_stale_denials(&response)?;
-        // Clear the stale flag if this member has become ready. The monitor task does that only once per heartbeat, so
-        // a watch that is opened right after `Node::ready` would otherwise be reported as stale.
-        let watches = &self.context.state.watches;
-        if watches.is_stale() && self.context.health().is_ready {
-            watches.set_stale(false);
-        }
-        Ok(match self.watch_streams.tell_stale() {
-            true => Response::StaleWatch(response),
-            false => Response::Watch(response),
-        })
     }
 
     // ------------------------------------------------------------------------------------------------ writes

@@ -8,6 +8,7 @@
 //! | [`group_commit`] | on the leader: joins the writes of several calls into one round of replication |
 //! | [`reads`] | answers reads from this member's state |
 //! | [`read_index`] | finds the log index that a linearizable read must wait for |
+//! | [`watch_calls`] | answers the calls of watch streams, and pushes rare steps |
 //!
 //! The handlers of other requests are in the modules of their features, such as [leases](super::leases) and
 //! [backups](super::backup).
@@ -18,3 +19,4 @@ pub(super) mod group_commit;
 mod guarded;
 pub(super) mod read_index;
 mod reads;
+mod watch_calls;

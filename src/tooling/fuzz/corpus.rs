@@ -254,6 +254,7 @@ fn requests() -> Seeds {
         removed: vec![CursorId(9)],
         wait: Duration::from_secs(1),
         bytes_max: 1 << 20,
+        pushes: None,
     };
     let query = Query {
         txn: TxnOp::single(Op::range(KeyRange::prefix("a")).0),

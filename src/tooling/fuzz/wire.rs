@@ -118,6 +118,7 @@ fn take(frame: Frame, accept: FrameLimits) {
             let _ = Hello::from_payload(frame.payload.clone());
             let _ = PreambleStatus::from_payload(frame.payload);
         }
+        FrameType::Push => drop(crate::api::WatchResponse::from_bytes(frame.payload.clone())),
         FrameType::Cancel | FrameType::Goodbye => {}
     }
 }

@@ -330,7 +330,7 @@ async fn log_in(
     request.write_body(&mut payload);
     put_timeout(&mut payload, CONNECT_TIMEOUT);
     let (unsent, _guard) = Unsent::new(payload.into());
-    let outgoing = OutgoingCall { method: request.method(), unsent };
+    let outgoing = OutgoingCall { method: request.method(), unsent, pushes: None };
     let answer = call_over(channel, CONNECT_TIMEOUT, outgoing).await;
     match answer.map(Result::<Response, Error>::from_bytes) {
         Ok(Ok(Ok(_))) => Ok(()),

@@ -304,7 +304,7 @@ async fn ping(channel: Channel) -> Option<(Instant, u64)> {
     request.write_body(&mut payload);
     put_timeout(&mut payload, PING_TIMEOUT);
     let (unsent, _guard) = Unsent::new(payload.into());
-    let outgoing = OutgoingCall { method: request.method(), unsent };
+    let outgoing = OutgoingCall { method: request.method(), unsent, pushes: None };
     let sent = Instant::now();
     let answer = call_over(&channel, PING_TIMEOUT, outgoing);
     let answer = timeout(PING_TIMEOUT, answer).await.ok()?.ok()?;

@@ -132,7 +132,11 @@ impl CallSender {
             put_timeout(&mut payload, left);
             let received = open.received();
             let (unsent, guard) = Unsent::new(Bytes::from(payload));
-            let outgoing = OutgoingCall { method, unsent };
+            let pushes = match &call.request {
+                Request::Watch(watch) => watch.pushes.clone(),
+                _ => None,
+            };
+            let outgoing = OutgoingCall { method, unsent, pushes };
             placed.sent();
             let answer = pin!(call_over(&open.channel, left, outgoing));
             let answer = pin!(unless_retired(&open, &call.request, answer));
@@ -232,7 +236,7 @@ impl CallSender {
         let probe = async move {
             let received = open.received();
             let (unsent, guard) = Unsent::new(payload.into());
-            let outgoing = OutgoingCall { method: Request::Status.method(), unsent };
+            let outgoing = OutgoingCall { method: Request::Status.method(), unsent, pushes: None };
             let answer = call_over(&open.channel, PROBE, outgoing);
             let _ = timeout(PROBE, answer).await;
             // If the probe never left the client's queue, the missing answer proves nothing about the connection.

@@ -12,7 +12,7 @@
 //!   backlog is full too, the server replaces a large response by an error, although it has handled the request.
 
 use crate::api::level::Level;
-use crate::api::{Call, Request, Response};
+use crate::api::{Call, PushSink, Request, Response};
 use crate::codec::layout::Layout;
 use crate::erased::Tasks;
 use crate::error::{Error, Reason};
@@ -22,6 +22,7 @@ use crate::wire::handler::{Service, ShutdownSignal, SilentEnd, Traffic, panicked
 use crate::wire::limits::{RPC_RESPONSE_BYTES_MAX, ServerLimits};
 use crate::wire::transport::{IncomingCall, OutgoingReply, ServerTransport, cause, is_silence};
 use bytes::Bytes;
+use futures::channel::mpsc::{UnboundedSender, unbounded};
 use futures::future::{BoxFuture, poll_immediate};
 use futures::{FutureExt, Stream};
 use std::future::{Future, poll_fn};
@@ -45,7 +46,7 @@ const SMALL_BYTES: usize = 4 * 1024;
 const RESPONSES_WAITING_MAX: usize = 64;
 
 /// A limit on the memory that the requests and responses of one connection may use.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Budget {
     left: Arc<Semaphore>,
     units: u32,
@@ -83,6 +84,8 @@ struct ConnectionContext {
     calls: Semaphore,
     follows: Semaphore,
     traffic: Traffic,
+    /// The channel is unbounded, but each push in it holds a part of `budget`.
+    pushes: UnboundedSender<(u64, OutgoingReply)>,
 }
 
 /// Serves the calls of one connection until either side closes it.
@@ -97,8 +100,9 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
     shutdown: ShutdownSignal,
 ) {
     let overloaded = encode(&Err(Reason::TooManyRequests.into()));
+    let (pushes, pushed) = unbounded();
     let transport =
-        ServerTransport::new(connection, shutdown.clone().draining().boxed(), overloaded);
+        ServerTransport::new(connection, shutdown.clone().draining(), overloaded, pushed);
     let config = tarpc::server::Config { pending_response_buffer: RESPONSES_WAITING_MAX };
     let requests = BaseChannel::new(config, transport)
         .max_concurrent_requests(bounds.calls + bounds.follows)
@@ -111,6 +115,7 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
         calls: Semaphore::new(bounds.calls),
         follows: Semaphore::new(bounds.follows),
         traffic,
+        pushes,
     });
     let mut requests = pin!(requests);
     let mut stopping = pin!(shutdown.stopping());
@@ -128,8 +133,8 @@ pub(in crate::wire) async fn serve_rpc<S: AsyncRead + AsyncWrite + Unpin + Send>
         match next.await {
             Some(Ok(request)) => {
                 let is_small = request.get().message.body.len() <= SMALL_BYTES;
-                let context = context.clone();
-                let serve = move |_, incoming| async move { Ok(context.reply(incoming).await) };
+                let (context, id) = (context.clone(), request.get().id);
+                let serve = move |_, incoming| async move { Ok(context.reply(id, incoming).await) };
                 let mut handler: BoxFuture<'static, ()> =
                     Box::pin(request.execute(tarpc::server::serve(serve)));
                 // Poll the handler once in this task: if it finishes at once, that saves a spawn and a thread switch.
@@ -170,9 +175,9 @@ struct Admitted<'a> {
 }
 
 impl ConnectionContext {
-    async fn reply(&self, incoming: IncomingCall) -> OutgoingReply {
+    async fn reply(&self, id: u64, incoming: IncomingCall) -> OutgoingReply {
         let received = incoming.body.len();
-        let (is_write, mut payload) = self.payload(incoming).await;
+        let (is_write, mut payload) = self.payload(id, incoming).await;
         self.traffic.count(received, payload.len());
         // The request has released its part of the budget by now, so waiting for the budget below cannot deadlock.
         if let Some(memory) = self.budget.try_take(payload.len()) {
@@ -188,8 +193,8 @@ impl ConnectionContext {
     }
 
     /// Handles the call. Returns whether the request was a write, and the encoded answer.
-    async fn payload(&self, incoming: IncomingCall) -> (bool, Bytes) {
-        let (is_write, answer) = match self.admit(incoming) {
+    async fn payload(&self, id: u64, incoming: IncomingCall) -> (bool, Bytes) {
+        let (is_write, answer) = match self.admit(id, incoming) {
             Ok(admitted) => (admitted.call.request.is_write(), self.handle(admitted).await),
             Err(reason) => (false, Err(reason.into())),
         };
@@ -202,16 +207,29 @@ impl ConnectionContext {
         (is_write, encode(&Err(unknown_if(is_write, Reason::ResultTooLarge { limit }))))
     }
 
-    fn admit(&self, incoming: IncomingCall) -> Result<Admitted<'_>, Reason> {
+    fn admit(&self, id: u64, incoming: IncomingCall) -> Result<Admitted<'_>, Reason> {
         let IncomingCall { method, timeout, body } = incoming;
         let memory = self.budget.try_take(body.len()).ok_or(Reason::TooManyRequests)?;
-        let request = Request::read_body(method, body).map_err(|_| Reason::Malformed {
+        let mut request = Request::read_body(method, body).map_err(|_| Reason::Malformed {
             what: format!("request, or one of a newer version: method {method}"),
         })?;
+        if let Request::Watch(watch) = &mut request {
+            watch.pushes = (self.level >= Level::PUSHES).then(|| self.push_sink(id));
+        }
         let follow = matches!(request, Request::Watch(_));
         let slots = if follow { &self.follows } else { &self.calls };
         let slot = slots.try_acquire().map_err(|_| Reason::TooManyRequests)?;
         Ok(Admitted { call: Call { request, timeout }, _memory: memory, _slot: slot })
+    }
+
+    fn push_sink(&self, id: u64) -> PushSink {
+        let (budget, pushes, traffic) =
+            (self.budget.clone(), self.pushes.clone(), self.traffic.clone());
+        PushSink::new(move |payload| {
+            let Some(memory) = budget.try_take(payload.len()) else { return false };
+            traffic.count(0, payload.len());
+            pushes.unbounded_send((id, OutgoingReply { payload, _memory: Some(memory) })).is_ok()
+        })
     }
 
     async fn handle(&self, admitted: Admitted<'_>) -> Result<Response, Error> {

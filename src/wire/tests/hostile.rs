@@ -87,7 +87,7 @@ async fn a_flipped_bit_closes_the_connection() {
 #[tokio::test]
 async fn a_frame_of_a_wrong_type_closes_the_connection() {
     let kit = Kit::new().await;
-    for frame_type in [FrameType::Response, FrameType::Hello, FrameType::Goodbye] {
+    for frame_type in [FrameType::Response, FrameType::Hello, FrameType::Goodbye, FrameType::Push] {
         kit.assert_closes_after(ConnectionKind::Rpc, &encoded(&Frame::bare(frame_type))).await;
     }
     // The request lacks its timeout on the Rpc connection, and takes the place of the hello on the Raft connection.

@@ -53,6 +53,7 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
         removed: vec![],
         wait,
         bytes_max: 1000,
+        pushes: None,
     };
     let (leases, unknown) = (vec![lease], NodeId::from(99));
     let renewal = SessionRenewal { leases: leases.clone(), ..SessionRenewal::default() };

@@ -23,28 +23,29 @@
 //! - A commit that touches no key in a cursor's range neither wakes that cursor nor costs it anything.
 //! - The member numbers its answers, and each call carries the number of the last answer that the caller has received.
 //!   If that number is one behind, the member's latest answer was lost: the member moves the cursors back, and sends
-//!   the events again.
+//!   the events again. A pushed step counts as an answer, and can be undone until its call has read the history again.
 //! - If the member has failed or was removed, a caller gets that error after it has received all events that the member
 //!   can still read.
 
 use crate::api::{
     Cursor, CursorId, CursorUpdate, Position, RANGE_BYTES_MAX, WatchRequest, WatchResponse,
 };
-use crate::erased::Gather;
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::mvcc::{Events, View};
 use crate::poison::IgnorePoison;
 use crate::types::{KeyRange, Revision, limits};
 use bytes::Bytes;
+use futures::future::{Either, select};
 use index::WatchIndex;
 use reading::{Read, read};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 mod index;
 mod reading;
@@ -224,13 +225,15 @@ struct Cursors {
     /// The cursors that may have events to read.
     ready: BTreeSet<CursorId>,
     /// The cursors that are being read without the lock, with their positions before the read.
-    reading: BTreeMap<CursorId, Cursor>,
+    reading: Vec<(CursorId, Cursor)>,
     /// The cursor at which the next read begins: the first cursor that the previous read did not reach. This keeps
     /// cursors from being starved.
     resume_at: CursorId,
-    /// The number of the last answer. `before` holds the cursors as they were before that answer, to undo it.
+    /// The number of the last answer.
     answered: u64,
-    before: BTreeMap<CursorId, Cursor>,
+    /// The cursors as they were before the answer with the number `undoable`, to undo that answer.
+    before: HashMap<CursorId, Cursor>,
+    undoable: u64,
     /// The number of the caller's latest call. Calls with lower numbers are outdated: the caller no longer waits for
     /// them, so they must not change anything, even if they only get to run after the latest call was answered.
     last_call: u64,
@@ -300,13 +303,23 @@ impl WatchStreams {
         is_stale
     }
 
+    #[cfg(test)]
+    pub(crate) async fn follow(&self, follow: WatchRequest) -> Result<WatchResponse, Error> {
+        self.follow_and_push(follow, &mut |_| false).await
+    }
+
     /// Handles one call of a stream: adds and removes cursors as the call asks. Then waits until there are events, the
-    /// time is up, or this member's staleness changes.
+    /// time is up, or this member's staleness changes. If `push` returns true for a step with events, it has sent that
+    /// step, and the call goes on.
     ///
     /// # Cancel safety
     /// If the future is dropped before it completes, the caller repeats the call with the number of the last answer
     /// that it has received.
-    pub(crate) async fn follow(&self, follow: WatchRequest) -> Result<WatchResponse, Error> {
+    pub(crate) async fn follow_and_push(
+        &self,
+        follow: WatchRequest,
+        push: &mut (dyn FnMut(&WatchResponse) -> bool + Send),
+    ) -> Result<WatchResponse, Error> {
         point(Point::WatchFollow);
         let deadline = Instant::now() + follow.wait.min(limits::CALL_TIMEOUT_MAX);
         let bytes_max = (follow.bytes_max as usize).clamp(1, ANSWER_BYTES_MAX);
@@ -316,14 +329,16 @@ impl WatchStreams {
         let Some(call) = self.begin(number, &stream, follow)? else {
             return Ok(WatchResponse::UnknownStream);
         };
-        let mut _permit = None;
+        let (mut _permit, mut timer) = (None, pin!(sleep_until(deadline)));
         loop {
             let woken = stream.woken.notified();
             if self.watches.is_closed() {
                 let cause = self.watches.ended.get().cloned();
                 return Err(cause.unwrap_or_else(|| Reason::Closed.into()));
             }
-            if let Some(answer) = self.answer(number, &stream, call, bytes_max, false)? {
+            if let Some(answer) = self.answer(number, &stream, call, bytes_max, false)?
+                && !(self.may_push(&stream) && push(&answer))
+            {
                 return Ok(answer);
             }
             _permit = None;
@@ -338,13 +353,22 @@ impl WatchStreams {
                 return Err(cause.clone());
             }
             let has_news = self.told_stale.load(Ordering::Acquire) != self.watches.is_stale();
-            let is_idle = has_news || timeout_at(deadline, woken).await.is_err();
+            let is_idle =
+                has_news || matches!(select(pin!(woken), timer.as_mut()).await, Either::Right(_));
             point(Point::WatchWoken);
             if is_idle {
                 let answer = self.answer(number, &stream, call, bytes_max, true)?;
                 return Ok(answer.unwrap_or(WatchResponse::UnknownStream));
             }
         }
+    }
+
+    /// Only an answer can report staleness. And a caller that misses a push may have to add all its cursors again, so
+    /// they have to fit into one call.
+    fn may_push(&self, stream: &Stream) -> bool {
+        !self.watches.is_stale()
+            && !self.told_stale.load(Ordering::Acquire)
+            && stream.cursors().waiting.len() <= limits::BATCH_MAX
     }
 
     /// Finds the stream of a call, or creates it if the caller has received no answer yet (`after` is 0). Returns
@@ -398,12 +422,14 @@ impl WatchStreams {
         if follow.call <= cursors.last_call && !bug(Bug::LateFollowIsAnswered) {
             return Ok(None);
         }
-        if follow.after.checked_add(1) == Some(cursors.answered) {
+        if follow.after.checked_add(1) == Some(cursors.answered)
+            && cursors.undoable == cursors.answered
+        {
             cursors.undo_last_answer(number, &mut ranges);
         } else if follow.after != cursors.answered {
             return Ok(None);
         }
-        cursors.before.clear();
+        cursors.before = HashMap::new();
         cursors.abandon_reading();
         for id in follow.removed {
             cursors.remove(number, id, &mut ranges);
@@ -533,6 +559,8 @@ impl Cursors {
 
     /// Undoes the last answer, which the caller has not received.
     fn undo_last_answer(&mut self, number: u64, ranges: &mut Ranges) {
+        // A read after a pushed step began at later positions than those in `before`, so restore those last.
+        self.abandon_reading();
         for (id, cursor) in std::mem::take(&mut self.before) {
             if !self.waiting.contains_key(&id) {
                 ranges.index.add((number, id), &cursor.range);
@@ -560,7 +588,7 @@ impl Cursors {
         }
         let cursor = |id| Some((id, self.waiting.get(&id)?.clone()));
         let next: Vec<(CursorId, Cursor)> = next.into_iter().filter_map(cursor).collect();
-        self.reading = next.iter().cloned().gather();
+        self.reading = next.clone();
         Some(next)
     }
 
@@ -574,22 +602,22 @@ impl Cursors {
         }
     }
 
-    /// Advances the cursors past the events that were read, and returns the updates to send to the caller.
+    /// Advances the cursors past the events that were read, and returns the updates to send to the caller. `read`
+    /// has one result for each cursor of `self.reading`, in the same order.
     fn finish_reading(
         &mut self,
         read: Vec<(CursorId, Read)>,
         ended: &mut Vec<(CursorId, KeyRange)>,
     ) -> Vec<(CursorId, CursorUpdate)> {
         let mut updates = Vec::new();
-        let mut reading = std::mem::take(&mut self.reading);
+        if self.undoable != self.answered + 1 {
+            (self.before, self.undoable) = (HashMap::new(), self.answered + 1);
+        }
         let left = read.iter().find(|(_, read)| matches!(read, Read::Postponed)).map(|(id, _)| *id);
         let behind_last = || read.last().map(|(id, _)| CursorId(id.0.saturating_add(1)));
         self.resume_at = left.or_else(behind_last).unwrap_or(CursorId(0));
-        for (id, read) in read {
-            let (Some(was), Some(waiting)) = (reading.remove(&id), self.waiting.get_mut(&id))
-            else {
-                continue;
-            };
+        for ((id, read), (_, was)) in read.into_iter().zip(std::mem::take(&mut self.reading)) {
+            let Some(waiting) = self.waiting.get_mut(&id) else { continue };
             match read {
                 Read::Postponed => {
                     waiting.next = was.next;

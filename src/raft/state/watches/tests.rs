@@ -33,7 +33,16 @@ fn cursor(range: impl Into<KeyRange>, next: u64) -> Cursor {
 fn step(after: u64, added: Vec<(CursorId, Cursor)>, wait: Duration) -> WatchRequest {
     static CALLS: AtomicU64 = AtomicU64::new(1);
     let call = CALLS.fetch_add(1, Ordering::Relaxed);
-    WatchRequest { stream: 1, call, after, added, removed: vec![], wait, bytes_max: 1 << 20 }
+    WatchRequest {
+        stream: 1,
+        call,
+        after,
+        added,
+        removed: vec![],
+        wait,
+        bytes_max: 1 << 20,
+        pushes: None,
+    }
 }
 
 /// Splits an answer into its number, the revision that all cursors have read up to, and the revisions of its events.

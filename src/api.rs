@@ -120,7 +120,7 @@ pub(crate) enum Request {
     /// new backup. All requests for one backup carry the same random number in `transfer`.
     Backup { transfer: u64, offset: u64 },
     /// A member sends its profile (id, name and client addresses) to another member. The answer is `Profiles`.
-    Introduce(Box<MemberProfile>),
+    Introduce(Arc<MemberProfile>),
     /// Ask for the name of the group. Members before version 0.1.2 refuse this request as unknown.
     GroupName,
     /// Two nodes tell each other their addresses and their groups.
@@ -169,16 +169,16 @@ pub(crate) enum Response {
     Events(Vec<RecentEvent>),
     BackupChunk(Bytes),
     /// The answer to the `Backup` request after the last chunk.
-    BackupEnd(Box<BackupInfo>),
+    BackupEnd(Arc<BackupInfo>),
     /// The member profiles (id, name, client addresses) that the answering member knows, including its own.
     Profiles(Vec<MemberProfile>),
     GroupName(String),
     Located(Arc<Located>),
     /// `None` if the leader is not a replica.
-    Autopilot(Option<Box<AutopilotStatus>>),
+    Autopilot(Option<Arc<AutopilotStatus>>),
     Refound,
     Auth(Arc<AuthResponse>),
-    Load(Box<MemberLoad>),
+    Load(Arc<MemberLoad>),
     EndSessions,
     RenewSessions {
         renewed: Vec<Result<Duration, Reason>>,

@@ -79,6 +79,7 @@ impl Error {
 
     /// Marks the outcome of the failed write as unknown: `may_have_applied` then returns true.
     #[must_use]
+    #[cold]
     pub(crate) fn unknown_outcome(mut self) -> Self {
         Arc::make_mut(&mut self.0).may_have_applied = true;
         self
@@ -86,6 +87,7 @@ impl Error {
 
     /// Sets whether the write may have been applied.
     #[must_use]
+    #[cold]
     pub(crate) fn unknown_outcome_if(mut self, is_unknown: bool) -> Self {
         Arc::make_mut(&mut self.0).may_have_applied = is_unknown;
         self
@@ -93,6 +95,7 @@ impl Error {
 
     /// Makes `Display` show `text` instead of the reason's standard message. The text is not sent to other processes.
     #[must_use]
+    #[cold]
     pub(crate) fn worded(mut self, text: String) -> Self {
         Arc::make_mut(&mut self.0).text = Some(text);
         self
@@ -110,6 +113,7 @@ impl Error {
 
     /// Replaces the reason of the error.
     #[must_use]
+    #[cold]
     pub(crate) fn for_reason(mut self, reason: Reason) -> Self {
         Arc::make_mut(&mut self.0).reason = reason;
         self
@@ -155,6 +159,7 @@ impl Error {
 }
 
 impl From<Reason> for Error {
+    #[cold]
     fn from(reason: Reason) -> Self {
         Self::new(reason)
     }

@@ -56,6 +56,6 @@ mod tests {
             &number(3),
             &number(4),
         ];
-        assert_eq!(Response::Load(Box::new(load)).to_bytes(), golden.concat());
+        assert_eq!(Response::Load(load.into()).to_bytes(), golden.concat());
     }
 }

@@ -223,7 +223,7 @@ mod tests {
         let profile =
             MemberProfile { id: 3.into(), name: "n".into(), client_addresses: vec!["a".into()] };
         let golden = [&number(3)[..], &[0, 0, 0, 1, b'n', 0, 0, 0, 1, 0, 0, 0, 1, b'a']].concat();
-        assert_encoding(&Request::Introduce(Box::new(profile.clone())), 18, &golden);
+        assert_encoding(&Request::Introduce(profile.clone().into()), 18, &golden);
         assert_eq!(
             Response::Profiles(vec![profile]).to_bytes(),
             [vec![20, 0, 0, 0, 1], golden].concat()

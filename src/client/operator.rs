@@ -8,6 +8,7 @@ use super::sender::request;
 use crate::api::{Request, Response};
 use crate::error::{Error, Reason, Result};
 use crate::types::{AutopilotStatus, BackupInfo, NodeId, RecentEvent};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
@@ -51,7 +52,7 @@ impl Client {
     /// ```
     pub async fn autopilot_status(&self) -> Result<Option<AutopilotStatus>> {
         match self.sender().call_with_retry(Request::Autopilot { forwarded: false }, None).await? {
-            Response::Autopilot(status) => Ok(status.map(|status| *status)),
+            Response::Autopilot(status) => Ok(status.map(Arc::unwrap_or_clone)),
             other => Err(unexpected(&other)),
         }
     }
@@ -171,7 +172,7 @@ impl Client {
                 }
                 Response::BackupEnd(info) if info.bytes == offset => {
                     writer.flush().await.map_err(not_written)?;
-                    return Ok(*info);
+                    return Ok(Arc::unwrap_or_clone(info));
                 }
                 Response::BackupEnd(_) => return Err(malformed("backup: its length is wrong")),
                 other => return Err(unexpected(&other)),

@@ -5,19 +5,19 @@
 //! ([`router`](super::router)).
 
 use super::Client;
-use super::answers::{malformed, unexpected};
+use super::answers::malformed;
 use super::backoff::Backoff;
-use super::router::{Lookup, Router, describe_failures};
+use super::router::{Lookup, Router, describe_failures, request_status};
 use super::runtime::RuntimeHandle;
 use super::sender::{Service, TIMEOUT_DEFAULT};
-use crate::api::{Call, Request, Response, address};
+use crate::api::address;
 use crate::erased::boxed;
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{Credentials, CredentialsKind, Status, limits};
 use crate::wire::{Endpoint, RenewalConnections, RpcClient, Security, check_runtime};
 use futures::stream::{FuturesUnordered, StreamExt};
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 use sync_wrapper::SyncFuture;
@@ -348,7 +348,7 @@ pub(crate) async fn connect_router(
 /// Parses the endpoints, and removes duplicates. Fails if an endpoint is not a valid address, or has port 0.
 fn checked(typed: &[String]) -> Result<Vec<String>> {
     let mut endpoints = address::parse_list(typed)?;
-    let mut known = BTreeSet::new();
+    let mut known = HashSet::new();
     endpoints.retain(|endpoint| known.insert(address::canonical(endpoint).into_owned()));
     match endpoints
         .iter()
@@ -378,14 +378,13 @@ async fn ask(
     let (mut backoff, mut before) = (Backoff::retry(), None);
     loop {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let error = match stub.call(Call { request: Request::Status, timeout }).await {
+        let error = match request_status(&stub, timeout).await {
             // Group id 0 means that the node has no group yet. Such an answer is rejected, because the client needs the
             // id to recognize endpoints of other groups.
-            Ok(Response::Status(status)) if status.group != 0 => {
+            Ok(status) if status.group != 0 => {
                 return (address, stub, Ok(status));
             }
-            Ok(Response::Status(_)) => malformed("status: no group"),
-            Ok(other) => unexpected(&other),
+            Ok(_) => malformed("status: no group"),
             Err(error) => error,
         };
         let pause = backoff.next();

@@ -30,7 +30,7 @@ use crate::error::{Error, Reason, Result};
 use crate::poison::IgnorePoison;
 use crate::types::limits;
 use futures::future::select;
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -103,8 +103,8 @@ impl Drop for CountedWaiter<'_> {
 struct Sequences {
     client: u64,
     last: u64,
-    /// The numbers of the writes that still wait for an answer, with their deadlines.
-    outstanding: BTreeMap<u64, Instant>,
+    /// The numbers of the writes that still wait for an answer, with their deadlines, in ascending order.
+    outstanding: VecDeque<(u64, Instant)>,
     /// The sequence number of the latest slow write that has blocked other writes, and since when it has blocked them.
     blocking: Option<(u64, Instant)>,
 }
@@ -112,26 +112,25 @@ struct Sequences {
 impl Sequences {
     /// The lowest outstanding number, or the next number if none is outstanding.
     fn lowest_outstanding(&self) -> u64 {
-        self.outstanding.keys().next().copied().unwrap_or(self.last + 1)
+        self.outstanding.front().map_or(self.last + 1, |lowest| lowest.0)
     }
 
     /// Checks whether the next number would be too far above the lowest outstanding one. If so, the write with the
     /// lowest number blocks new writes. The result is then the time at which it began to block them, and its deadline.
     fn blocked_by(&mut self) -> Option<(Instant, Instant)> {
-        while let Some(lowest) = self.outstanding.first_entry() {
-            let span = self.last + 1 - lowest.key();
+        while let Some(&(lowest, deadline)) = self.outstanding.front() {
+            let span = self.last + 1 - lowest;
             if span < limits::OUTSTANDING_MAX as u64 {
                 break;
             }
             let now = Instant::now();
-            if *lowest.get() > now {
-                let (sequence, deadline) = (*lowest.key(), *lowest.get());
-                let known = self.blocking.filter(|(known, _)| *known == sequence);
-                let (_, since) = *self.blocking.insert(known.unwrap_or((sequence, now)));
+            if deadline > now {
+                let known = self.blocking.filter(|(known, _)| *known == lowest);
+                let (_, since) = *self.blocking.insert(known.unwrap_or((lowest, now)));
                 return Some((since, deadline));
             }
             // The deadline of this write has passed, so it is not sent again, although its future still exists.
-            lowest.remove();
+            self.outstanding.pop_front();
         }
         None
     }
@@ -271,7 +270,7 @@ impl RequestIds {
         }
         sequences.last += 1;
         let sequence = sequences.last;
-        sequences.outstanding.insert(sequence, deadline);
+        sequences.outstanding.push_back((sequence, deadline));
         let lowest_outstanding = sequences.lowest_outstanding();
         drop(sequences);
         Ok(RequestId {
@@ -358,7 +357,7 @@ impl RequestId {
     pub(super) fn origin(&self, again: bool) -> RequestOrigin {
         let sequences = self.sequences.lock().ignore_poison();
         let is_current = sequences.client == self.client;
-        let lowest = sequences.outstanding.keys().next().filter(|_| is_current).copied();
+        let lowest = sequences.outstanding.front().filter(|_| is_current).map(|it| it.0);
         let lowest_outstanding =
             lowest.map_or(self.lowest_outstanding, |lowest| lowest.min(self.sequence));
         RequestOrigin { client: self.client, sequence: self.sequence, lowest_outstanding, again }
@@ -386,8 +385,10 @@ impl Drop for RequestId {
         let mut sequences = self.sequences.lock().ignore_poison();
         let is_current = sequences.client == self.client;
         let before = sequences.lowest_outstanding();
-        if is_current {
-            sequences.outstanding.remove(&self.sequence);
+        if is_current
+            && let Ok(at) = sequences.outstanding.binary_search_by_key(&self.sequence, |it| it.0)
+        {
+            sequences.outstanding.remove(at);
         }
         // Wake one waiting write for each number that is free now. Waking all of them would be slow, because a hundred
         // thousand writes may be waiting.

@@ -34,13 +34,14 @@ mod search;
 mod search_state;
 mod spreading;
 
+pub(super) use self::endpoints::request_status;
 pub(super) use self::failures::describe_failures;
 pub(crate) use self::search_state::Lookup;
 
 use self::direct_writes::{DirectWrites, Route};
 use self::endpoints::{
     AVOIDED_FOR, Endpoints, KnownEndpoint, Leaderless, REFRESH_EVERY, REFRESH_PAUSE,
-    REFRESH_TIMEOUT,
+    REFRESH_TIMEOUT, log_switch,
 };
 use self::failures::{is_endpoint_failure, may_need_more_time};
 use self::search_state::Search;
@@ -414,7 +415,7 @@ impl Inner {
                 others.min_by_key(failed)
             };
             *current = fresh.or_else(oldest).unwrap_or(at);
-            tracing::debug!(%error, from = address, to = all[*current].address, "another endpoint is used");
+            log_switch(address, &all[*current].address, error);
         }
         drop(endpoints);
         self.failed.notify_one();
@@ -438,7 +439,7 @@ impl Inner {
         // already have switched to another one.
         let (Some(old), Some(new)) = (at(from), at(to)) else { return };
         if old == *current {
-            tracing::debug!(%error, from, to, "another endpoint is used");
+            log_switch(from, to, error);
             all[old].failed = Some((Instant::now(), error.clone()));
             *current = new;
         }
@@ -563,9 +564,8 @@ async fn notice_proxy(router: Weak<Inner>) {
     while let Some(inner) = router.upgrade() {
         let members = inner.endpoints().members.clone();
         let stubs = members.iter().map(|(_, address)| inner.endpoint(address).stub);
-        let status = |stub: RpcClient| async move {
-            stub.call(Call { request: Request::Status, timeout: REFRESH_TIMEOUT }).await.is_ok()
-        };
+        let status =
+            |stub: RpcClient| async move { request_status(&stub, REFRESH_TIMEOUT).await.is_ok() };
         let answers: FuturesUnordered<_> = stubs.map(|stub| status(stub).boxed()).collect();
         // The task must not keep the router alive while it waits.
         drop(inner);

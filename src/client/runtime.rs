@@ -60,20 +60,23 @@ const FIRST_PLAIN_LEASE: Range<u64> = 1 << 52..(1 << 53) - (1 << 40);
 
 /// A tokio runtime handle that also tracks whether the runtime has ended. Clones share that state.
 #[derive(Clone, Debug)]
-pub(crate) struct RuntimeHandle {
+pub(crate) struct RuntimeHandle(Arc<SharedRuntime>);
+
+#[derive(Debug)]
+struct SharedRuntime {
     tokio: Handle,
     process: ProcessId,
     ended: EndFlag,
     /// Set when a node shuts down. If the runtime has ended and this flag is not set, then the application has ended
     /// the runtime, and errors say so.
-    was_shut_down: Arc<AtomicBool>,
+    was_shut_down: AtomicBool,
     /// The number of pending cleanups of all clients that share this handle. A cleanup is the revocation of a lease or
     /// the deletion of a key that a destructor has left to a background task.
     cleanups: Arc<watch::Sender<usize>>,
     sessions: Arc<SharedSessions>,
     /// Owns an idle task that holds the `EndSignal`. When the runtime ends, it drops the task, and the signal sets
     /// `ended`.
-    _end_task: Arc<ForkSafe<Tasks>>,
+    _end_task: ForkSafe<Tasks>,
 }
 
 /// The state that the sessions of all clients with the same `RuntimeHandle` share.
@@ -204,7 +207,7 @@ impl RuntimeHandle {
     /// Makes the later sessions of a replica those of a remote client of `group`. The sessions then do not depend on
     /// the role of the replica.
     pub(crate) fn set_group(&self, group: u128) {
-        let mut leases = self.sessions.replica_leases.lock().ignore_poison();
+        let mut leases = self.0.sessions.replica_leases.lock().ignore_poison();
         if leases.as_ref().is_none_or(|(before, _)| *before != group) {
             let range = MemberLeases::of_remote_clients(group);
             *leases = Some((group, ProcessLeases::new(range, false, random())));
@@ -227,24 +230,26 @@ impl RuntimeHandle {
             pending().await
         };
         task.spawn_on(wait, &tokio);
-        let was_shut_down = Arc::default();
-        let (process, _end_task) = (ProcessId::current(), Arc::new(ForkSafe::new(task)));
+        let was_shut_down = AtomicBool::new(false);
+        let (process, _end_task) = (ProcessId::current(), ForkSafe::new(task));
         let cleanups = Arc::default();
-        Self { tokio, process, ended, was_shut_down, cleanups, sessions, _end_task }
+        let shared =
+            SharedRuntime { tokio, process, ended, was_shut_down, cleanups, sessions, _end_task };
+        Self(Arc::new(shared))
     }
 
     pub(crate) fn tokio(&self) -> &Handle {
-        &self.tokio
+        &self.0.tokio
     }
 
     pub(super) fn cleanups(&self) -> &Arc<watch::Sender<usize>> {
-        &self.cleanups
+        &self.0.cleanups
     }
 
     /// The id for the lease of a new session, or `None` if the group chooses the id.
     pub(super) fn next_lease(&self) -> Option<LeaseId> {
-        self.sessions.leases.as_ref().map(ProcessLeases::next).or_else(|| {
-            let leases = self.sessions.replica_leases.lock().ignore_poison();
+        self.0.sessions.leases.as_ref().map(ProcessLeases::next).or_else(|| {
+            let leases = self.0.sessions.replica_leases.lock().ignore_poison();
             leases.as_ref().map(|(_, leases)| leases.next())
         })
     }
@@ -253,49 +258,49 @@ impl RuntimeHandle {
     pub(super) fn next_plain_lease(&self) -> LeaseId {
         let Range { start, end } = FIRST_PLAIN_LEASE;
         let first = || AtomicU64::new(start + random() % (end - start));
-        self.sessions.plain_lease.get_or_init(first).fetch_add(1, Ordering::Relaxed).into()
+        self.0.sessions.plain_lease.get_or_init(first).fetch_add(1, Ordering::Relaxed).into()
     }
 
     /// Whether a lease belongs to a session that this member opened before its process was restarted.
     pub(crate) fn is_of_earlier_process(&self, lease: LeaseId) -> bool {
-        self.sessions.leases.as_ref().is_some_and(|leases| leases.is_of_earlier_process(lease))
+        self.0.sessions.leases.as_ref().is_some_and(|leases| leases.is_of_earlier_process(lease))
     }
 
     /// Whether this process has a live session that the leader would end early if it suspected the process had exited.
     pub(crate) fn has_watched_sessions(&self) -> bool {
-        let is_watched = self.sessions.leases.as_ref().is_some_and(ProcessLeases::is_watched);
-        is_watched && *self.sessions.alive.borrow() > 0
+        let is_watched = self.0.sessions.leases.as_ref().is_some_and(ProcessLeases::is_watched);
+        is_watched && *self.0.sessions.alive.borrow() > 0
     }
 
     /// Whether a session is alive, or a cleanup is pending.
     pub(crate) fn has_sessions_or_cleanups(&self) -> bool {
         // Read in this order: a session that ends is counted as a cleanup before it stops counting as alive.
-        let has_sessions = *self.sessions.alive.borrow() > 0;
-        has_sessions || *self.cleanups.borrow() > 0
+        let has_sessions = *self.0.sessions.alive.borrow() > 0;
+        has_sessions || *self.0.cleanups.borrow() > 0
     }
 
     pub(super) fn count_session(&self) -> CountedSession {
-        self.sessions.count(1);
-        CountedSession(Arc::clone(&self.sessions))
+        self.0.sessions.count(1);
+        CountedSession(Arc::clone(&self.0.sessions))
     }
 
     /// The connections that carry lease renewals. `None` unless this is a remote client with `detect_exits` on.
     pub(super) fn renewals(&self) -> Option<&RenewalConnections> {
-        self.sessions.renewals.as_ref()
+        self.0.sessions.renewals.as_ref()
     }
 
     /// Returns a receiver whose value becomes true when the node shuts down, which ends all its sessions.
     pub(super) fn are_sessions_over(&self) -> watch::Receiver<bool> {
-        self.sessions.are_over.subscribe()
+        self.0.sessions.are_over.subscribe()
     }
 
     /// For a node's shutdown: tells the background tasks to mark all sessions as lost and to revoke their leases.
     /// Completes when the group has confirmed all cleanups, including these, or after `patience` without progress.
     #[boxed(Sync)]
     pub(crate) async fn end_sessions(&self, patience: Duration) {
-        self.was_shut_down.store(true, Ordering::SeqCst);
-        self.sessions.are_over.send_replace(true);
-        let mut alive = self.sessions.alive.subscribe();
+        self.0.was_shut_down.store(true, Ordering::SeqCst);
+        self.0.sessions.are_over.send_replace(true);
+        let mut alive = self.0.sessions.alive.subscribe();
         drop(timeout(patience, alive.wait_for(|alive| *alive == 0)).await);
         self.cleanups_done_or_stalled(patience).await;
     }
@@ -304,12 +309,12 @@ impl RuntimeHandle {
     #[boxed(Sync)]
     pub(crate) async fn cleanups_done(&self) {
         // Cannot fail: `self` holds the sender.
-        let _ = self.cleanups.subscribe().wait_for(|cleanups| *cleanups == 0).await;
+        let _ = self.0.cleanups.subscribe().wait_for(|cleanups| *cleanups == 0).await;
     }
 
     /// Completes when no cleanup is pending, or when the number of pending cleanups has not fallen for `patience`.
     async fn cleanups_done_or_stalled(&self, patience: Duration) {
-        let mut cleanups = self.cleanups.subscribe();
+        let mut cleanups = self.0.cleanups.subscribe();
         let mut left = *cleanups.borrow_and_update();
         while left > 0 {
             // Restart the timeout only when the count reaches a new minimum. Otherwise clients that keep adding and
@@ -323,18 +328,18 @@ impl RuntimeHandle {
 
     /// Prevents further polls inside the runtime, and waits for those in progress.
     pub(crate) fn end(&self) {
-        self.was_shut_down.store(true, Ordering::SeqCst);
-        self.ended.set();
+        self.0.was_shut_down.store(true, Ordering::SeqCst);
+        self.0.ended.set();
     }
 
     /// Whether the runtime has ended, or this is a forked child.
     pub(crate) fn has_ended(&self) -> bool {
-        self.ended.is_set() || self.is_forked()
+        self.0.ended.is_set() || self.is_forked()
     }
 
     /// Whether this process is a forked child of the process that owns the runtime.
     pub(crate) fn is_forked(&self) -> bool {
-        self.process.is_forked()
+        self.0.process.is_forked()
     }
 
     /// The error of requests after the runtime has ended, or in a forked child.
@@ -342,10 +347,10 @@ impl RuntimeHandle {
         let closed = Error::new(Reason::Closed);
         if self.is_forked() {
             closed.because(Cause::Forked)
-        } else if self.was_shut_down.load(Ordering::SeqCst) {
+        } else if self.0.was_shut_down.load(Ordering::SeqCst) {
             closed
         } else {
-            // The only cause left is that the runtime has ended. `self.ended` may not show that yet, because an ending
+            // The only cause left is that the runtime has ended. `ended` may not show that yet, because an ending
             // runtime drops its tasks one by one.
             closed.because(Cause::RuntimeEnded)
         }
@@ -360,8 +365,8 @@ impl RuntimeHandle {
         // hang once the budget is used up.
         let mut future = pin!(tokio::task::coop::unconstrained(future));
         poll_fn(|context| {
-            let Some(_delay) = self.ended.delay() else { return Poll::Ready(None) };
-            let _inside = self.tokio.enter();
+            let Some(_delay) = self.0.ended.delay() else { return Poll::Ready(None) };
+            let _inside = self.0.tokio.enter();
             future.as_mut().poll(context).map(Some)
         })
         .await
@@ -474,18 +479,18 @@ mod tests {
     async fn a_shutdown_stops_waiting_for_cleanups_once_their_count_stops_decreasing() {
         let runtime = RuntimeHandle::new(Handle::current());
         let (patience, step) = (Duration::from_secs(10), Duration::from_secs(6));
-        runtime.cleanups.send_replace(3);
+        runtime.cleanups().send_replace(3);
         let begun = Instant::now();
         let clients = async {
             // The number of cleanups falls from 3 to 1, and then alternates between 2 and 1 without a new minimum.
             for left in [2, 1].into_iter().chain([2, 1].into_iter().cycle()) {
                 sleep(step).await;
-                runtime.cleanups.send_replace(left);
+                runtime.cleanups().send_replace(left);
             }
         };
         select(pin!(runtime.cleanups_done_or_stalled(patience)), pin!(clients)).await;
         assert_eq!(begun.elapsed(), 2 * step + patience);
-        runtime.cleanups.send_replace(0);
+        runtime.cleanups().send_replace(0);
         runtime.cleanups_done_or_stalled(patience).await;
         assert_eq!(begun.elapsed(), 2 * step + patience, "there is nothing to wait for");
     }

@@ -89,7 +89,10 @@ const BATCH_LIMITS: BatchLimits = BatchLimits {
 
 /// Sends requests to one service. Clones share the newest revision seen, the request ids and the retry budget.
 #[derive(Clone)]
-pub(crate) struct RequestSender {
+pub(crate) struct RequestSender(Arc<SenderParts>);
+
+#[derive(Clone)]
+struct SenderParts {
     service: Service,
     runtime: RuntimeHandle,
     /// The timeout of requests that set none.
@@ -125,7 +128,7 @@ impl SharedWrites {
         is_remote: bool,
     ) -> Arc<Self> {
         let sender = RequestSender::new(service, runtime.clone(), TIMEOUT_DEFAULT, Arc::default());
-        let sender = RequestSender { is_remote, ..sender };
+        let sender = sender.with(|it| it.is_remote = is_remote);
         let batcher = Some(Batcher::new(sender, BATCH_LIMITS, runtime.tokio().clone()));
         Arc::new(Self { batcher, ..Self::default() })
     }
@@ -157,7 +160,7 @@ pub(crate) struct Freshness {
 
 impl fmt::Debug for RequestSender {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RequestSender").field("timeout", &self.timeout).finish_non_exhaustive()
+        f.debug_struct("RequestSender").field("timeout", &self.0.timeout).finish_non_exhaustive()
     }
 }
 
@@ -169,7 +172,7 @@ impl RequestSender {
         writes: Arc<SharedWrites>,
     ) -> Self {
         let retry_budget = TpsBudget::new(BUDGET_TIME, BUDGET_PER_SECOND, BUDGET_PART);
-        Self {
+        Self(Arc::new(SenderParts {
             service,
             runtime,
             timeout: timeout.min(limits::CALL_TIMEOUT_MAX),
@@ -181,78 +184,83 @@ impl RequestSender {
             retry_budget: Arc::new(retry_budget),
             diagnosis: None,
             caller: None,
-        }
+        }))
+    }
+
+    fn with(mut self, change: impl FnOnce(&mut SenderParts)) -> Self {
+        change(Arc::make_mut(&mut self.0));
+        self
     }
 
     /// Marks the service as the stub of a remote member.
     pub(super) fn remote(self) -> Self {
-        Self { is_remote: true, ..self }
+        self.with(|it| it.is_remote = true)
     }
 
     pub(super) fn writing_as(&self, caller: Caller) -> Self {
-        Self { caller: Some(caller), ..self.clone() }
+        self.clone().with(|it| it.caller = Some(caller))
     }
 
     pub(super) fn explaining(self, diagnosis: Option<Diagnosis>) -> Self {
-        Self { diagnosis, ..self }
+        self.with(|it| it.diagnosis = diagnosis)
     }
 
     /// Turns the last attempt's error into the caller's: sets a timeout's duration to `total`, adds an outage's cause.
     pub(super) fn final_error(&self, error: Error, total: Duration) -> Error {
-        explained(with_total_wait(error, total), || self.diagnosis.as_ref()?())
+        explained(with_total_wait(error, total), || self.0.diagnosis.as_ref()?())
     }
 
     /// Whether the service is the stub of a remote member. If not, the sender does not retry reads, because a member in
     /// this process retries them itself.
     pub(crate) fn is_remote(&self) -> bool {
-        self.is_remote
+        self.0.is_remote
     }
 
     /// Returns a sender that adds `prefix` to all keys.
     pub(super) fn within(&self, prefix: &[u8]) -> Self {
-        Self { namespace: self.namespace.within(prefix), ..self.clone() }
+        self.clone().with(|it| it.namespace = it.namespace.within(prefix))
     }
 
     /// Returns a sender that has at most `requests` reads and writes in flight.
     pub(super) fn limited(&self, requests: usize) -> Self {
         let permits = Some(Arc::new(Semaphore::new(requests.clamp(1, Semaphore::MAX_PERMITS))));
-        Self { permits, ..self.clone() }
+        self.clone().with(|it| it.permits = permits)
     }
 
     pub(super) fn namespace(&self) -> &Namespace {
-        &self.namespace
+        &self.0.namespace
     }
 
     pub(super) fn caller(&self) -> Option<Caller> {
-        self.caller
+        self.0.caller
     }
 
     pub(super) fn shared_leases(&self) -> &SharedLeases {
-        &self.writes.leases
+        &self.0.writes.leases
     }
 
     pub(crate) fn runtime(&self) -> &RuntimeHandle {
-        &self.runtime
+        &self.0.runtime
     }
 
     /// The tokio runtime on which background tasks of this client run.
     pub(crate) fn tokio(&self) -> &Handle {
-        self.runtime.tokio()
+        self.0.runtime.tokio()
     }
 
     /// Whether the client's runtime has ended, so that the client can neither send requests nor renew leases.
     pub(crate) fn has_ended(&self) -> bool {
-        self.runtime.has_ended()
+        self.0.runtime.has_ended()
     }
 
     /// Whether this process is a forked child of the process that created the client.
     pub(crate) fn is_forked(&self) -> bool {
-        self.runtime.is_forked()
+        self.0.runtime.is_forked()
     }
 
     /// The error of requests after the runtime has ended, or in a forked process.
     pub(crate) fn closed(&self) -> Error {
-        self.runtime.closed()
+        self.0.runtime.closed()
     }
 
     /// The error to return when a [`Self::sleep`] timer fires: `DeadlinePassed`, or `Closed` if the runtime has ended.
@@ -261,11 +269,11 @@ impl RequestSender {
     }
 
     pub(crate) fn timeout(&self) -> Duration {
-        self.timeout
+        self.0.timeout
     }
 
     fn timeout_or_default(&self, timeout: Option<Duration>) -> Duration {
-        timeout.unwrap_or(self.timeout).min(limits::CALL_TIMEOUT_MAX)
+        timeout.unwrap_or(self.0.timeout).min(limits::CALL_TIMEOUT_MAX)
     }
 
     /// Carries out a transaction: through the log if it can change a key, and as a read otherwise.
@@ -283,9 +291,9 @@ impl RequestSender {
 
     /// Carries out a transaction through the log.
     pub(crate) async fn write(&self, txn: TxnOp, timeout: Option<Duration>) -> Result<TxnOutcome> {
-        let command = Command::Txn(self.namespace.txn(txn)?);
+        let command = Command::Txn(self.0.namespace.txn(txn)?);
         match self.propose(command, timeout).await?.expanded() {
-            Applied::Txn(outcome) => Ok(self.namespace.outcome(outcome)),
+            Applied::Txn(outcome) => Ok(self.0.namespace.outcome(outcome)),
             _ => Err(malformed("outcome of a transaction").unknown_outcome()),
         }
     }
@@ -296,9 +304,10 @@ impl RequestSender {
         put: PutOp,
         timeout: Option<Duration>,
     ) -> impl Future<Output = Result<Revision>> + Send {
-        let plain = self.namespace.is_root().then(|| EncodedProposal::of_plain_put(&put)).flatten();
+        let plain =
+            self.0.namespace.is_root().then(|| EncodedProposal::of_plain_put(&put)).flatten();
         let proposal = plain.map_or_else(
-            || encode(Command::Txn(self.namespace.txn(TxnOp::single(OpKind::Put(put)))?)),
+            || encode(Command::Txn(self.0.namespace.txn(TxnOp::single(OpKind::Put(put)))?)),
             Ok,
         );
         self.propose_encoded(proposal, timeout).map(|applied| match applied? {
@@ -336,20 +345,20 @@ impl RequestSender {
         if self.has_ended() {
             return Err(self.closed());
         }
-        let _permit = match self.permits {
+        let _permit = match self.0.permits {
             Some(_) => self.permit(write.deadline).await?,
             None => None,
         };
-        self.retry_budget.deposit();
-        write.id = match self.writes.request_ids.try_next(write.deadline) {
+        self.0.retry_budget.deposit();
+        write.id = match self.0.writes.request_ids.try_next(write.deadline) {
             None => self.request_id(write.deadline, total).await?,
             id => id,
         };
         let origin = write.id.as_ref().map(|id| id.origin(false));
         write.proposal = write.proposal.with_origin(origin);
-        write.proposal.caller = self.caller;
+        write.proposal.caller = self.0.caller;
         // One write can make its whole batch fail. So batch only writes with a request id, which are safe to retry.
-        let batcher = self.writes.batcher.as_ref();
+        let batcher = self.0.writes.batcher.as_ref();
         let batcher = batcher.filter(|_| origin.is_some() && write.proposal.is_small());
         let in_flight = batcher.map(Batcher::begin);
         let now = Instant::now();
@@ -427,7 +436,7 @@ impl RequestSender {
             // The login has ended while the write was on its way. The group keeps that answer under the request id, so
             // the write needs a new id. The next attempt logs in again.
             let logs_in =
-                self.is_remote && !is_unknown && *error.reason() == LoginRefusal::Ended.into();
+                self.0.is_remote && !is_unknown && *error.reason() == LoginRefusal::Ended.into();
             id.take_if(|_| logs_in);
             let may_be_sent_again = origin.is_some() || !is_unknown;
             if !may_be_sent_again || !is_transient(&error) && !logs_in {
@@ -435,7 +444,7 @@ impl RequestSender {
             }
             // A member in this process rejects a batch at once if it has no leader, but lets a single write wait for a
             // leader. So a write from a rejected batch is resent without a pause.
-            let is_returned = was_batched && !self.is_remote && !is_unknown;
+            let is_returned = was_batched && !self.0.is_remote && !is_unknown;
             let pause = match is_returned {
                 true => backoff.next(),
                 false => self.retry_pause(&mut backoff, deadline),
@@ -461,8 +470,8 @@ impl RequestSender {
     /// Waits for an id for a write; `None` if the group refuses to register this client.
     #[boxed]
     async fn request_id(&self, deadline: Instant, total: Duration) -> Result<Option<RequestId>> {
-        let (ids, late) = (&self.writes.request_ids, Reason::DeadlinePassed { waited: total });
-        let next = ids.next(&self.runtime, deadline, || self.without_request_ids().register());
+        let (ids, late) = (&self.0.writes.request_ids, Reason::DeadlinePassed { waited: total });
+        let next = ids.next(&self.0.runtime, deadline, || self.without_request_ids().register());
         select_biased! {
             id = next.fuse() => id,
             () = self.sleep_until(deadline).fuse() => Err(match self.has_ended() {
@@ -474,10 +483,10 @@ impl RequestSender {
 
     /// Returns a sender for the task that asks the group for a client id.
     ///
-    /// The new sender gets its own `writes`: `self.writes` owns the task, so sharing it would create a reference cycle.
+    /// The new sender gets its own `writes`: `self.0.writes` owns the task, so sharing it would create a reference cycle.
     /// The sender has no concurrency limit, because writes that wait for the client id may hold all permits.
     fn without_request_ids(&self) -> Self {
-        Self { writes: Arc::default(), permits: None, ..self.clone() }
+        self.clone().with(|it| (it.writes, it.permits) = Default::default())
     }
 
     /// Asks the group for a client id. If the request is sent twice, the group gives two ids, and later forgets the
@@ -563,16 +572,16 @@ impl RequestSender {
         api::check(&request)?;
         let timeout = self.timeout_or_default(timeout);
         let is_write = request.is_write();
-        let compares_counts = self.is_remote && request.compares_counts();
+        let compares_counts = self.0.is_remote && request.compares_counts();
         let has_effect = is_write || matches!(request, Request::MoveLeader { .. });
         if self.has_ended() {
             return Err(self.closed());
         }
         let span = request_span(request.name(), timeout, request.origin());
-        let answer = self.service.clone().oneshot(Call { request, timeout });
+        let answer = self.0.service.clone().oneshot(Call { request, timeout });
         // The service is polled inside the runtime as well: a member in this process has timers of its own.
-        let answer = self.runtime.poll_inside(async {
-            if self.is_remote {
+        let answer = self.0.runtime.poll_inside(async {
+            if self.0.is_remote {
                 // No timer is needed: the stub itself ends the call at the deadline. It also knows whether the request
                 // was sent, and so whether a write may have been applied.
                 return answer.await;
@@ -594,7 +603,7 @@ impl RequestSender {
             Some(Ok(response)) => return Ok(response),
             // For a remote client, `Closed` means that its own runtime has ended, and with it the connection. A remote
             // member that was shut down causes `Unreachable` instead.
-            Some(Err(error)) if self.is_remote && *error.reason() == Reason::Closed => {
+            Some(Err(error)) if self.0.is_remote && *error.reason() == Reason::Closed => {
                 match error.may_have_applied() {
                     true => self.closed().unknown_outcome(),
                     false => self.closed(),
@@ -620,15 +629,15 @@ impl RequestSender {
 
     /// Records that this client has seen `revision`, so that later reads never return an older state.
     pub(crate) fn observe_revision(&self, revision: Revision) {
-        self.revision_seen.fetch_max(revision.get(), Ordering::Relaxed);
+        self.0.revision_seen.fetch_max(revision.get(), Ordering::Relaxed);
     }
 
     /// Waits for a permit if the number of requests in flight is limited.
     #[boxed]
     async fn permit(&self, deadline: Instant) -> Result<Option<OwnedSemaphorePermit>> {
-        let Some(permits) = self.permits.clone() else { return Ok(None) };
+        let Some(permits) = self.0.permits.clone() else { return Ok(None) };
         let permit = async { tokio::time::timeout_at(deadline, permits.acquire_owned()).await };
-        match self.runtime.poll_inside(permit).await {
+        match self.0.runtime.poll_inside(permit).await {
             Some(Ok(permit)) => Ok(permit.ok()),
             Some(Err(_)) => Err(Error::new(Reason::TooManyRequests)),
             None => Err(self.closed()),
@@ -637,13 +646,13 @@ impl RequestSender {
 
     /// Whether another attempt after `pause` could be answered before the deadline.
     fn has_time_after(&self, pause: Duration, deadline: Instant) -> bool {
-        time_left(deadline) > pause + if self.is_remote { ROUND_TRIP } else { Duration::ZERO }
+        time_left(deadline) > pause + if self.0.is_remote { ROUND_TRIP } else { Duration::ZERO }
     }
 
     /// How long to wait before the next attempt. The wait is longer if the retry budget is used up.
     fn retry_pause(&self, backoff: &mut Backoff, deadline: Instant) -> Duration {
         let pause = backoff.next();
-        match self.retry_budget.withdraw() {
+        match self.0.retry_budget.withdraw() {
             true => pause,
             false => pause.max(jitter(OVER_BUDGET_PAUSE).min(time_left(deadline) / 2)),
         }
@@ -651,12 +660,12 @@ impl RequestSender {
 
     /// Sleeps for `duration`, or until the client's runtime ends.
     pub(crate) async fn sleep(&self, duration: Duration) {
-        self.runtime.sleep(duration).await;
+        self.0.runtime.sleep(duration).await;
     }
 
     /// Sleeps until `deadline`, or until the client's runtime ends.
     pub(crate) async fn sleep_until(&self, deadline: Instant) {
-        self.runtime.sleep_until(deadline).await;
+        self.0.runtime.sleep_until(deadline).await;
     }
 }
 

@@ -261,7 +261,7 @@ async fn send_batches<S: BatchSender>(shared: CloseOnDrop<S>) {
         yield_now().await;
         let batch = shared.0.take_batch();
         if !batch.is_empty() && calls.len() < shared.0.limits.slow_calls {
-            calls.push(shared.0.call(batch, Counted::new(&fast_calls).0, &untaken_calls));
+            calls.push(shared.0.call(batch, Counted::new(&fast_calls).0, &untaken_calls).boxed());
         }
     }
 }

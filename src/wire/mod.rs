@@ -56,8 +56,10 @@ mod frame;
 pub(crate) mod fuzz;
 mod handler;
 pub(crate) mod limits;
+#[cfg(any(test, feature = "node"))]
 mod listener;
 mod login;
+#[cfg(any(test, feature = "node"))]
 mod peer;
 #[cfg(test)]
 #[path = "../tooling/ports.rs"]
@@ -83,8 +85,10 @@ pub(crate) use dial::{identify, show_life};
 #[cfg(feature = "bench")]
 pub(crate) use frame::{framed, unframed};
 pub(crate) use handler::{Handler, Service, SilentEnd, Traffic, Welcome};
+#[cfg(any(test, feature = "node"))]
 pub(crate) use listener::{ClientSlots, Listener, Server, bind, serve, serve_with};
 pub(crate) use login::read_credentials;
+#[cfg(any(test, feature = "node"))]
 pub(crate) use peer::PeerClient;
 pub(crate) use preamble::{
     ConnectionKind, Endpoint, HOLDS_LEVEL, Hello, LOCATES, PeerKind, Preamble, PreambleStatus,

@@ -25,10 +25,12 @@ mod batches;
 mod lazy_connection;
 mod renewals;
 mod sender;
+#[cfg(any(test, feature = "node"))]
 mod server;
 mod sharing;
 
 pub(crate) use renewals::{ConnectionChange, PING_EVERY, RENEW_WITHIN, RenewalConnections};
+#[cfg(any(test, feature = "node"))]
 pub(super) use server::serve_rpc;
 
 use self::batches::RequestBatches;

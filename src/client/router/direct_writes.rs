@@ -198,11 +198,11 @@ impl DirectWrites {
     /// Asks the endpoint for the leader, and records the leader's term. `None` if the endpoint does not answer, knows
     /// no leader or an outdated one, or is the leader itself.
     async fn other_leader(&self, endpoint: Service) -> Option<NamedLeader> {
-        let Status { id: own, leader, term, members, .. } =
-            Arc::unwrap_or_clone(status(endpoint).await?);
+        let status = status(endpoint).await?;
+        let Status { id: own, leader, term, ref members, .. } = *status;
         let leader = leader.filter(|_| term >= *self.term.borrow())?;
         self.term.send_if_modified(|latest| std::mem::replace(latest, term) < term);
-        let (id, address) = members.into_iter().find(|(id, _)| *id == leader && *id != own)?;
+        let (id, address) = members.iter().find(|(id, _)| *id == leader && *id != own)?.clone();
         Some(NamedLeader { id, term, address })
     }
 

@@ -1,13 +1,15 @@
 //! The endpoints of a remote client and their recent failures. The error of a failed request is built from them.
 
 use super::failures::{describe_failures, is_permanent};
-use crate::api::{Call, Query, Request};
+use crate::api::{Call, MemberLoad, Query, Request, Response};
+use crate::client::answers::unexpected;
 use crate::client::outage;
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
-use crate::types::{Consistency, NodeId, TxnOp};
+use crate::types::{Consistency, NodeId, Status, TxnOp};
 use crate::wire::RpcClient;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -185,4 +187,27 @@ pub(super) async fn check_quorum(stub: &RpcClient) -> Result<(), Error> {
     let (txn, consistency) = (TxnOp::default(), Consistency::Linearizable);
     let request = Request::Query(Query { txn, consistency, revision_min: None });
     stub.call(Call { request, timeout: REFRESH_TIMEOUT }).await.map(drop)
+}
+
+#[boxed]
+pub(in crate::client) async fn request_status(
+    stub: &RpcClient,
+    timeout: Duration,
+) -> Result<Arc<Status>, Error> {
+    match stub.call(Call { request: Request::Status, timeout }).await? {
+        Response::Status(status) => Ok(status),
+        other => Err(unexpected(&other)),
+    }
+}
+
+#[boxed]
+pub(super) async fn request_load(stub: &RpcClient, timeout: Duration) -> Option<Arc<MemberLoad>> {
+    match stub.call(Call { request: Request::Load, timeout }).await {
+        Ok(Response::Load(load)) => Some(load),
+        _ => None,
+    }
+}
+
+pub(super) fn log_switch(from: &str, to: &str, cause: &dyn fmt::Display) {
+    tracing::debug!(%cause, from, to, "another endpoint is used");
 }

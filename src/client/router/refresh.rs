@@ -9,10 +9,11 @@
 //! ready or reaches the leader only through another member.
 
 use super::Inner;
-use super::endpoints::{KnownEndpoint, REFRESH_EVERY, REFRESH_PAUSE, check_quorum};
+use super::endpoints::{
+    KnownEndpoint, REFRESH_EVERY, REFRESH_PAUSE, check_quorum, request_load, request_status,
+};
 use super::failures::is_endpoint_failure;
 use super::spreading::Spreading;
-use crate::api::{Call, Request, Response};
 use crate::client::backoff::jitter;
 use crate::erased::boxed;
 use crate::error::{Error, Reason};
@@ -60,9 +61,8 @@ impl Inner {
             drop(inner);
             // Any error leads to the full check. A member of an older version refuses this request, and on a slow link
             // the answer can wait behind large events.
-            let call = Call { request: Request::Load, timeout };
             if let Some(members) = &checked_members
-                && let Ok(Response::Load(load)) = stub.call(call).await
+                && let Some(load) = request_load(&stub, timeout).await
                 && load.is_ready
                 && !load.relays
                 && load.members == *members
@@ -89,9 +89,9 @@ async fn check_fully(
     stub: &RpcClient,
 ) -> Option<Vec<(NodeId, String)>> {
     let timeout = router.upgrade()?.endpoints().status_timeout();
-    let status = || stub.call(Call { request: Request::Status, timeout });
+    let status = || request_status(stub, timeout);
     match status().await {
-        Ok(Response::Status(status)) => {
+        Ok(status) => {
             router.upgrade()?.update_members(&status, false);
             router.upgrade()?.clear_failure(address);
         }
@@ -113,7 +113,7 @@ async fn check_fully(
     }
     // Request the status again: only a list of members read after the quorum check is known to be up to date.
     let mut members = None;
-    if let Ok(Response::Status(status)) = status().await {
+    if let Ok(status) = status().await {
         router.upgrade()?.update_members(&status, true);
         members = Some(status.members.clone());
     }

@@ -5,10 +5,9 @@
 //! background task asks the endpoints for their status, and the router switches to the first that is ready.
 
 use super::Inner;
-use super::endpoints::{AVOIDED_FOR, REFRESH_TIMEOUT};
+use super::endpoints::{AVOIDED_FOR, REFRESH_TIMEOUT, log_switch, request_status};
 use super::failures::is_permanent;
 use super::search_state::Search;
-use crate::api::{Call, Request, Response};
 use crate::client::backoff::Backoff;
 use crate::erased::boxed;
 use crate::error::Reason;
@@ -17,7 +16,7 @@ use crate::wire::RpcClient;
 use futures::future::ready;
 use futures::stream::{self, FuturesUnordered, Stream, StreamExt};
 use futures::{FutureExt, select_biased};
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -48,7 +47,7 @@ impl Inner {
                 let Some(lookup) = search.lookup.get() else { return Vec::new() };
                 timeout(REFRESH_TIMEOUT, lookup()).await.unwrap_or_default()
             };
-            let mut asked = BTreeSet::new();
+            let mut asked = HashSet::new();
             let candidates = stream::iter(likely)
                 .chain(stream::once(looked_up).flat_map(stream::iter))
                 .chain(stream::iter(older))
@@ -129,9 +128,7 @@ async fn first_to_answer<F: Future<Output = Option<Found>>>(
 async fn ask(router: &Weak<Inner>, address: String) -> Option<Found> {
     let stub = router.upgrade().filter(|it| !it.has_failed(&address))?.stub_for_search(&address);
     let timeout = router.upgrade()?.endpoints().status_timeout();
-    let answer = stub.call(Call { request: Request::Status, timeout }).await;
-    let Ok(Response::Status(status)) = answer else { return None };
-    Some((address, status))
+    Some((address, request_status(&stub, timeout).await.ok()?))
 }
 
 impl Inner {
@@ -190,7 +187,7 @@ impl Inner {
         endpoints.all[at].failed = None;
         endpoints.current = at;
         drop(endpoints);
-        tracing::debug!(from, to = address, "a search has found an endpoint");
+        log_switch(&from, address, &"a search has found it");
         self.update_members(status, false);
         self.move_watches_from(&from);
     }

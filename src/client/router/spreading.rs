@@ -12,8 +12,8 @@
 //!   with `detect_exits`, because closing a connection then puts its sessions at risk.
 
 use super::Inner;
-use super::endpoints::{KnownEndpoint, REFRESH_TIMEOUT, check_quorum};
-use crate::api::{Call, MemberLoad, Request, Response};
+use super::endpoints::{KnownEndpoint, REFRESH_TIMEOUT, check_quorum, log_switch, request_load};
+use crate::api::MemberLoad;
 use crate::client::backoff::{Backoff, random};
 use crate::erased::boxed;
 use crate::types::NodeId;
@@ -43,8 +43,8 @@ impl Spreading {
         let Some(to) = member.and_then(|it| router.upgrade()?.endpoint_towards(from, it)) else {
             return;
         };
-        match to.stub.call(Call { request: Request::Load, timeout: REFRESH_TIMEOUT }).await {
-            Ok(Response::Load(other))
+        match request_load(&to.stub, REFRESH_TIMEOUT).await {
+            Some(other)
                 if load.others.iter().any(|(id, _)| *id == other.id)
                     && is_emptier(other.connections, load.connections)
                     && check_quorum(&to.stub).await.is_ok() =>
@@ -102,7 +102,7 @@ impl Inner {
         endpoints.all[new] = to;
         endpoints.current = new;
         drop(endpoints);
-        tracing::debug!(from, to = address, "the client moves to another endpoint");
+        log_switch(from, &address, &"it has fewer clients, or the watches");
         match old == new {
             true => left.stub.close_follows(),
             false => self.move_watches_to(&address),

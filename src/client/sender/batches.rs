@@ -39,7 +39,7 @@ impl BatchSender for RequestSender {
     }
 
     fn closed(&self) -> Error {
-        self.runtime.closed().unknown_outcome()
+        self.0.runtime.closed().unknown_outcome()
     }
 }
 

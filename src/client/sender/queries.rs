@@ -34,16 +34,16 @@ impl RequestSender {
     ) -> Result<Response> {
         let total = self.timeout_or_default(timeout);
         let failure = |error| self.final_error(error, total);
-        if !self.is_remote && self.permits.is_none() {
+        if !self.0.is_remote && self.0.permits.is_none() {
             return self.call(request, timeout).await.map_err(failure);
         }
         let deadline = Instant::now() + total;
         let _permit = self.permit(deadline).await?;
-        if !self.is_remote {
+        if !self.0.is_remote {
             return self.call(request, Some(time_left(deadline))).await.map_err(failure);
         }
         let mut backoff = Backoff::retry();
-        self.retry_budget.deposit();
+        self.0.retry_budget.deposit();
         loop {
             let attempt = attempt_timeout(deadline, total);
             let error = match self.call(request.clone(), Some(attempt)).await {
@@ -77,16 +77,16 @@ impl RequestSender {
             // seen. Otherwise a lagging member could return an older state than an earlier read did.
             let seen = match bug(Bug::SeenRevisionNotSent) {
                 true => 0,
-                false => self.revision_seen.load(Ordering::Relaxed),
+                false => self.0.revision_seen.load(Ordering::Relaxed),
             };
             revision_min = revision_min.max((seen > 0).then(|| Revision::from(seen)));
         }
-        let txn = self.namespace.txn(txn)?;
+        let txn = self.0.namespace.txn(txn)?;
         let request = Request::Query(Query { txn, consistency, revision_min });
         match self.call_with_retry(request, timeout).await? {
             Response::Query(outcome) => {
                 self.observe_revision(outcome.revision);
-                Ok(self.namespace.outcome(outcome))
+                Ok(self.0.namespace.outcome(outcome))
             }
             other => Err(unexpected(&other)),
         }

@@ -37,7 +37,7 @@ impl Gateway {
                 self.context.rate_limiter.after(chunk.len()).await;
                 Ok(Response::BackupChunk(chunk))
             }
-            Piece::End(info) => Ok(Response::BackupEnd(Box::new(info))),
+            Piece::End(info) => Ok(Response::BackupEnd(info.into())),
         }
     }
 }

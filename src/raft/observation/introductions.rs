@@ -52,7 +52,7 @@ async fn introduce_to(
     recipient: &mut Recipient,
 ) {
     let profile = &profiles.own;
-    let request = Request::Introduce(Box::new(profile.clone()));
+    let request = Request::Introduce(profile.clone().into());
     let call = Call { request, timeout: local.timing.election_max() };
     match recipient.client.call_until(call, pending()).await {
         Ok(Response::Profiles(known)) => {

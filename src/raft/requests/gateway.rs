@@ -257,7 +257,7 @@ impl Gateway {
             Request::Load => {
                 let context = &self.context;
                 let load = context.observation.loads.report(context, context.health().is_ready);
-                ready(Ok(Response::Load(Box::new(load)))).boxed()
+                ready(Ok(Response::Load(load.into()))).boxed()
             }
             Request::Bootstrap(question) => {
                 ready(self.context.bootstrap.answer(&question).map(Response::Bootstrap)).boxed()
@@ -292,7 +292,7 @@ impl Gateway {
                 Box::pin(async move { manager::answer_locate(&self.context, &locate).await })
             }
             Request::Autopilot { forwarded } => Box::pin(async move {
-                let status = || manager::status(&self.context).map(Box::new);
+                let status = || manager::status(&self.context).map(Arc::new);
                 let own = || ready(Ok(Response::Autopilot(status()))).boxed();
                 self.on_leader(&own, Request::Autopilot { forwarded: true }, forwarded, deadline)
                     .await
@@ -310,7 +310,7 @@ impl Gateway {
             Request::Introduce(profile) => {
                 let (profiles, members) =
                     (&self.context.observation.profiles, self.context.membership());
-                profiles.learn(profile.id, *profile, &members);
+                profiles.learn(profile.id, Arc::unwrap_or_clone(profile), &members);
                 ready(Ok(Response::Profiles(profiles.of(&members)))).boxed()
             }
         }

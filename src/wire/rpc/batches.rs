@@ -201,17 +201,16 @@ impl BatchSender for KindSender {
     ) -> BoxFuture<'_, Vec<BatchOutcome<Response>>> {
         Box::pin(async move {
             let timeout = deadlines.end().saturating_duration_since(Instant::now());
-            let send = async |request| {
-                Arc::clone(&self.sender)
-                    .send_until(&Call { request, timeout }, &mut pending())
-                    .await
-            };
-            let requests = match <[Request; 1]>::try_from(requests) {
-                Ok([request]) => return vec![Some(send(request).await)],
-                Err(requests) => requests,
-            };
             let parts: Vec<usize> = requests.iter().map(parts_of).collect();
-            let answer = send(merge(self.kind, requests)).await;
+            let request = match <[Request; 1]>::try_from(requests) {
+                Ok([request]) => request,
+                Err(requests) => merge(self.kind, requests),
+            };
+            let call = Call { request, timeout };
+            let answer = Arc::clone(&self.sender).send_until(&call, &mut pending()).await;
+            if parts.len() == 1 {
+                return vec![Some(answer)];
+            }
             match answer.and_then(|answer| split_response(self.kind, answer, &parts)) {
                 Ok(answers) => {
                     let fits = |answer: &Result<_, _>| !answer.as_ref().is_err_and(is_too_large);

@@ -32,7 +32,7 @@ use bytes::Bytes;
 use futures::future::{join, ready};
 use futures::stream::{FuturesUnordered, StreamExt};
 use futures::{FutureExt, select_biased};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::convert::Infallible;
 
 use std::pin::pin;
@@ -77,7 +77,7 @@ struct RenewalState {
     /// a renewal with term 0 binds no session.
     term: u64,
     /// The connections to which sessions may be bound, by connection id.
-    bound: BTreeMap<u64, BoundConnection>,
+    bound: HashMap<u64, BoundConnection>,
     changes: Vec<ConnectionChange>,
 }
 

@@ -234,7 +234,7 @@ pub(crate) struct CursorId(pub(crate) u64);
 ///   outdated. Otherwise the node would assume that its latest answer was lost, and reuse that answer's number for
 ///   different events.
 /// - From level 3 on, the node may *push* steps to a call that changes no cursors, and keep the call waiting. They are
-///   numbered like answers. The node can resend only its latest step: a client that misses more starts the stream again.
+///   numbered and resent like answers.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct WatchRequest {
     pub(crate) stream: u64,

@@ -13,6 +13,7 @@ mod many_clients;
 mod meters;
 mod operating;
 mod profiles;
+mod pushes;
 mod reports;
 #[cfg(feature = "tls")]
 mod secure;

@@ -226,6 +226,7 @@ mod tests {
         let goodbye = encoded(&Frame::bare(FrameType::Goodbye));
         assert_eq!(goodbye[..16], [0, 0, 0, 16, 5, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(goodbye.len(), 20);
+        assert_eq!(encoded(&Frame::bare(FrameType::Push))[4], 6);
     }
 
     #[test]

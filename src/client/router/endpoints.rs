@@ -46,8 +46,7 @@ pub(super) struct Endpoints {
     /// For how long the other members would be busy admitting the clients of this client's member, if that one failed.
     /// Checks and further connections would prolong that time, so the router delays them after a failure.
     pub(super) rush: Duration,
-    /// How long the latest successful renewal would have waited for a silent member. The search waits no longer, or the
-    /// rush could outlast the client's sessions.
+    /// Half of the timeout of the latest successful lease renewal. The sessions survive a delay of that length.
     pub(super) renewal_patience: Duration,
 }
 
@@ -91,6 +90,11 @@ impl KnownEndpoint {
 }
 
 impl Endpoints {
+    /// How long the router delays further connections and checks after a failure.
+    pub(super) fn delay(&self) -> Duration {
+        self.rush.min(self.renewal_patience)
+    }
+
     /// The timeout of a request for status or load. If clients left members that are only busy, their new connections
     /// would keep all members busy until sessions expire.
     pub(super) fn status_timeout(&self) -> Duration {
@@ -190,7 +194,7 @@ pub(super) async fn check_quorum(stub: &RpcClient) -> Result<(), Error> {
 }
 
 #[boxed]
-pub(in crate::client) async fn request_status(
+pub(crate) async fn request_status(
     stub: &RpcClient,
     timeout: Duration,
 ) -> Result<Arc<Status>, Error> {

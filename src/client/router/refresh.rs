@@ -48,8 +48,8 @@ impl Inner {
             sleep(jitter(REFRESH_PAUSE)).await;
             if timeout(jitter(REFRESH_EVERY), failed.notified()).await.is_ok() {
                 (checked_members, skips) = (None, 0);
-                let rush = router.upgrade().map(|it| it.endpoints().rush).unwrap_or_default();
-                sleep(jitter(2 * rush)).await;
+                let delay = router.upgrade().map(|it| it.endpoints().delay()).unwrap_or_default();
+                sleep(jitter(2 * delay)).await;
             }
             let Some(inner) = router.upgrade() else { return };
             if inner.has_renewed.swap(false, Ordering::Relaxed) && skips > 0 {

@@ -83,7 +83,7 @@ async fn best_to_answer(
         }
         None
     };
-    let rush = router.upgrade()?.rush_of_search();
+    let rush = router.upgrade()?.endpoints().delay();
     let patience = answered.changed().then(|_| sleep(READY_PATIENCE));
     let found = select_biased! {
         found = first_to_answer(candidates, rush, ask_if_ready).fuse() => found,
@@ -132,11 +132,6 @@ async fn ask(router: &Weak<Inner>, address: String) -> Option<Found> {
 }
 
 impl Inner {
-    fn rush_of_search(&self) -> Duration {
-        let endpoints = self.endpoints();
-        endpoints.rush.min(endpoints.renewal_patience)
-    }
-
     fn stub_for_search(&self, address: &str) -> RpcClient {
         let endpoints = self.endpoints();
         match &endpoints.all[endpoints.current] {

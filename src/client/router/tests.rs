@@ -155,3 +155,24 @@ async fn a_client_that_learns_member_addresses_late_keeps_using_its_load_balance
     router.0.mark_failed(&balancer, &Reason::ConnectionLost.into());
     assert_eq!(router.0.current().0, balancer);
 }
+
+/// If each client of a failed member connected to all others, they would stay busy until sessions expire.
+#[tokio::test]
+async fn a_client_in_a_crowd_waits_for_one_busy_member_unless_its_sessions_are_short() {
+    let long = Duration::from_secs(60);
+    for (rush, patience, asks_both) in
+        [(long, long, false), (Duration::ZERO, long, true), (long, Duration::ZERO, true)]
+    {
+        let bind = async || tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let ports = [bind().await, bind().await, bind().await];
+        let configured = ports.each_ref().map(|it| it.local_addr().unwrap().to_string());
+        let router = router_of(&configured);
+        router.0.endpoints().rush = rush;
+        router.0.endpoints().renewal_patience = patience;
+        router.0.mark_failed(&configured[1], &Reason::ConnectionLost.into());
+        let first = configured.iter().position(|it| *it == router.0.current().0).unwrap();
+        let _silent = ports[first].accept().await.unwrap();
+        let second = timeout(REFRESH_TIMEOUT * 3 / 2, ports[2 - first].accept()).await;
+        assert_eq!(second.is_ok(), asks_both, "{rush:?}, {patience:?}");
+    }
+}

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 /// few pauses of that length.
 const QUIET: Duration = Duration::from_millis(if cfg!(feature = "sim") { 2 } else { 100 });
 /// The limit for all pushes of one call. The client does not acknowledge them, and on a slow link they would delay the
-/// answers to its renewals.
+/// lease renewals that share their connection.
 const PUSHED_BYTES_MAX: usize = 16 * 1024;
 
 impl Gateway {
@@ -71,7 +71,7 @@ impl Pusher {
         let WatchResponse::Step { updates, .. } = step else { return false };
         self.quiet_since.elapsed() >= QUIET
             && step.size_hint() <= self.bytes_left
-            // The end of a cursor may be a denial, which the gateway checks and audits in the answer.
+            // `Ended` may mean that the caller has lost a permission, and only answers reach the audit log.
             && updates.iter().all(|(_, update)| matches!(update, CursorUpdate::Changes { .. }))
     }
 

@@ -120,7 +120,7 @@ fn requests(lease: LeaseId, forwarded: bool) -> Vec<(Request, Served)> {
         (Request::Bootstrap(Bytes::new()), Served::Members),
         (Request::Join { join, forwarded }, Served::Members),
         (Request::EndSessions { connections: vec![], forwarded }, Served::Members),
-        (Request::Introduce(Box::new(MemberProfile::empty())), Served::Members),
+        (Request::Introduce(Arc::new(MemberProfile::empty())), Served::Members),
         (auth(AuthRequest::Status), Served::All),
         (auth(AuthRequest::Policy), Served::Root),
         (auth(AuthRequest::User("root".into())), Served::Root),

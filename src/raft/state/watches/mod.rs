@@ -22,8 +22,8 @@
 //! - Events are read only if the policy of the same view allows it. A change of the policy wakes all cursors.
 //! - A commit that touches no key in a cursor's range neither wakes that cursor nor costs it anything.
 //! - The member numbers its answers, and each call carries the number of the last answer that the caller has received.
-//!   If that number is one behind, the member's latest answer was lost: the member moves the cursors back, and sends
-//!   the events again. A pushed step counts as an answer, and can be undone until its call has read the history again.
+//!   If that number is behind, the later answers were lost: the member moves the cursors back, and sends the events
+//!   again. A pushed step counts as an answer, so one call can have several.
 //! - If the member has failed or was removed, a caller gets that error after it has received all events that the member
 //!   can still read.
 
@@ -61,6 +61,8 @@ const CURSORS_MAX: usize = 1 << 20;
 /// The maximum number of streams of one caller. A caller needs only one stream, but begins a second if it cannot tell
 /// whether the member still knows the first.
 const STREAMS_MAX: usize = 2;
+/// A call pushes no more steps once the stream keeps this many cursors to undo them.
+const UNDO_CURSORS_MAX: usize = 64;
 /// The value of `Cursors::last_call` in a removed stream. No call has a higher number, so every call is outdated.
 const FORGOTTEN: u64 = u64::MAX;
 
@@ -231,9 +233,11 @@ struct Cursors {
     resume_at: CursorId,
     /// The number of the last answer.
     answered: u64,
-    /// The cursors as they were before the answer with the number `undoable`, to undo that answer.
-    before: HashMap<CursorId, Cursor>,
-    undoable: u64,
+    /// The number of the last answer that the caller has received.
+    received: u64,
+    /// For each answer after `received`: the cursors that it has moved, as they were before. One more entry may follow,
+    /// for the next answer.
+    before: Vec<HashMap<CursorId, Cursor>>,
     /// The number of the caller's latest call. Calls with lower numbers are outdated: the caller no longer waits for
     /// them, so they must not change anything, even if they only get to run after the latest call was answered.
     last_call: u64,
@@ -363,12 +367,14 @@ impl WatchStreams {
         }
     }
 
-    /// Only an answer can report staleness. And a caller that misses a push may have to add all its cursors again, so
-    /// they have to fit into one call.
+    /// Whether the latest step may be pushed. A push cannot report staleness. And if more events are ready, this call
+    /// would wait behind the callers that catch up, whereas a new call reads them at once.
     fn may_push(&self, stream: &Stream) -> bool {
+        let cursors = stream.cursors();
         !self.watches.is_stale()
             && !self.told_stale.load(Ordering::Acquire)
-            && stream.cursors().waiting.len() <= limits::BATCH_MAX
+            && !cursors.has_more_to_read()
+            && cursors.before.iter().map(HashMap::len).sum::<usize>() <= UNDO_CURSORS_MAX
     }
 
     /// Finds the stream of a call, or creates it if the caller has received no answer yet (`after` is 0). Returns
@@ -422,15 +428,10 @@ impl WatchStreams {
         if follow.call <= cursors.last_call && !bug(Bug::LateFollowIsAnswered) {
             return Ok(None);
         }
-        if follow.after.checked_add(1) == Some(cursors.answered)
-            && cursors.undoable == cursors.answered
-        {
-            cursors.undo_last_answer(number, &mut ranges);
-        } else if follow.after != cursors.answered {
+        if !(cursors.received..=cursors.answered).contains(&follow.after) {
             return Ok(None);
         }
-        cursors.before = HashMap::new();
-        cursors.abandon_reading();
+        cursors.go_back_to(follow.after, number, &mut ranges);
         for id in follow.removed {
             cursors.remove(number, id, &mut ranges);
         }
@@ -557,18 +558,19 @@ impl Cursors {
         }
     }
 
-    /// Undoes the last answer, which the caller has not received.
-    fn undo_last_answer(&mut self, number: u64, ranges: &mut Ranges) {
-        // A read after a pushed step began at later positions than those in `before`, so restore those last.
+    /// Undoes an unfinished read, and then all answers after `received`, the latest first. So each cursor ends up at the
+    /// earliest of its saved positions.
+    fn go_back_to(&mut self, received: u64, number: u64, ranges: &mut Ranges) {
         self.abandon_reading();
-        for (id, cursor) in std::mem::take(&mut self.before) {
+        let lost = (received - self.received) as usize..(self.answered - self.received) as usize;
+        for (id, cursor) in std::mem::take(&mut self.before).drain(lost).rev().flatten() {
             if !self.waiting.contains_key(&id) {
                 ranges.index.add((number, id), &cursor.range);
             }
             self.keep(id, cursor);
             self.ready.insert(id);
         }
-        self.answered -= 1;
+        (self.received, self.answered) = (received, received);
     }
 
     /// Whether any cursor may have unread events: the last read did not finish it, or a commit has woken it since.
@@ -610,9 +612,8 @@ impl Cursors {
         ended: &mut Vec<(CursorId, KeyRange)>,
     ) -> Vec<(CursorId, CursorUpdate)> {
         let mut updates = Vec::new();
-        if self.undoable != self.answered + 1 {
-            (self.before, self.undoable) = (HashMap::new(), self.answered + 1);
-        }
+        let answer = (self.answered - self.received) as usize;
+        self.before.resize_with(answer + 1, HashMap::new);
         let left = read.iter().find(|(_, read)| matches!(read, Read::Postponed)).map(|(id, _)| *id);
         let behind_last = || read.last().map(|(id, _)| CursorId(id.0.saturating_add(1)));
         self.resume_at = left.or_else(behind_last).unwrap_or(CursorId(0));
@@ -636,13 +637,13 @@ impl Cursors {
                     // Save the position before this read, so that the next answer can be undone if it is lost. If a
                     // position is already saved, keep it: an earlier read of this call found no events but has moved
                     // the cursor.
-                    self.before.entry(id).or_insert(was);
+                    self.before[answer].entry(id).or_insert(was);
                 }
                 Read::Ended(reason) => {
                     self.take(id);
                     ended.push((id, was.range.clone()));
                     updates.push((id, CursorUpdate::Ended(reason)));
-                    self.before.entry(id).or_insert(was);
+                    self.before[answer].entry(id).or_insert(was);
                 }
             }
         }

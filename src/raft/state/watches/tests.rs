@@ -417,3 +417,53 @@ async fn an_answer_at_its_size_limit_reports_no_progress_past_unread_events() {
     }
     assert_eq!(seen, 100);
 }
+
+/// Begins a stream, and lets one call push the revisions 2 to 4 as the steps 2 to 4. Then drops that call.
+async fn push_three_steps(state: &Arc<State>, streams: &WatchStreams) {
+    begin_watching(streams, "k").await;
+    let mut pushed = Vec::new();
+    let mut push = |step: &WatchResponse| {
+        pushed.push(taken(step.clone()));
+        true
+    };
+    let mut call = Box::pin(streams.follow_and_push(step(1, vec![], LONG), &mut push));
+    for index in 0..3 {
+        commit(state, index..index + 1, |_| "k".into());
+        assert!(futures::poll!(&mut call).is_pending());
+    }
+    drop(call);
+    assert_eq!(pushed, [2, 3, 4].map(|number| (number, number, vec![number])));
+}
+
+#[tokio::test]
+async fn the_next_call_gets_exactly_the_events_of_the_pushes_that_were_missed() {
+    for received in 1..=4 {
+        let (_folder, state, streams) = open();
+        push_three_steps(&state, &streams).await;
+        let missed = (received + 1..=4).collect();
+        assert_eq!(next_answer(&streams, received, NOW).await, (received + 1, 4, missed));
+    }
+}
+
+#[tokio::test]
+async fn missed_pushes_are_undone_while_their_call_reads_on_another_thread() {
+    let (_folder, state, streams) = open();
+    push_three_steps(&state, &streams).await;
+    commit(&state, 3..4, |_| "k".into());
+    let stream = streams.streams.lock().unwrap()[&1].1.clone();
+    let call = stream.cursors().last_call;
+    assert_eq!(stream.cursors().take_ready(call).unwrap().len(), 1);
+    assert_eq!(next_answer(&streams, 2, NOW).await, (3, 5, vec![3, 4, 5]));
+    let forgotten = streams.follow(step(1, vec![], NOW)).await.unwrap();
+    assert_eq!(forgotten, WatchResponse::UnknownStream, "step 2 was received");
+}
+
+#[tokio::test]
+async fn a_stale_member_pushes_nothing() {
+    let (_folder, state, streams) = open();
+    begin_watching(&streams, "k").await;
+    commit(&state, 0..1, |_| "k".into());
+    state.watches.set_stale(true);
+    let answer = streams.follow_and_push(step(1, vec![], LONG), &mut |_| true).await;
+    assert_eq!(taken(answer.unwrap()), (2, 2, vec![2]));
+}

@@ -70,7 +70,7 @@ pub(crate) async fn fleet(options: Options) -> Result {
         println!("etcd {}", etcd::server::version(program)?);
     }
     let settings = settings(&options.common, program);
-    let mut lost = 0.0;
+    let (mut lost, mut first) = (0.0, None);
     for &count in &options.clients {
         let ours = measure(Side::Quorate, count as usize, &settings, &options).await?;
         lost += ours[ROWS.len() - 1];
@@ -79,18 +79,24 @@ pub(crate) async fn fleet(options: Options) -> Result {
             None => None,
         };
         println!(
-            "{:<52}{:>10}{:>10}{:>10}",
+            "{:<52}{:>10}{:>10}{:>10}{:>10}",
             format!("{count} clients"),
             "etcd",
             "quorate",
-            "ratio"
+            "ratio",
+            "growth"
         );
         for (row, title) in ROWS.iter().enumerate() {
             let theirs = theirs.map(|figures| figures[row]);
-            let ratio = theirs.filter(|it| *it > 0.0).map(|it| digits(ours[row] / it) + "x");
-            let [theirs, ratio] = [theirs.map(digits), ratio].map(Option::unwrap_or_default);
-            println!("  {title:<50}{theirs:>10}{:>10}{ratio:>10}", digits(ours[row]));
+            let ratio_to = |base: Option<f64>| {
+                base.filter(|it| *it > 0.0).map(|it| digits(ours[row] / it) + "x")
+            };
+            let growth = ratio_to(first.map(|figures: [f64; ROWS.len()]| figures[row]));
+            let [theirs, ratio, growth] =
+                [theirs.map(digits), ratio_to(theirs), growth].map(Option::unwrap_or_default);
+            println!("  {title:<50}{theirs:>10}{:>10}{ratio:>10}{growth:>10}", digits(ours[row]));
         }
+        first.get_or_insert(ours);
     }
     if lost > 0.0 { Err(format!("quorate has lost {lost} sessions").into()) } else { Ok(()) }
 }

@@ -132,7 +132,9 @@ async fn of_quorate(
     let _ = ready.send(());
     let lost = async {
         session.lost().await;
-        progress.lost_sessions.fetch_add(1, SeqCst);
+        if progress.lost_sessions.fetch_add(1, SeqCst) == 0 {
+            eprintln!("client {index} is the first to lose its session");
+        }
     };
     let receive = async {
         let mut seen = 0;

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 pub(super) const REFRESH_EVERY: Duration = Duration::from_secs(10);
 /// The background task's minimum pause between two checks, even if requests fail. Jitter cuts it by up to half.
 pub(super) const REFRESH_PAUSE: Duration = Duration::from_secs(1);
-/// The timeout of status requests and quorum checks of the background task.
+/// The timeout of status requests and quorum checks of the background task. `status_timeout` adds to it.
 pub(super) const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the router avoids a failed endpoint, provided that other endpoints are available.
 pub(super) const AVOIDED_FOR: Duration = Duration::from_secs(5);
@@ -43,10 +43,10 @@ pub(super) struct Endpoints {
     /// True if the configured endpoints are not addresses that members advertise, and no advertised address has
     /// answered yet. The router then chooses only among the configured endpoints when the current one fails.
     pub(super) is_behind_proxy: bool,
-    /// For how long the other members would be busy admitting the clients of this client's member, if that one failed.
+    /// For how long the other members would be busy admitting the clients of the fullest member, if that one failed.
     /// Checks and further connections would prolong that time, so the router delays them after a failure.
     pub(super) rush: Duration,
-    /// Half of the timeout of the latest successful lease renewal. The sessions survive a delay of that length.
+    /// Half of the timeout of the latest successful lease renewal. Its sessions survive a delay of that length.
     pub(super) renewal_patience: Duration,
 }
 

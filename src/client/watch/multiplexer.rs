@@ -102,7 +102,7 @@ pub(super) struct MultiplexerLoop {
     stream: u64,
     /// The number of the latest call.
     call: u64,
-    /// The step number in the latest answer. If it is 0, the next call begins a new stream.
+    /// The number of the latest step. If it is 0, the next call begins a new stream.
     after: u64,
     cursor_ids: u64,
     /// The size limit that the next call sets for its answer. The task adapts it to how long answers take.
@@ -447,7 +447,12 @@ impl MultiplexerLoop {
                 self.answer_prompts(call.prompt);
                 // Pause after a waiting call that has returned no changes. Otherwise the task would spin if the member
                 // answers such calls at once instead of waiting.
-                if is_empty && call.is_waiting { Err(jitter(EMPTY_ANSWER_PAUSE)) } else { Ok(()) }
+                let had_pushes = after > call.request.after;
+                if is_empty && call.is_waiting && !had_pushes {
+                    Err(jitter(EMPTY_ANSWER_PAUSE))
+                } else {
+                    Ok(())
+                }
             }
             Ok(Response::Watch(_) | Response::StaleWatch(_)) => {
                 // The member does not know the stream.
@@ -497,7 +502,7 @@ impl MultiplexerLoop {
         Err(self.backoff.next())
     }
 
-    /// Applies one answer of the member: delivers its changes, and advances the positions of watches without changes.
+    /// Applies one step: delivers its changes, and advances the positions of watches without changes.
     fn apply_step(
         &mut self,
         call: &WatchCall,

@@ -12,8 +12,8 @@ use crate::error::Error;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A step is pushed only if this time has passed since the call began, and since its previous push. A simulation has
-/// few pauses of that length.
+/// A step is pushed only if this time has passed since the call began, and since its previous push. It is short in a
+/// simulation, whose clients write too often for the real value.
 const QUIET: Duration = Duration::from_millis(if cfg!(feature = "sim") { 2 } else { 100 });
 /// The limit for all pushes of one call. The client does not acknowledge them, and on a slow link they would delay the
 /// lease renewals that share their connection.

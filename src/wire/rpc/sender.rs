@@ -178,7 +178,8 @@ impl CallSender {
                 }
                 Ok(Err(_)) => Reason::ConnectionLost,
                 Err(reason) => {
-                    if open.received() == received {
+                    // The bytes that have arrived during a watch call may be pushes from before a silence.
+                    if open.received() == received || matches!(call.request, Request::Watch(_)) {
                         self.probe(connection, open.clone());
                     }
                     reason
@@ -224,7 +225,7 @@ impl CallSender {
         })
     }
 
-    /// Sends a status request to test a connection on which no bytes arrived during a whole call. If no bytes arrive
+    /// Sends a status request to test a connection that seems to have fallen silent during a call. If no bytes arrive
     /// within `PROBE` either, later calls use a new connection.
     fn probe(self: &Arc<Self>, connection: &LazyConnection, open: OpenChannel) {
         let Ok(mut payload) = encode(&Request::Status) else { return };

@@ -425,12 +425,18 @@ impl WatchStreams {
         // Lock the index before the stream, as the apply thread does. The opposite order could deadlock.
         let mut ranges = self.watches.ranges();
         let mut cursors = stream.cursors();
-        if follow.call <= cursors.last_call && !bug(Bug::LateFollowIsAnswered) {
+        if bug(Bug::LateFollowIsAnswered) {
+            cursors.last_call = 0;
+            if follow.after + 1 == cursors.received {
+                (cursors.received, cursors.answered) = (follow.after, follow.after);
+            }
+        }
+        if follow.call <= cursors.last_call
+            || !(cursors.received..=cursors.answered).contains(&follow.after)
+        {
             return Ok(None);
         }
-        if !(cursors.received..=cursors.answered).contains(&follow.after) {
-            return Ok(None);
-        }
+        cursors.last_call = follow.call;
         cursors.go_back_to(follow.after, number, &mut ranges);
         for id in follow.removed {
             cursors.remove(number, id, &mut ranges);
@@ -451,7 +457,6 @@ impl WatchStreams {
             // A new cursor is ready at once, because its first events may already be in history.
             cursors.ready.insert(id);
         }
-        cursors.last_call = follow.call;
         Ok(Some(cursors.last_call))
     }
 
@@ -502,6 +507,8 @@ impl WatchStreams {
         point(Point::WatchAnswer);
         if !ended.is_empty() {
             let mut ranges = self.watches.ranges();
+            // A later call on another thread may have undone this answer, and so have restored a cursor.
+            ended.retain(|(id, _)| !stream.cursors().waiting.contains_key(id));
             ended.iter().for_each(|(id, range)| ranges.index.remove((number, *id), range));
         }
         Ok(Some(answer))

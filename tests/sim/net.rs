@@ -406,15 +406,19 @@ impl Inner {
                 break;
             }
             let frame = sent.frame.split_to(length);
-            // A late repetition comes right before the next frame.
-            out.extend_from_slice(&std::mem::take(&mut sent.late));
-            out.extend_from_slice(&frame);
             let is_request = frame.get(4) == Some(&1);
+            let is_follow = is_request && frame.get(6..8) == Some(&FOLLOW);
+            // A late repetition comes right before the next request for watch events. Before that the original may
+            // still wait for its answer, and tarpc ignores a request whose id is in flight.
+            if is_follow {
+                out.extend_from_slice(&std::mem::take(&mut sent.late));
+            }
+            out.extend_from_slice(&frame);
             let is_again = is_request && self.dice.roll(1000) < chance;
             match sent.kind {
                 // A repeated write of a client would be a second write. A repeated request for watch events must do no
-                // harm.
-                CLIENTS_KIND if is_again && frame.get(6..8) == Some(&FOLLOW) => {
+                // harm. These requests are few, so all of them are repeated.
+                CLIENTS_KIND if is_follow && chance > 0 => {
                     self.counts.late += 1;
                     sent.late.extend_from_slice(&frame);
                 }

@@ -2,6 +2,9 @@
 
 use super::*;
 use futures::future::join_all;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 
 const STEADY: Duration = Duration::from_millis(500);
 
@@ -55,20 +58,58 @@ async fn clients_of_a_crowded_member_move_to_a_learner_and_lose_no_session_and_n
         let client = builder.connect().await.unwrap();
         clients.push((client.session(LONG).await.unwrap(), client.watch("k").await.unwrap()));
     }
-    let (writer, began) = (group.node(0).client(), tokio::time::Instant::now());
-    while connections(&learner) < 20 || connections(group.node(0)) > CLIENTS - 20 {
-        assert!(began.elapsed() < 2 * LONG, "the learner has {}", connections(&learner));
-        let revision = writer.put("k", "v").await.unwrap();
-        for (_, watch) in &mut clients {
+    write_until_spread(group.node(0), &learner, &mut clients).await;
+    for (session, _) in &clients[..10] {
+        assert_eq!(session.client().status().await.unwrap().id, group.node(0).id());
+    }
+}
+
+/// Changes the key `k` until 20 clients have moved. Checks that each client gets each change, and keeps its session.
+async fn write_until_spread(
+    from: &Node,
+    to: &Node,
+    clients: &mut [(crate::Session, crate::Watch)],
+) {
+    let began = tokio::time::Instant::now();
+    while connections(to) < 20 || connections(from) > clients.len() - 20 {
+        assert!(began.elapsed() < 2 * LONG, "{} and {}", connections(from), connections(to));
+        let revision = from.client().put("k", "v").await.unwrap();
+        for (_, watch) in &mut *clients {
             assert_eq!(timeout(LONG, watch.recv()).await.unwrap().unwrap().revision, revision);
         }
         tokio::time::sleep(STEADY).await;
     }
-    for (index, (session, _)) in clients.iter().enumerate() {
+    for (session, _) in clients {
         session.client().lease_keep_alive(session.lease_id()).await.unwrap();
-        let member = session.client().status().await.unwrap().id;
-        assert!(session.is_alive() && (index >= 10 || member == group.node(0).id()));
+        assert!(session.is_alive());
     }
+}
+
+/// Forwards the first `first` connections to `members[0]`, and all later ones to `members[1]`.
+async fn balance(listener: TcpListener, members: Vec<String>, first: usize) {
+    let mut pipes = JoinSet::new();
+    for number in 0.. {
+        let (mut client, _) = listener.accept().await.unwrap();
+        let mut member = TcpStream::connect(&members[usize::from(number >= first)]).await.unwrap();
+        pipes.spawn(async move { copy_bidirectional(&mut client, &mut member).await });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_of_a_load_balancer_leave_a_crowded_member_and_lose_no_session_and_no_event() {
+    const CLIENTS: usize = 90;
+    let group = Group::start(2, STEADY).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, mut balancer) = (listener.local_addr().unwrap().to_string(), JoinSet::new());
+    balancer.spawn(balance(listener, group.addresses.clone(), CLIENTS));
+    let builder = Client::builder().endpoints([address]).only_endpoints();
+    let connected = join_all((0..CLIENTS).map(|_| builder.clone().connect())).await;
+    assert!(connections(group.node(0)) >= CLIENTS);
+    let mut clients = Vec::new();
+    for client in connected.into_iter().map(Result::unwrap) {
+        clients.push((client.session(LONG).await.unwrap(), client.watch("k").await.unwrap()));
+    }
+    write_until_spread(group.node(0), group.node(1), &mut clients).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,12 +3,10 @@
 use super::command::Command;
 use super::key::check_key;
 use super::level::Level;
-use crate::erased::Gather;
+use crate::erased::sort_by;
 use crate::error::Reason;
 use crate::types::{KeyRange, Op, OpKind, Operand, PutOp, RangeOp, TxnOp, limits};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
 pub(crate) fn check_command(command: &Command) -> Result<(), Reason> {
     match command {
@@ -47,14 +45,11 @@ pub(crate) fn check_txn(txn: &TxnOp) -> Result<(), Reason> {
         limit,
     })?;
     let branches = [&txn.then, &txn.otherwise];
-    branches
-        .into_iter()
-        .filter(|ops| may_overlap(ops))
-        .try_for_each(|ops| changed_keys(ops).map(drop))
+    branches.into_iter().filter(|ops| may_overlap(ops)).try_for_each(|ops| check_overlap(ops))
 }
 
 /// A quick test of whether `ops` could change a key twice. If they cannot, as with the frequent single put, `check_txn`
-/// skips the full check in `changed_keys`.
+/// skips `check_overlap`.
 fn may_overlap(ops: &[Op]) -> bool {
     let writes = ops.iter().filter(|op| matches!(op.0, OpKind::Put(_) | OpKind::Delete(_)));
     writes.count() > 1 || ops.iter().any(|op| matches!(op.0, OpKind::Txn(_)))
@@ -139,101 +134,57 @@ pub(super) fn within(
     if actual <= limit { Ok(()) } else { Err(reason(actual as u64, limit as u64)) }
 }
 
-/// The keys that a list of operations can change.
-#[derive(Default)]
-struct ChangedKeys<'a> {
-    puts: BTreeSet<&'a [u8]>,
-    deletes: Spans<'a>,
-}
-
-/// A set of key ranges, as a map from start to end (`None`: unbounded). Ranges that touch or overlap are merged. A
-/// lookup must take logarithmic time, because a client may send hundreds of thousands of ranges and keys.
-#[derive(Default)]
-struct Spans<'a>(BTreeMap<&'a [u8], Option<&'a [u8]>>);
-
-impl<'a> Spans<'a> {
-    fn contains(&self, key: &[u8]) -> bool {
-        let last = self.0.range(..=key).next_back();
-        last.is_some_and(|(_, end)| end.is_none_or(|end| key < end))
-    }
-
-    /// Whether any of the keys lies in the set.
-    fn contains_any(&self, keys: &BTreeSet<&[u8]>) -> bool {
-        if keys.len() <= self.0.len() {
-            return keys.iter().any(|key| self.contains(key));
-        }
-        self.0.iter().any(|(start, end)| {
-            let end = end.map_or(Bound::Unbounded, Bound::Excluded);
-            keys.range::<[u8], _>((Bound::Included(*start), end)).next().is_some()
-        })
-    }
-
-    fn add(&mut self, mut start: &'a [u8], mut end: Option<&'a [u8]>) {
-        let later = |a: Option<&'a [u8]>, b: Option<&'a [u8]>| Some(a?.max(b?));
-        if let Some((before, its_end)) = self.0.range(..=start).next_back()
-            && its_end.is_none_or(|its_end| its_end >= start)
-        {
-            (start, end) = (before, later(end, *its_end));
-        }
-        while let Some((next, its_end)) = self.0.range(start..).next()
-            && end.is_none_or(|end| *next <= end)
-        {
-            let (next, its_end) = (*next, *its_end);
-            end = later(end, its_end);
-            self.0.remove(next);
-        }
-        self.0.insert(start, end);
-    }
-}
-
-/// Returns the keys that the operations change. Refuses operations that could change a key twice: two puts, or a put
-/// and a delete in either order.
+/// Refuses operations that could change a key twice: two puts, or a put and a delete in either order.
 ///
 /// Deletes may overlap, because the second delete finds the keys already gone. The two branches of a nested transaction
-/// may change the same key, because only one of them is carried out.
-fn changed_keys(ops: &[Op]) -> Result<ChangedKeys<'_>, Reason> {
-    let mut all = ChangedKeys::default();
-    for op in ops {
-        match &op.0 {
-            OpKind::Put(put) => {
-                all.disjoint(&ChangedKeys::put(&put.key))?.add(ChangedKeys::put(&put.key))
-            }
-            OpKind::Delete(delete) => {
-                let delete = ChangedKeys::delete(&delete.range);
-                all.disjoint(&delete)?.add(delete);
-            }
-            OpKind::Get(_) | OpKind::Range(_) => {}
-            OpKind::Txn(nested) => {
-                let (then, otherwise) =
-                    (changed_keys(&nested.then)?, changed_keys(&nested.otherwise)?);
-                all.disjoint(&then)?.disjoint(&otherwise)?.add(then);
-                all.add(otherwise);
-            }
+/// may change the same key, because only one of them is carried out. So a write is compared here only with the writes
+/// of other items of `ops`, and each branch is checked by itself.
+fn check_overlap(ops: &[Op]) -> Result<(), Reason> {
+    let mut writes = Writes::default();
+    for (item, op) in ops.iter().enumerate() {
+        writes.add(op, item);
+        if let OpKind::Txn(nested) = &op.0 {
+            check_overlap(&nested.then)?;
+            check_overlap(&nested.otherwise)?;
         }
     }
-    Ok(all)
+    if writes.overlap() { Err(Reason::DuplicateKey) } else { Ok(()) }
 }
 
-impl<'a> ChangedKeys<'a> {
-    fn put(key: &'a Bytes) -> Self {
-        Self { puts: [&key[..]].gather(), deletes: Spans::default() }
+/// The writes of a list of operations, nested ones too. Each has the index of the list's item that contains it.
+#[derive(Default)]
+struct Writes<'a> {
+    puts: Vec<(&'a [u8], usize)>,
+    deletes: Vec<(&'a KeyRange, usize)>,
+}
+
+impl<'a> Writes<'a> {
+    fn add(&mut self, op: &'a Op, item: usize) {
+        match &op.0 {
+            OpKind::Put(put) => self.puts.push((&put.key, item)),
+            OpKind::Delete(delete) => self.deletes.push((&delete.range, item)),
+            OpKind::Get(_) | OpKind::Range(_) => {}
+            OpKind::Txn(nested) => nested.operations().for_each(|op| self.add(op, item)),
+        }
     }
 
-    fn delete(range: &'a KeyRange) -> Self {
-        let span = (&range.start[..], range.end.as_deref());
-        Self { puts: BTreeSet::new(), deletes: Spans([span].gather()) }
-    }
-
-    fn disjoint(&mut self, other: &Self) -> Result<&mut Self, Reason> {
-        let twice = other.puts.iter().any(|key| self.puts.contains(key))
-            || self.deletes.contains_any(&other.puts)
-            || other.deletes.contains_any(&self.puts);
-        if twice { Err(Reason::DuplicateKey) } else { Ok(self) }
-    }
-
-    fn add(&mut self, other: Self) {
-        self.puts.extend(other.puts);
-        other.deletes.0.into_iter().for_each(|(start, end)| self.deletes.add(start, end));
+    /// Whether one item puts a key that another item puts or deletes. There can be thousands of writes, so this does
+    /// not compare each pair.
+    fn overlap(self) -> bool {
+        let Self { mut puts, deletes } = self;
+        sort_by(&mut puts, Ord::cmp);
+        // The positions of the puts that belong to another item than the put before them.
+        let borders: Vec<_> = (1..puts.len()).filter(|&at| puts[at - 1].1 != puts[at].1).collect();
+        let deletes_a_put = |&(range, item): &(&KeyRange, usize)| {
+            // Find the first put of another item from the start of the range on.
+            let mut first = puts.partition_point(|(key, _)| **key < range.start[..]);
+            if puts.get(first).is_some_and(|put| put.1 == item) {
+                let next = borders.get(borders.partition_point(|&at| at <= first));
+                first = next.copied().unwrap_or(puts.len());
+            }
+            puts.get(first).is_some_and(|(key, _)| range.contains(key))
+        };
+        borders.iter().any(|&at| puts[at - 1].0 == puts[at].0) || deletes.iter().any(deletes_a_put)
     }
 }
 
@@ -242,6 +193,7 @@ mod tests {
     use super::*;
     use proptest::collection::vec;
     use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
 
     fn check_ops(ops: impl IntoIterator<Item = Op>) -> Result<(), Reason> {
         check_txn(&TxnOp { then: ops.into_iter().collect(), ..TxnOp::default() })
@@ -295,30 +247,43 @@ mod tests {
         );
     }
 
+    fn any_write() -> impl Strategy<Value = Op> {
+        let write = prop_oneof![
+            12 => (1..30u8).prop_map(|key| Op::put(vec![key], "")),
+            5 => (1..30u8, 1..6u8).prop_map(|(key, more)| Op::delete(vec![key]..vec![key + more])),
+            1 => (1..30u8).prop_map(|key| Op::delete(vec![key]..)),
+        ];
+        write.prop_recursive(3, 12, 3, |op| {
+            (vec(op.clone(), 0..3), vec(op, 0..3))
+                .prop_map(|(then, other)| Op::txn([], then, other))
+        })
+    }
+
+    /// Tries each choice of branches, and compares each pair of the writes that would then be carried out.
+    fn can_change_twice(done: &[&OpKind], ops: &[Op]) -> bool {
+        let Some((Op(op), rest)) = ops.split_first() else { return false };
+        if let OpKind::Txn(txn) = op {
+            let takes = |branch: &[Op]| can_change_twice(done, &[branch, rest].concat());
+            return takes(&txn.then) || takes(&txn.otherwise);
+        }
+        let conflicts = |before: &&OpKind| match (*before, op) {
+            (OpKind::Put(one), OpKind::Put(other)) => one.key == other.key,
+            (OpKind::Put(put), OpKind::Delete(delete))
+            | (OpKind::Delete(delete), OpKind::Put(put)) => delete.range.contains(&put.key),
+            _ => false,
+        };
+        done.iter().any(conflicts) || can_change_twice(&[done, &[op]].concat(), rest)
+    }
+
     proptest! {
-        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig { cases: 4096, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn merged_ranges_contain_exactly_the_keys_of_the_original_ranges(
-            ranges in vec((vec(0..3u8, 0..4), proptest::option::of(vec(0..3u8, 1..4))), 0..8),
-            keys in vec(vec(0..3u8, 1..4), 0..12),
+        fn a_transaction_is_refused_exactly_if_some_choice_of_branches_changes_a_key_twice(
+            ops in vec(any_write(), 1..4),
         ) {
-            let range = |(start, end): (Vec<u8>, Option<Vec<u8>>)| KeyRange {
-                start: start.into(),
-                end: end.map(Bytes::from),
-            };
-            let ranges: Vec<_> =
-                ranges.into_iter().map(range).filter(|range| !range.is_empty()).collect();
-            let mut spans = Spans::default();
-            ranges.iter().for_each(|range| spans.add(&range.start, range.end.as_deref()));
-            let is_in_any = |key: &[u8]| ranges.iter().any(|range| range.contains(key));
-            for key in &keys {
-                prop_assert_eq!(spans.contains(key), is_in_any(key));
-            }
-            for some in [&keys[..], &keys[..keys.len().min(1)]] {
-                let any = some.iter().any(|key| is_in_any(key));
-                prop_assert_eq!(spans.contains_any(&some.iter().map(|key| &key[..]).collect()), any);
-            }
+            let expected = can_change_twice(&[], &ops).then_some(Reason::DuplicateKey);
+            prop_assert_eq!(check_ops(ops).err(), expected);
         }
     }
 

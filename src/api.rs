@@ -27,6 +27,7 @@ pub(crate) mod key_set;
 mod layout;
 pub(crate) mod level;
 mod load;
+#[cfg(feature = "node")]
 pub(crate) mod locate;
 pub(crate) mod member_leases;
 mod push;
@@ -43,7 +44,7 @@ pub(crate) use encoded::{CommandKind, EncodedProposal};
 pub(crate) use key::check_key;
 pub(crate) use load::MemberLoad;
 pub(crate) use push::PushSink;
-pub(crate) use rules::check;
+pub(crate) use rules::{check, check_outgoing};
 
 use crate::error::{Error, Reason};
 use crate::types::{
@@ -54,6 +55,7 @@ use crate::types::{
 use auth::{AuthRequest, AuthResponse};
 use bytes::Bytes;
 use level::Level;
+#[cfg(feature = "node")]
 use locate::{Locate, Located};
 use std::sync::Arc;
 use std::time::Duration;
@@ -124,6 +126,7 @@ pub(crate) enum Request {
     /// Ask for the name of the group. Members before version 0.1.2 refuse this request as unknown.
     GroupName,
     /// Two nodes tell each other their addresses and their groups.
+    #[cfg(feature = "node")]
     Locate(Arc<Locate>),
     /// Ask how a group of replicas manages itself. The leader answers.
     Autopilot { forwarded: bool },
@@ -173,6 +176,7 @@ pub(crate) enum Response {
     /// The member profiles (id, name, client addresses) that the answering member knows, including its own.
     Profiles(Vec<MemberProfile>),
     GroupName(String),
+    #[cfg(feature = "node")]
     Located(Arc<Located>),
     /// `None` if the leader is not a replica.
     Autopilot(Option<Arc<AutopilotStatus>>),
@@ -436,6 +440,7 @@ impl Request {
             Self::Backup { .. } => "backup",
             Self::Introduce(_) => "introduce",
             Self::GroupName => "group name",
+            #[cfg(feature = "node")]
             Self::Locate(_) => "locate",
             Self::Autopilot { .. } => "autopilot",
             Self::Refound => "refound",
@@ -453,6 +458,7 @@ impl Request {
     }
 
     /// Whether only a member, or a node that is about to become one, may send the request.
+    #[cfg(feature = "node")]
     pub(crate) fn is_members_only(&self) -> bool {
         if let Self::Auth(request) = self {
             return **request == AuthRequest::Login(auth::LoginRequest::Replica);

@@ -6,16 +6,22 @@
 //! |---|---|---|
 //! | the destructor of a future, and of all futures that it awaits | code generation unit that uses the future | [`boxed`] |
 //! | four copies of tokio's task code | type of a spawned future or closure | [`Tasks`], [`spawn_blocking`] |
+//! | the code of `FuturesUnordered` | type of the futures in it, or in `join_all` | [`Unordered`], [`join_all`] |
 //! | a stable sort | call of `sort_by`, and `collect` into a `BTreeMap` | [`sort_by`], [`Gather`] |
+//! | the code that locks a mutex or makes an error | caller | `#[inline(never)]` on a function with many callers |
 //!
 //! Each of these forms costs an allocation or an indirect call. So code that runs for each key or each batched request
 //! keeps the generic form. `make size` measures the result.
 
 use futures::future::BoxFuture;
-use futures::{FutureExt, TryFutureExt};
+use futures::stream::{FusedStream, FuturesUnordered};
+use futures::{FutureExt, Stream, StreamExt, TryFutureExt};
 use std::any::Any;
 use std::cmp::Ordering;
+use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use tokio::runtime::Handle;
 use tokio::task::{JoinError, JoinSet};
 
@@ -68,11 +74,15 @@ impl DerefMut for Tasks {
     }
 }
 
-/// The output of a task, without its type.
+/// The output of a future, without its type.
 type AnyOutput = Box<dyn Any + Send>;
 
+fn erase<T: Send + 'static>(future: BoxFuture<'_, T>) -> BoxFuture<'_, AnyOutput> {
+    future.map(|output| Box::new(output) as AnyOutput).boxed()
+}
+
 fn typed<T: 'static>(output: AnyOutput) -> T {
-    *output.downcast().expect("the task returns this type")
+    *output.downcast().expect("the future returns this type")
 }
 
 /// Like tokio's `spawn_blocking`: starts `work` at once, and lets it finish if the result is dropped.
@@ -90,8 +100,65 @@ pub(crate) async fn run_as_task<T: Send + 'static>(
     runtime: &Handle,
 ) -> Result<T, JoinError> {
     let mut task = JoinSet::new();
-    task.spawn_on(work.map(|output| Box::new(output) as AnyOutput).boxed(), runtime);
+    task.spawn_on(erase(work), runtime);
     task.join_next().await.expect("the set has one task").map(typed)
+}
+
+/// A `FuturesUnordered` that boxes its futures and their outputs.
+pub(crate) struct Unordered<'a, T> {
+    futures: FuturesUnordered<BoxFuture<'a, AnyOutput>>,
+    output: PhantomData<fn(T) -> T>,
+}
+
+impl<'a, T: Send + 'static> Unordered<'a, T> {
+    pub(crate) fn new() -> Self {
+        Self { futures: FuturesUnordered::new(), output: PhantomData }
+    }
+
+    #[inline(always)]
+    pub(crate) fn push(&self, future: impl Future<Output = T> + Send + 'a) {
+        self.futures.push(erase(Box::pin(future)));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.futures.is_empty()
+    }
+}
+
+impl<'a, F: Future<Output: Send + 'static> + Send + 'a> FromIterator<F>
+    for Unordered<'a, F::Output>
+{
+    #[inline(always)]
+    fn from_iter<I: IntoIterator<Item = F>>(futures: I) -> Self {
+        let all = Self::new();
+        for future in futures {
+            all.push(future);
+        }
+        all
+    }
+}
+
+impl<T: 'static> Stream for Unordered<'_, T> {
+    type Item = T;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
+        self.futures.poll_next_unpin(cx).map(|output| output.map(typed))
+    }
+}
+
+impl<T: 'static> FusedStream for Unordered<'_, T> {
+    fn is_terminated(&self) -> bool {
+        self.futures.is_terminated()
+    }
+}
+
+/// Like `futures::future::join_all`: runs the futures at once, and returns their outputs in the same order.
+#[inline(always)]
+pub(crate) fn join_all<'a, T: Send + 'static>(
+    futures: impl IntoIterator<Item: Future<Output = T> + Send + 'a>,
+) -> BoxFuture<'a, Vec<T>> {
+    let futures: Vec<_> = futures.into_iter().map(|it| erase(it.boxed())).collect();
+    futures::future::join_all(futures).map(|all| all.into_iter().map(typed).collect()).boxed()
 }
 
 /// Sorts like `slice::sort_by`: equal items keep their order.
@@ -108,7 +175,7 @@ pub(crate) fn sort_by_key<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
 /// For each place of a list in turn, returns the place to swap it with, so that the list is sorted at the end.
 fn sorting_swaps(length: usize, compare: &dyn Fn(usize, usize) -> Ordering) -> Vec<usize> {
     let mut sources: Vec<usize> = (0..length).collect();
-    sources.sort_by(|one, other| compare(*one, *other));
+    sources.sort_unstable_by(|one, other| compare(*one, *other).then(one.cmp(other)));
     for place in 0..length {
         // An earlier swap has moved the item away from a lower place. Follow the item to where it is by then.
         while sources[place] < place {
@@ -131,7 +198,19 @@ impl<I: IntoIterator> Gather for I {}
 
 #[cfg(test)]
 mod tests {
+    use futures::{FutureExt, StreamExt};
     use proptest::prelude::*;
+    use std::time::Duration;
+    use tokio::time::{Instant, sleep};
+
+    #[tokio::test(start_paused = true)]
+    async fn unordered_yields_outputs_as_they_come_and_join_all_keeps_their_order() {
+        let sleeps = || [3, 1, 2].map(|it| sleep(Duration::from_secs(it)).map(move |()| it));
+        assert_eq!(super::Unordered::from_iter(sleeps()).collect::<Vec<_>>().await, [1, 2, 3]);
+        let began = Instant::now();
+        assert_eq!(super::join_all(sleeps()).await, [3, 1, 2]);
+        assert_eq!(began.elapsed().as_secs(), 3);
+    }
 
     proptest! {
         #[test]

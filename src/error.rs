@@ -63,6 +63,7 @@ struct Inner {
 impl Error {
     /// Creates the error of a call that has had no effect: `may_have_applied` returns false.
     #[cold]
+    #[inline(never)]
     pub(crate) fn new(reason: Reason) -> Self {
         Self(Arc::new(Inner { reason, may_have_applied: false, text: None, source: None }))
     }

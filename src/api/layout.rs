@@ -199,6 +199,7 @@ impl Request {
             Self::Backup { .. } => 17,
             Self::Introduce(_) => 18,
             Self::GroupName => 19,
+            #[cfg(feature = "node")]
             Self::Locate(_) => 20,
             Self::Autopilot { .. } => 21,
             Self::Refound => 22,
@@ -252,6 +253,7 @@ impl Request {
             | Self::GroupName
             | Self::Refound
             | Self::Load => {}
+            #[cfg(feature = "node")]
             Self::Locate(locate) => locate.write(out),
             Self::Auth(request) => request.write(out),
             Self::MoveLeader { to, forwarded } => (*to, *forwarded).write(out),
@@ -314,6 +316,7 @@ impl Request {
             17 => Self::Backup { transfer: u64::read(input)?, offset: u64::read(input)? },
             18 => Self::Introduce(Layout::read(input)?),
             19 => Self::GroupName,
+            #[cfg(feature = "node")]
             20 => Self::Locate(Layout::read(input)?),
             21 => Self::Autopilot { forwarded: bool::read(input)? },
             22 => Self::Refound,
@@ -331,7 +334,8 @@ layout!(enum Response {
     9 => Join { node, bootstrap }, 10 => Members(members), 11 => ChangeMembers,
     12 => Queries(outcomes), 13 => EndSessions, 14 => RenewSessions { renewed, term },
     15 => StaleWatch(response), 16 => MoveLeader, 17 => Events(events), 18 => BackupChunk(chunk),
-    19 => BackupEnd(info), 20 => Profiles(profiles), 21 => GroupName(name), 22 => Located(located),
+    19 => BackupEnd(info), 20 => Profiles(profiles), 21 => GroupName(name),
+    #[cfg(feature = "node")] 22 => Located(located),
     23 => Autopilot(status), 24 => Refound, 25 => Auth(response), 26 => Load(load),
 });
 

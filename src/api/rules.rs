@@ -8,11 +8,18 @@ use crate::types::limits;
 
 /// Refuses an invalid request. The check does not read the stored data, so all members come to the same result.
 pub(crate) fn check(request: &Request) -> Result<(), Reason> {
+    check_outgoing(request)?;
     match request {
-        Request::Propose { proposals, .. } => {
-            check_batch(proposals.len())?;
-            proposals.iter().try_for_each(check_proposal)
-        }
+        Request::Propose { proposals, .. } => proposals.iter().try_for_each(check_proposal),
+        _ => Ok(()),
+    }
+}
+
+/// Like [`check`], but does not look into proposals. A client validates each command before it encodes it, and so its
+/// program needs no decoder for commands.
+pub(crate) fn check_outgoing(request: &Request) -> Result<(), Reason> {
+    match request {
+        Request::Propose { proposals, .. } => check_batch(proposals.len()),
         Request::Query(query) if !query.txn.is_read_only() => {
             Err(Reason::BadOption { detail: "a query cannot write".to_owned() })
         }
@@ -41,6 +48,7 @@ pub(crate) fn check(request: &Request) -> Result<(), Reason> {
         Request::Leases { only, .. } => check_batch(only.as_ref().map_or(0, Vec::len)),
         Request::Join { join, .. } => check_join(join),
         Request::Auth(request) => super::auth_rules::check_request(request),
+        #[cfg(feature = "node")]
         Request::Locate(locate) => locate.check(),
         Request::Introduce(profile) => {
             profile.check().map_err(|detail| Reason::BadOption { detail })

@@ -34,6 +34,7 @@ pub(crate) fn unexpected(response: &Response) -> Error {
         Response::Events(_) => "answer: unexpected list of events",
         Response::BackupChunk(_) | Response::BackupEnd(_) => "answer: unexpected part of a backup",
         Response::GroupName(_) => "answer: unexpected name of the group",
+        #[cfg(feature = "node")]
         Response::Located(_) => "answer: unexpected presence of a node",
         Response::Autopilot(_) => "answer: unexpected status of the autopilot",
         Response::Load(_) => "answer: unexpected number of clients",

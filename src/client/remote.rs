@@ -11,12 +11,12 @@ use super::router::{Lookup, Router, describe_failures, request_status};
 use super::runtime::RuntimeHandle;
 use super::sender::{Service, TIMEOUT_DEFAULT};
 use crate::api::address;
-use crate::erased::boxed;
+use crate::erased::{Unordered, boxed};
 use crate::error::{Error, ErrorKind, Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::types::{Credentials, CredentialsKind, Status, limits};
 use crate::wire::{Endpoint, RenewalConnections, RpcClient, Security, check_runtime};
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::StreamExt;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -275,7 +275,7 @@ impl ClientBuilder {
         }
         let renewals = detects_exits.then(|| RenewalConnections::new(security.clone()));
         let security = (security, credentials);
-        let mut asked: FuturesUnordered<_> = endpoints
+        let mut asked: Unordered<'_, _> = endpoints
             .iter()
             .map(|address| {
                 let who = Endpoint { group, ..Endpoint::client() };

@@ -48,7 +48,7 @@ use self::search_state::Search;
 use super::backoff::{jitter, random};
 use super::outage::{Diagnosis, unreached};
 use crate::api::{Call, Request, Response};
-use crate::erased::{Tasks, boxed};
+use crate::erased::{Tasks, Unordered, boxed};
 use crate::error::{Error, Reason};
 use crate::poison::IgnorePoison;
 use crate::types::{Credentials, Status};
@@ -56,7 +56,7 @@ use crate::wire::{
     Endpoint as WireEndpoint, RenewalConnections, RpcClient, Security, Service, propose_blocking,
 };
 use futures::future::ready;
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::StreamExt;
 use futures::{FutureExt, select_biased};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -355,10 +355,12 @@ impl Drop for DroppedCall {
 }
 
 impl Inner {
+    #[inline(never)]
     fn endpoints(&self) -> MutexGuard<'_, Endpoints> {
         self.endpoints.lock().ignore_poison()
     }
 
+    #[inline(never)]
     fn current(&self) -> (String, RpcClient) {
         let endpoints = self.endpoints();
         let current = &endpoints.all[endpoints.current];
@@ -566,7 +568,7 @@ async fn notice_proxy(router: Weak<Inner>) {
         let stubs = members.iter().map(|(_, address)| inner.endpoint(address).stub);
         let status =
             |stub: RpcClient| async move { request_status(&stub, REFRESH_TIMEOUT).await.is_ok() };
-        let answers: FuturesUnordered<_> = stubs.map(|stub| status(stub).boxed()).collect();
+        let answers: Unordered<'_, _> = stubs.map(status).collect();
         // The task must not keep the router alive while it waits.
         drop(inner);
         let pause = if answers.is_empty() { REFRESH_PAUSE } else { REFRESH_EVERY };

@@ -569,7 +569,7 @@ impl RequestSender {
         request: Request,
         timeout: Option<Duration>,
     ) -> Result<Response> {
-        api::check(&request)?;
+        api::check_outgoing(&request)?;
         let timeout = self.timeout_or_default(timeout);
         let is_write = request.is_write();
         let compares_counts = self.0.is_remote && request.compares_counts();
@@ -623,8 +623,7 @@ impl RequestSender {
             None if is_write => self.closed().unknown_outcome(),
             None => self.closed(),
         };
-        tracing::debug!(parent: &span, %error, "a request failed");
-        Err(error)
+        Err(log_failure(&span, error))
     }
 
     /// Records that this client has seen `revision`, so that later reads never return an older state.
@@ -669,11 +668,16 @@ impl RequestSender {
     }
 }
 
-/// Validates and encodes a command. `call` validates it too, but checking here keeps an invalid write from triggering a
-/// needless request for a client id.
+/// Validates and encodes a command. An invalid write is refused here, before the client asks for a client id.
 fn encode(command: Command) -> Result<EncodedProposal> {
     api::check_command(&command)?;
     Ok(EncodedProposal::of_client(command))
+}
+
+#[inline(never)]
+fn log_failure(span: &Span, error: Error) -> Error {
+    tracing::debug!(parent: span, %error, "a request failed");
+    error
 }
 
 fn request_span(of: &str, timeout: Duration, write: Option<RequestOrigin>) -> Span {

@@ -332,12 +332,12 @@ macro_rules! layout {
         }
     };
     (enum $type:ident {
-        $($number:literal => $variant:ident $(($($item:ident),*))? $({$($field:ident),*})?),* $(,)?
+        $($(#[$only:meta])? $number:literal => $variant:ident $(($($item:ident),*))? $({$($field:ident),*})?),* $(,)?
     }) => {
         impl $crate::codec::layout::Layout for $type {
             fn write(&self, out: &mut Vec<u8>) {
                 match self {
-                    $(Self::$variant $(($($item),*))? $({$($field),*})? => {
+                    $($(#[$only])? Self::$variant $(($($item),*))? $({$($field),*})? => {
                         out.push($number);
                         $($($crate::codec::layout::Layout::write($item, out);)*)?
                         $($($crate::codec::layout::Layout::write($field, out);)*)?
@@ -346,7 +346,7 @@ macro_rules! layout {
             }
             fn size_hint(&self) -> usize {
                 match self {
-                    $(Self::$variant $(($($item),*))? $({$($field),*})? => {
+                    $($(#[$only])? Self::$variant $(($($item),*))? $({$($field),*})? => {
                         1 $($(+ $crate::codec::layout::Layout::size_hint($item))*)?
                         $($(+ $crate::codec::layout::Layout::size_hint($field))*)?
                     })*
@@ -357,7 +357,7 @@ macro_rules! layout {
             ) -> Result<Self, $crate::codec::layout::Malformed> {
                 let number = <u8 as $crate::codec::layout::Layout>::read(input)?;
                 input.nested(|input| match number {
-                    $($number => {
+                    $($(#[$only])? $number => {
                         $($(let $item = $crate::codec::layout::Layout::read(input)?;)*)?
                         $($(let $field = $crate::codec::layout::Layout::read(input)?;)*)?
                         Ok(Self::$variant $(($($item),*))? $({$($field),*})?)

@@ -17,14 +17,13 @@
 use super::{Node, PrivateRuntime};
 use crate::client::Client;
 use crate::client::runtime::RuntimeHandle;
-use crate::erased::Tasks;
+use crate::erased::{Tasks, join_all};
 use crate::error::{Reason, Result};
 use crate::fault::{Bug, bug};
 use crate::raft::context::MemberContext;
 use crate::raft::exits::client_sessions::end_client_sessions;
 use crate::raft::run_blocking;
 use crate::wire::{Endpoint, show_life};
-use futures::future::join_all;
 use futures::{FutureExt, select_biased};
 use std::sync::Arc;
 use std::time::Duration;

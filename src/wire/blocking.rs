@@ -4,11 +4,11 @@ use super::preamble::Endpoint;
 use super::rpc::RpcClient;
 use super::security::Security;
 use crate::api::{Call, Request, Response};
-use crate::erased::boxed;
+use crate::erased::{Unordered, boxed};
 use crate::error::{Error, Reason};
 use crate::types::Credentials;
 use futures::future::ready;
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::StreamExt;
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::timeout;
@@ -26,7 +26,7 @@ pub(crate) fn propose_blocking(
         let client = |address| {
             RpcClient::with_renewals(address, caller, security.clone(), Handle::current(), None)
         };
-        let calls: FuturesUnordered<_> =
+        let calls: Unordered<'_, _> =
             addresses.into_iter().map(|it| propose(client(it), &requests, limit)).collect();
         let _ = timeout(limit, calls.any(ready)).await;
         drop(done);

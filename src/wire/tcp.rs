@@ -13,10 +13,10 @@ use super::socket::{Listener, Socket, Stream};
 #[cfg(feature = "tls")]
 use super::tls;
 use crate::api::address::{self, Host};
-use crate::erased::boxed;
+use crate::erased::{Unordered, boxed};
 use crate::error::{Error, Reason};
 use futures::future::select_all;
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::StreamExt;
 use futures::{FutureExt, TryFutureExt};
 use socket2::{SockRef, TcpKeepalive};
 use std::collections::BTreeSet;
@@ -109,12 +109,12 @@ async fn connect_one(peer: SocketAddr) -> io::Result<Stream> {
 async fn connect_first(candidates: Vec<SocketAddr>) -> io::Result<(usize, Stream)> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     let mut candidates = candidates.into_iter().enumerate().peekable();
-    let mut attempts = FuturesUnordered::new();
+    let mut attempts = Unordered::new();
     loop {
-        let next = candidates.next();
-        attempts.extend(next.map(|(position, it)| {
-            timeout(CANDIDATE_TIMEOUT, connect_one(it).map_ok(move |socket| (position, socket)))
-        }));
+        if let Some((position, address)) = candidates.next() {
+            let attempt = connect_one(address).map_ok(move |socket| (position, socket));
+            attempts.push(timeout(CANDIDATE_TIMEOUT, attempt));
+        }
         let ended = match candidates.peek() {
             Some(_) => match timeout(CANDIDATE_HEAD_START, attempts.next()).await {
                 Ok(ended) => ended,

@@ -120,6 +120,7 @@ impl DirectWrites {
         route
     }
 
+    #[inline(never)]
     fn state(&self) -> MutexGuard<'_, RouteState> {
         self.state.lock().ignore_poison()
     }
@@ -147,7 +148,7 @@ impl DirectWrites {
             Err(error) => is_failure(error),
         };
         if has_failed {
-            self.close_if(|open| Arc::ptr_eq(open, &route));
+            self.close_if(&|open| Arc::ptr_eq(open, &route));
         }
         (route.leader.address.clone(), answer)
     }
@@ -168,16 +169,16 @@ impl DirectWrites {
                     // The route closes because the client is idle, so the next route may open without a backoff.
                     connected_term = 0;
                 }
-                self.close_if(|_| true);
+                self.close_if(&|_| true);
                 self.became_busy.notified().await;
                 continue;
             }
             let leader = self.other_leader(endpoint()?).await;
-            self.close_if(|open| leader.as_ref() != Some(&open.leader));
+            self.close_if(&|open| leader.as_ref() != Some(&open.leader));
             let open = self.state().open.clone();
             if let Some(open) = open {
                 let still_leads = leads(&open).await;
-                self.close_if(|_| !still_leads);
+                self.close_if(&|_| !still_leads);
             } else if let Some(leader) = leader
                 && (leader.term > connected_term || next_attempt <= Instant::now())
             {
@@ -207,7 +208,7 @@ impl DirectWrites {
     }
 
     /// Closes the open route if `is_meant` holds for it.
-    fn close_if(&self, is_meant: impl FnOnce(&Arc<Route>) -> bool) {
+    fn close_if(&self, is_meant: &dyn Fn(&Arc<Route>) -> bool) {
         let closed = self.state().open.take_if(|open| is_meant(open));
         if let Some(closed) = closed {
             tracing::debug!(

@@ -15,12 +15,12 @@ use super::endpoints::{
 use super::failures::is_endpoint_failure;
 use super::spreading::Spreading;
 use crate::client::backoff::jitter;
-use crate::erased::boxed;
+use crate::erased::{Unordered, boxed};
 use crate::error::{Error, Reason};
 use crate::types::NodeId;
 use crate::wire::RpcClient;
-use futures::FutureExt;
-use futures::future::{ready, select_ok};
+use futures::StreamExt;
+use futures::future::ready;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -157,10 +157,8 @@ fn is_usable(quorum: &Result<(), Error>) -> bool {
 }
 
 async fn first_with_quorum(endpoints: Vec<KnownEndpoint>) -> Option<String> {
-    let asked = endpoints
-        .into_iter()
-        .map(|it| async move { check_quorum(&it.stub).await.map(|()| it.address) }.boxed());
-    // Add a future that fails at once, because `select_ok` panics if the list is empty.
-    let or_none = asked.chain([ready(Err(Reason::NoLeader.into())).boxed()]);
-    select_ok(or_none).await.ok().map(|(address, _)| address)
+    let ask =
+        |it: KnownEndpoint| async move { check_quorum(&it.stub).await.ok().map(|()| it.address) };
+    let asked: Unordered<'_, _> = endpoints.into_iter().map(ask).collect();
+    asked.filter_map(ready).next().await
 }

@@ -9,12 +9,12 @@ use super::endpoints::{AVOIDED_FOR, REFRESH_TIMEOUT, log_switch, request_status}
 use super::failures::is_permanent;
 use super::search_state::Search;
 use crate::client::backoff::Backoff;
-use crate::erased::boxed;
+use crate::erased::{Unordered, boxed};
 use crate::error::Reason;
 use crate::types::Status;
 use crate::wire::RpcClient;
 use futures::future::ready;
-use futures::stream::{self, FuturesUnordered, Stream, StreamExt};
+use futures::stream::{self, Stream, StreamExt};
 use futures::{FutureExt, select_biased};
 use std::collections::HashSet;
 use std::pin::pin;
@@ -92,12 +92,12 @@ async fn best_to_answer(
     found.or_else(|| unready.send_replace(None))
 }
 
-async fn first_to_answer<F: Future<Output = Option<Found>>>(
+async fn first_to_answer<F: Future<Output = Option<Found>> + Send>(
     candidates: impl Stream<Item = String>,
     mut rush: Duration,
     ask: impl Fn(String) -> F,
 ) -> Option<Found> {
-    let (mut candidates, mut answers) = (pin!(candidates), FuturesUnordered::new());
+    let (mut candidates, mut answers) = (pin!(candidates), Unordered::new());
     let mut has_head_start = false;
     loop {
         let next = async {
@@ -117,7 +117,9 @@ async fn first_to_answer<F: Future<Output = Option<Found>>>(
             },
         };
         has_head_start = next.is_some();
-        answers.extend(next.map(&ask));
+        if let Some(address) = next {
+            answers.push(ask(address));
+        }
     }
     answers.filter_map(ready).next().await
 }

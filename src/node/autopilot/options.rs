@@ -2,12 +2,12 @@
 
 use crate::api::address::{self, Host};
 use crate::api::locate::{ReplicaOptions, TEXT_BYTES_MAX};
-use crate::erased::boxed;
+use crate::erased::{boxed, join_all};
 use crate::error::{Error, Reason, Result};
 use crate::node::builder::NodeBuilder;
 use crate::wire;
 use futures::FutureExt;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;

@@ -33,13 +33,12 @@ use super::Peer;
 use super::log::LogStore;
 use crate::api::{Call, Request, Response, address};
 use crate::codec;
-use crate::erased::{Gather, boxed};
+use crate::erased::{Gather, boxed, join_all};
 use crate::error::{Error, ErrorKind, Fault, Reason};
 use crate::logging::Awaited;
 use crate::poison::IgnorePoison;
 use crate::wire::RpcClient;
 use bytes::Bytes;
-use futures::future::join_all;
 use identity::{Base, BootstrapRecord, FOUNDERS_MAX, Founder, Identity, Records, wall_clock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -429,11 +428,14 @@ impl BootstrapState {
         let ask = BootstrapRequest { own, name, addresses, base };
         let question = Bytes::from(codec::encode(&ask));
         let others = self.founders.others().filter_map(|address| clients.get_key_value(address));
-        join_all(others.map(|(address, client)| {
-            let call = Call { request: Request::Bootstrap(question.clone()), timeout: ASK_TIMEOUT };
-            async move { (address.as_str(), read_answer(client.call(call).await)) }
-        }))
-        .await
+        let (addresses, calls): (Vec<_>, Vec<_>) = others
+            .map(|(address, client)| {
+                let call =
+                    Call { request: Request::Bootstrap(question.clone()), timeout: ASK_TIMEOUT };
+                (address.as_str(), async move { read_answer(client.call(call).await) })
+            })
+            .unzip();
+        addresses.into_iter().zip(join_all(calls).await).collect()
     }
 
     /// Takes the next step of the bootstrap if the answers allow it. Returns the identity when the bootstrap is

@@ -19,14 +19,14 @@
 
 use super::processes::ProcessExits;
 use crate::api::member_leases::MemberLeases;
-use crate::erased::boxed;
+use crate::erased::{Unordered, boxed};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::leadership::tracker::LeadershipTerm;
 use crate::raft::leases::lessor::log_early_end;
 use crate::raft::local_member::LocalMember;
 use crate::wire::refuses_connections;
 use futures::future::select;
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::StreamExt;
 use futures::{FutureExt, select_biased};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -41,7 +41,7 @@ const GRACE_HEARTBEATS: u32 = 2;
 /// Checks whether the process of a member has ended, whenever its last connection closes or a call to it fails.
 #[boxed]
 pub(crate) async fn watch_exits(local: Arc<LocalMember>, exits: ProcessExits) {
-    let mut checks = FuturesUnordered::new();
+    let mut checks = Unordered::new();
     // The members whose ports are being probed. The value is true if the member needs another probe after this one.
     let mut checked = BTreeMap::<u64, bool>::new();
     loop {

@@ -26,7 +26,7 @@
 
 use super::hash_checkpoints::{HashReport, Verdict, judge};
 use super::repair::DistrustReason;
-use crate::erased::{Gather, boxed};
+use crate::erased::{Gather, boxed, join_all};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, bug};
 use crate::raft::config::Quota;
@@ -37,7 +37,6 @@ use crate::raft::replication::network::{Refusals, method, read_answer};
 use crate::raft::{Membership, Peer, random_part_of};
 use crate::wire::PeerClient;
 use bytes::Bytes;
-use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

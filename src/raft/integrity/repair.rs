@@ -52,7 +52,7 @@
 
 use crate::api::{Call, Request, Response};
 use crate::codec::layout::Layout;
-use crate::erased::{Gather, boxed, sort_by_key};
+use crate::erased::{Gather, boxed, join_all, sort_by_key};
 use crate::error::{Error, Fault, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::logging::Awaited;
@@ -68,7 +68,6 @@ use crate::raft::state::draft::{Draft, Loaded};
 use crate::raft::{EntryPayload, LogId, Membership, Peer, Vote, run_blocking};
 use crate::wire::{Endpoint, PeerClient, PeerKind, RpcClient, Security};
 use bytes::Bytes;
-use futures::future::join_all;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -18,11 +18,11 @@
 
 use crate::api::level::Level;
 use crate::codec::layout::Layout;
-use crate::erased::boxed;
+use crate::erased::{Unordered, boxed};
 use crate::fault::{Bug, bug};
 use crate::raft::local_member::LocalMember;
 use crate::raft::replication::network::{method, read_answer};
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::StreamExt;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -57,7 +57,7 @@ async fn unrenewed_for(local: &LocalMember, term: u64) -> Duration {
     let mut missing = voters.len() / 2 + usize::from(!voters.contains(&own.node));
     let until = Instant::now() + timing.election_max();
     let others = members.nodes().filter(|(node, _)| **node != own.node && voters.contains(node));
-    let mut asked: FuturesUnordered<_> = others
+    let mut asked: Unordered<'_, _> = others
         .map(|(node, peer)| {
             let mut peer = local.peer_client(*node, peer);
             async move {

@@ -11,14 +11,14 @@ use super::gathered::{RenewalSender, TIME_LEFT_MIN};
 use super::lessor::{Binding, Renewed};
 use crate::api::level::Level;
 use crate::api::{Call, Command, CommandKind, Request, Response, SessionRenewal};
-use crate::erased::boxed;
+use crate::erased::{Unordered, boxed};
 use crate::error::{Error, Reason};
 use crate::fault::{Bug, Point, bug, point};
 use crate::raft::observation::meters::names::Count;
 use crate::raft::requests::gateway::Gateway;
 use crate::types::LeaseId;
 use futures::future::ready;
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::StreamExt;
 use futures::{FutureExt, select_biased};
 use std::sync::Arc;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -125,7 +125,7 @@ impl Gateway {
             let is_other =
                 |id: &u64| *id != self.context.identity.node && Some(*id) != leadership.leader;
             let others = members.voter_ids().filter(is_other).filter(|_| may_relay);
-            let calls: FuturesUnordered<_> = others
+            let calls: Unordered<'_, _> = others
                 .filter_map(|id| Some(tracker.client_of(&self.context.address_of(id)?)))
                 .map(|client| {
                     let request = Request::KeepAlive { leases: leases.to_vec(), forwarded: false };

@@ -2,13 +2,12 @@
 
 use super::changes::{metrics, propose};
 use crate::api::{Call, Request};
-use crate::erased::boxed;
+use crate::erased::{boxed, join_all};
 use crate::error::{Fault, Reason};
 use crate::raft::Peer;
 use crate::raft::local_member::LocalMember;
 use crate::raft::replication::network::Refusals;
 use crate::raft::space::log_limits::cut_log;
-use futures::future::join_all;
 use futures::{FutureExt, select_biased};
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;

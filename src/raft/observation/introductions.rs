@@ -5,11 +5,11 @@
 
 use super::profiles::Profiles;
 use crate::api::{Call, Request, Response};
-use crate::erased::boxed;
+use crate::erased::{boxed, join_all};
 use crate::raft::local_member::LocalMember;
 use crate::types::MemberProfile;
 use crate::wire::RpcClient;
-use futures::future::{join_all, pending};
+use futures::future::pending;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};

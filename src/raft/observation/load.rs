@@ -4,12 +4,11 @@
 //! (`client/router/spreading`).
 
 use crate::api::{Call, MemberLoad, Request, Response};
-use crate::erased::boxed;
+use crate::erased::{boxed, join_all};
 use crate::poison::IgnorePoison;
 use crate::raft::local_member::LocalMember;
 use crate::types::NodeId;
 use crate::wire::{ClientSlots, RpcClient};
-use futures::future::join_all;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

@@ -325,7 +325,7 @@ async fn log_in(
     // The file was readable when the client was created, and may just be being replaced. So let the client retry.
     let login = read_credentials(credentials).await.map_err(|it| server.dialer.unreachable(&it))?;
     let request = Request::Auth(Arc::new(AuthRequest::Login(login)));
-    api::check(&request)?;
+    api::check_outgoing(&request)?;
     let mut payload = vec![0; TIMEOUT_BYTES];
     request.write_body(&mut payload);
     put_timeout(&mut payload, CONNECT_TIMEOUT);

@@ -18,7 +18,7 @@
 use crate::api::level::Levels;
 use crate::api::{Request, Response, SessionRenewal};
 use crate::codec::layout::Layout;
-use crate::erased::boxed;
+use crate::erased::{Unordered, boxed};
 use crate::error::Error;
 use crate::fault::{Bug, bug};
 use crate::poison::IgnorePoison;
@@ -30,7 +30,7 @@ use crate::wire::transport::{OutgoingCall, TIMEOUT_BYTES, call_over, put_timeout
 use crate::wire::unsent::Unsent;
 use bytes::Bytes;
 use futures::future::{join, ready};
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::StreamExt;
 use futures::{FutureExt, select_biased};
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -114,6 +114,7 @@ impl RenewalConnections {
         Self(Arc::new(Inner { security, state: Mutex::default(), has_changed: Notify::new() }))
     }
 
+    #[inline(never)]
     fn state(&self) -> MutexGuard<'_, RenewalState> {
         self.0.state.lock().ignore_poison()
     }
@@ -182,7 +183,7 @@ impl RenewalConnections {
         let answers = |(id, address): (u64, String)| async move {
             identify(&address, security, Levels::ALL).await.is_ok_and(|(_, it)| it.node == id)
         };
-        let others: FuturesUnordered<_> = others.into_iter().map(answers).collect();
+        let others: Unordered<'_, _> = others.into_iter().map(answers).collect();
         join(refuses_connections(&advertised, security), others.any(ready)).await == (true, true)
     }
 
@@ -257,7 +258,7 @@ impl OpenConnection {
     pub(super) async fn keep_pinging(&mut self) -> Infallible {
         // Send each ping without waiting for the answer to the previous one. Pings are useful even while the member's
         // process is suspended and answers none: if its side has closed, its kernel replies with a TCP reset.
-        let mut unanswered = FuturesUnordered::new();
+        let mut unanswered = Unordered::new();
         loop {
             let mut next = pin!(sleep(PING_EVERY).fuse());
             loop {

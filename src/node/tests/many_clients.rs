@@ -1,6 +1,7 @@
 //! Tests of the connections of many remote clients: their number, their limit, and how they spread over the members.
 
 use super::*;
+use crate::client::{Session, Watch};
 use futures::future::join_all;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -65,11 +66,7 @@ async fn clients_of_a_crowded_member_move_to_a_learner_and_lose_no_session_and_n
 }
 
 /// Changes the key `k` until 20 clients have moved. Checks that each client gets each change, and keeps its session.
-async fn write_until_spread(
-    from: &Node,
-    to: &Node,
-    clients: &mut [(crate::Session, crate::Watch)],
-) {
+async fn write_until_spread(from: &Node, to: &Node, clients: &mut [(Session, Watch)]) {
     let began = tokio::time::Instant::now();
     while connections(to) < 20 || connections(from) > clients.len() - 20 {
         assert!(began.elapsed() < 2 * LONG, "{} and {}", connections(from), connections(to));

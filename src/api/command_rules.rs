@@ -248,10 +248,15 @@ mod tests {
     }
 
     fn any_write() -> impl Strategy<Value = Op> {
+        // With zero bytes, many keys are prefixes or direct successors of others.
+        let key =
+            || (1..5u8, vec(0..3u8, 0..3)).prop_map(|(first, rest)| [vec![first], rest].concat());
         let write = prop_oneof![
-            12 => (1..30u8).prop_map(|key| Op::put(vec![key], "")),
-            5 => (1..30u8, 1..6u8).prop_map(|(key, more)| Op::delete(vec![key]..vec![key + more])),
-            1 => (1..30u8).prop_map(|key| Op::delete(vec![key]..)),
+            12 => key().prop_map(|key| Op::put(key, "")),
+            2 => key().prop_map(Op::delete),
+            3 => key().prop_map(|key| Op::delete(KeyRange::prefix(key))),
+            1 => key().prop_map(|key| Op::delete(key..)),
+            1 => key().prop_map(|key| Op::delete(Vec::new()..key)),
         ];
         write.prop_recursive(3, 12, 3, |op| {
             (vec(op.clone(), 0..3), vec(op, 0..3))

@@ -10,7 +10,7 @@
 //! | a stable sort | call of `sort_by`, and `collect` into a `BTreeMap` | [`sort_by`], [`Gather`] |
 //! | the code that locks a mutex or makes an error | caller | `#[inline(never)]` on a function with many callers |
 //!
-//! Each of these forms costs an allocation or an indirect call. So code that runs for each key or each batched request
+//! Each of these forms costs allocations or a call. So code that runs for each key or each batched request
 //! keeps the generic form. `make size` measures the result.
 
 use futures::future::BoxFuture;

@@ -32,7 +32,8 @@ const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
 /// A member with this many connections is asked only in each third round by a client whose renewals succeed: they
 /// show that the member answers, and that the group has a quorum.
 const MANY_CONNECTIONS: u64 = 256;
-/// The [rush](super::endpoints::Endpoints::rush) for each connection of the fullest member, and the most that count.
+/// The clients of a failed member keep the others busy, so a client waits longer for answers: by this time for each
+/// connection of the fullest member, up to `RUSH_CONNECTIONS_MAX` connections.
 const RUSH_PER_CONNECTION: Duration = Duration::from_millis(1);
 const RUSH_CONNECTIONS_MAX: u64 = 5000;
 

@@ -20,7 +20,7 @@ class Process:
         self.leads, self.raft, self.level, self.read, self.session, self.rest = False, False, 0, 0, False, ""
         with open(path + ".log", "w") as out, open(path + ".err", "w") as err:
             self.child = subprocess.Popen([*lab.on(host), lab.binary, *arguments], stdin=subprocess.PIPE, stdout=out, stderr=err)
-        self.log = open(path + ".log")
+        self.log, self.error_path = open(path + ".log"), path + ".err"
         lab.started.append(self)
 
     def poll(self):
@@ -54,7 +54,13 @@ class Process:
             self.child.kill()
         self.child.wait(30)
 
+    def check_running(self):
+        if self.child.poll() is not None:
+            with open(self.error_path) as file:
+                raise RuntimeError(f"{self.name} has ended by itself, with code {self.child.returncode}: {file.read()[-2000:]}")
+
     def processor_seconds(self):
+        self.check_running()
         with open(f"/proc/{self.child.pid}/stat") as file:
             return sum(map(int, file.read().rpartition(")")[2].split()[11:13])) / os.sysconf("SC_CLK_TCK")
 
@@ -186,9 +192,8 @@ class Lab:
         since = now()
 
         def is_settled():
-            for name, process in self.live.items():
-                if process.child.poll() is not None:
-                    raise RuntimeError(f"{name} has ended by itself")
+            for process in self.live.values():
+                process.check_running()
             works = all(it.poll().read > since and it.session for it in self.live.values())
             return works and self.holder(MEMBERS) and self.holder(CLIENTS) and self.raft_leader() and self.live["m1"].level >= 2
 

@@ -369,8 +369,9 @@ impl KeepAliveLoop {
 
     fn handle(&mut self, message: Message) {
         match message {
-            Message::Keep { session, .. } if *self.are_over.borrow() => {
-                session.lose_because(self.sender.closed());
+            // The shutdown has overtaken this message. It waits for the session until `_counted` is dropped.
+            Message::Keep { session, counted: _counted, .. } if *self.are_over.borrow() => {
+                self.revoke_for_shutdown(session, Instant::now() + MARGIN_MIN);
             }
             Message::Keep { session, sent, binding, counted: _counted } => {
                 // The grant does not bind the session to the connection of a remote client; only a renewal does. So a
@@ -412,12 +413,15 @@ impl KeepAliveLoop {
         for ((at, _), cleanup) in std::mem::take(&mut self.cleanups) {
             self.schedule(at, cleanup);
         }
-        let closed = self.sender.closed();
         self.due.clear();
         for kept in std::mem::take(&mut self.leases).into_values() {
-            kept.session.lose_because(closed.clone());
-            self.schedule(from, Cleanup::revocation(kept.session, from, &self.counters));
+            self.revoke_for_shutdown(kept.session, from);
         }
+    }
+
+    fn revoke_for_shutdown(&mut self, session: Arc<SessionState>, from: Instant) {
+        session.lose_because(self.sender.closed());
+        self.schedule(from, Cleanup::revocation(session, from, &self.counters));
     }
 
     /// Marks all sessions as lost, because nothing renews their leases any more.

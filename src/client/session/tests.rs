@@ -29,6 +29,16 @@ async fn a_session_stays_alive_while_it_is_renewed() {
     assert!((55..=65).contains(&calls), "{calls} renewals in 20 lives");
 }
 
+/// The runtime has one thread, so the task that renews leases learns of the shutdown before it learns of the session.
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_revokes_the_lease_of_a_session_that_has_just_opened() {
+    let (_fake, client) = group_with_client();
+    let session = client.session(TTL).await.unwrap();
+    client.sender().runtime().end_sessions(TTL).await;
+    assert!(!session.is_alive());
+    assert!(client.lease_time_to_live(session.lease_id()).await.unwrap().is_none());
+}
+
 /// The session's deadline is measured from the time when the last successful renewal was sent.
 #[tokio::test(start_paused = true)]
 async fn in_an_outage_a_session_counts_as_lost_before_the_group_can_expire_its_lease() {

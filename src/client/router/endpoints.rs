@@ -84,6 +84,11 @@ impl KnownEndpoint {
         self.failure().is_some_and(|it| matches!(it.reason(), Reason::Unreachable { .. }))
     }
 
+    /// Whether the endpoint is unreachable, or is a node that is not a member.
+    fn has_no_member(&self) -> bool {
+        self.is_unreachable() || self.failure().is_some_and(|it| *it.reason() == Reason::Starting)
+    }
+
     fn is_of_another_group(&self) -> bool {
         self.failed.as_ref().is_some_and(|(_, error)| *error.reason() == Reason::GroupMismatch)
     }
@@ -125,15 +130,13 @@ impl Endpoints {
         };
         let has_lasted = usable.clone().any(is_evidence)
             && self.another_group_since.is_some_and(|it| it.elapsed() >= REPLACED_AFTER);
-        usable.all(|it| it.is_of_another_group() || (has_lasted && it.is_unreachable())).then(
-            || {
-                Error::new(Reason::GroupMismatch).worded(format!(
-                    "{} belongs to another group, and no member of this client's group answers: \
+        usable.all(|it| it.is_of_another_group() || (has_lasted && it.has_no_member())).then(|| {
+            Error::new(Reason::GroupMismatch).worded(format!(
+                "{} belongs to another group, and no member of this client's group answers: \
                  if the group was replaced, connect again",
-                    other.address
-                ))
-            },
-        )
+                other.address
+            ))
+        })
     }
 
     /// Turns the failure of one endpoint into the error that the router returns for the request. If other endpoints can

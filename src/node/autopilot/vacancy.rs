@@ -48,6 +48,14 @@ impl Handler for VacantHandler {
     fn welcome(&self, preamble: &Preamble) -> Welcome {
         let locates =
             preamble.kind == ConnectionKind::Rpc && preamble.caller.features & LOCATES != 0;
+        // A client of a replaced group would take `Starting` for a member that returns soon.
+        if let Some(group) = self.0.own().group
+            && preamble.caller.node == 0
+            && preamble.check_group(group.id) == PreambleStatus::WrongGroup
+        {
+            let callee = Endpoint::new(group.id, 0);
+            return Welcome { status: PreambleStatus::WrongGroup, callee };
+        }
         let status = if locates { PreambleStatus::Ok } else { PreambleStatus::Starting };
         // With `Starting`, the field for the id carries the incarnation.
         let node = if locates { 0 } else { self.0.own().incarnation };
